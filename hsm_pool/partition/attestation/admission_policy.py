@@ -2,9 +2,9 @@
 
 It is written in the grammar of Azure's key release policies.
 
-The default policy admits a partition that runs the same installed code as the verifier, or an image from the
-verifier's firmware repository. It requires the same product, at least the pool's minimum security version,
-and no debugger.
+The default policy trusts a partition that runs either the same installed code as the verifier, or an image
+from the verifier's firmware repository. The partition must also report the same product as the verifier, have
+at least the pool's minimum security version, and have debugging disabled.
 """
 
 from __future__ import annotations
@@ -38,7 +38,8 @@ def default_document(
 
     Args:
         security_version_floor: Minimum security version; defaults to that of the running code.
-        measurements: Measurements of verified firmware images to admit in addition to the running code.
+        measurements: Digests of verified firmware images that the policy trusts in addition to the running
+            code.
     """
     floor = running().security_version if security_version_floor is None else security_version_floor
     admitted = [
@@ -85,7 +86,7 @@ def default_policy(
 def load(path: Path | None, measurements: frozenset[bytes] = frozenset()) -> ReleasePolicy:
     """Read the pool's admission policy from ``path``, or return the default policy if there is no file.
 
-    The default policy admits the running code and the firmware images whose digests are in ``measurements``.
+    The default policy trusts the running code and the firmware images whose digests are in ``measurements``.
 
     Raises:
         InvalidField: The file is not a valid policy.

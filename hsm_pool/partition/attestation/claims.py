@@ -1,7 +1,8 @@
 """The claims in attestation evidence: an entity attestation token (EAT, RFC 9711) in deterministic CBOR.
 
-Negative labels are private claims (RFC 8392: below -65536); all others are registered claims. This docstring
-and the labels below define the profile that ``eat_profile`` identifies.
+Each claim has an integer label. The negative labels are private claims of this project, and are below -65536
+as RFC 8392 requires. All other labels are registered claims. The token's ``eat_profile`` claim names the
+token format, which is defined by this docstring and the labels below.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ _CLIENT_TLS_KEY, _PEER_TLS_KEY, _EXCHANGE_KEY, _REPORT_DATA, _SIGNER = -70004, -
 
 
 class DebugStatus(IntEnum):
-    """The dbgstat claim (RFC 9711, section 4.2.9)."""
+    """Whether debugging is enabled, as reported in the ``dbgstat`` claim (RFC 9711, section 4.2.9)."""
 
     ENABLED = 0
     DISABLED = 1
@@ -47,7 +48,10 @@ class DebugStatus(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Claims:
-    """The claims in a partition's evidence. Digests are SHA-256; the measurement is SHA-384."""
+    """The claims in a partition's attestation evidence.
+
+    The measurement (the digest of the partition's code) uses SHA-384. All other digests use SHA-256.
+    """
 
     pool_id: str
     partition_index: int

@@ -59,12 +59,17 @@ def report_data(role: str, *parts: bytes) -> bytes:
 def exchange_key_report_data(
     attempt_id: bytes, exchange_public_key: bytes, exchange_certificate_der: bytes = b""
 ) -> bytes:
-    """Return the digest that ties attestation evidence to the public keys that officers encrypt to.
+    """Return the digest that binds attestation evidence to the public keys of one ceremony.
+
+    Officers encrypt their shares of the security domain to these keys. The digest in the evidence shows them
+    that the keys belong to the attested partition.
 
     Args:
         attempt_id: Identifies the ceremony attempt.
-        exchange_public_key: HPKE key for shares; b"" if the ceremony accepts no shares.
-        exchange_certificate_der: Certificate for a restore blob; b"" if the ceremony accepts none.
+        exchange_public_key: The HPKE public key that shares are encrypted to; b"" if the ceremony accepts no
+            shares.
+        exchange_certificate_der: The certificate that an Azure-format restore blob is encrypted to; b"" if
+            the ceremony accepts none.
     """
     return report_data("exchange-key", attempt_id, exchange_public_key, exchange_certificate_der)
 
@@ -174,15 +179,19 @@ class Attester:
         return self._owner.token(statement)
 
     def certify_key(self, claims: bytes) -> bytes:
-        """Sign key attestation claims with the platform key, then with the owner-certified key.
+        """Sign the claims of a key attestation twice, and return the nested token.
 
-        A verifier must check the certificate chains of both keys.
+        The inner signature uses the simulated hardware's platform key. The outer signature uses the key that
+        the pool owner's CA certified. A verifier must check the certificate chains of both keys.
         """
         return self._owner.token(self._platform.token(claims))
 
     @property
     def certificates_pem(self) -> bytes:
-        """Both signing keys' certificate chains as PEM: the platform's, then the owner's, each leaf first."""
+        """The certificate chains of the platform key and the owner-certified key, in that order, as PEM.
+
+        Each chain starts with its leaf certificate.
+        """
         chain = (
             self._platform.certificate,
             self._platform_root,
@@ -192,7 +201,7 @@ class Attester:
         return b"".join(entry.public_bytes(serialization.Encoding.PEM) for entry in chain)
 
     def certify_release(self, payload: bytes) -> str:
-        """Sign a key release response as a JWS with the owner-certified key."""
+        """Sign a key release response as a JWS, using the key that the pool owner's CA certified."""
         return self._owner.json_web_signature(payload, self._owner_root)
 
     def attest(
@@ -232,7 +241,10 @@ class Attester:
 
 
 def _signer(settings: PartitionSettings) -> bytes:
-    """Identify who signed the running firmware: return the SHA-256 of the pinned TUF root metadata.
+    """Return an identifier for the signer of the running firmware.
+
+    The identifier is the SHA-256 digest of the firmware repository's trusted root metadata, in the format of
+    The Update Framework (TUF).
 
     Returns b"" if the partition runs the installed package instead of a firmware image.
     """

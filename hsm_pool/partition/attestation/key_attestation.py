@@ -85,7 +85,7 @@ class KeyAttestation:
 
 
 def attest(version: ObjectVersion, attester: Attester) -> KeyAttestation:
-    """Attest a key version. The result is deterministic for a given partition."""
+    """Create an attestation of a key version. A partition always returns the same bytes for that version."""
     claims = KeyClaims.of(version, Part.PRIVATE, attester.pool_id, attester.partition_index)
     public = dataclasses.replace(claims, part=Part.PUBLIC)
     return KeyAttestation(

@@ -1,8 +1,10 @@
 """The claims of a key attestation: a CBOR Web Token (RFC 8392) about a private or public key.
 
-Negative labels are private claims. This docstring and the labels below define the profile that
-``eat_profile`` identifies. Only immutable properties are claimed, so an attestation stays true: it contains
-no attributes, operations, tags, policies or timestamps.
+Each claim has an integer label, and the negative labels are private claims of this project. The token's
+``eat_profile`` claim names the token format, which is defined by this docstring and the labels below.
+
+The claims cover only properties of a key that cannot change, so an attestation never becomes out of date.
+They do not include attributes, allowed operations, tags, policies or timestamps.
 """
 
 from __future__ import annotations

@@ -206,10 +206,12 @@ def claimed_pool_id(evidence: evidence_pb2.Evidence) -> str:
 
 @lru_cache(maxsize=16)
 def verified_statement(token: bytes, root: x509.Certificate) -> tuple[bytes, str]:
-    """Verify a long-lived token, ignoring certificate expiry; return (payload, signer's URI).
+    """Verify a signed token against ``root``, and return its payload and the signer's URI.
 
-    The result depends only on the arguments, so it can be cached. This saves time, because a partition sends
-    the same token with every audit log checkpoint that it signs or cosigns.
+    Certificate expiry is ignored, because these tokens must remain verifiable for a long time.
+
+    The result does not depend on the current time, so it can be cached. Caching saves work, because a
+    partition sends the same token with every audit log checkpoint that it signs or cosigns.
 
     Raises:
         EvidenceRefused: The token does not verify under this root.
@@ -219,7 +221,9 @@ def verified_statement(token: bytes, root: x509.Certificate) -> tuple[bytes, str
             raise ValueError(f"the token must be at most {limits.EVIDENCE_TOKEN_BYTES_MAX} bytes")
         payload, uri, _ = _verified_token(token, root)
     except Exception:  # noqa: BLE001 - the CBOR, COSE and X.509 parsers raise many types
-        raise EvidenceRefused("the statement does not verify under the root of this pool") from None
+        raise EvidenceRefused(
+            "the signed token cannot be verified with this pool's root certificate"
+        ) from None
     return payload, uri
 
 

@@ -1,4 +1,4 @@
-"""Checkpoints of an audit log: signed notes (C2SP tlog-checkpoint) with cosignatures (C2SP tlog-cosignature).
+"""Signed checkpoints of an audit log, in the C2SP tlog-checkpoint and tlog-cosignature formats.
 
 A checkpoint states a log's size and Merkle root hash. A cosignature is another partition's signature on it.
 
@@ -71,7 +71,7 @@ class Checkpoint:
 
     @property
     def digest(self) -> bytes:
-        """The digest that the next checkpoint stores in ``previous``."""
+        """The digest of this checkpoint, which the next checkpoint stores in its ``previous`` field."""
         return hashlib.sha256(self.text.encode()).digest()
 
     @property
@@ -215,7 +215,7 @@ class SignerKey:
             )
         except (KeyError, TypeError, ValueError):
             raise CheckpointInvalid(
-                "a checkpoint signer must have a name, and a base64 public_key and certificate"
+                "a checkpoint signer must have a 'name', and base64 values for 'public_key' and 'certificate'"
             ) from None
 
     @property
@@ -247,7 +247,7 @@ class SignerKey:
         return int(parts[2])
 
     def is_named_by(self, line: str) -> bool:
-        """Return whether a signature line has the name and the id of this key (C2SP signed-note)."""
+        """Return whether a checkpoint's signature line refers to this key, by signer name and key ID."""
         try:
             key_id = base64.b64decode(line.rpartition(" ")[2], validate=True)[:4]
         except ValueError:

@@ -20,7 +20,7 @@ class Cosignatures:
         self._signers: dict[int, set[SignerKey]] = {}
 
     def signed(self, partition: int, key: SignerKey) -> None:
-        """Record a verified key that signed the partition's current log."""
+        """Record that the verified ``key`` signed checkpoints of the partition's current log."""
         self._signers.setdefault(partition, set()).add(key)
 
     def cosigned(self, checkpoint: Checkpoint, key: SignerKey) -> None:
@@ -29,15 +29,16 @@ class Cosignatures:
         self._newest[slot] = max(self._newest.get(slot, 0), checkpoint.number)
 
     def forgotten(self, witness: int, known: Iterable[Checkpoint]) -> list[str]:
-        """Return a finding for each log whose newest cosigned checkpoint the witness no longer stores.
+        """Report each log for which partition ``witness`` cosigned a checkpoint that it no longer stores.
 
-        A cosignature is considered only if its key also signed the witness's current audit log. Other keys
-        were used before the witness's disk was replaced, and the checkpoints stored then were lost with that
-        disk.
+        Only the newest cosigned checkpoint of each log is checked. A cosignature counts only if its key also
+        signed the witness's current audit log. Any other key dates from before the witness's disk was
+        replaced, so the checkpoints that it cosigned were legitimately lost with the old disk.
 
         Args:
             witness: The partition index of the witness.
-            known: The witness's newest stored checkpoint of each log, read after the logs.
+            known: The newest checkpoint of each log that the witness stores. The caller must read these after
+                it has read the logs.
         """
         numbers = {checkpoint.origin: checkpoint.number for checkpoint in known}
         missing: dict[str, int] = {}

@@ -32,7 +32,8 @@ def peers_page(directory: Path, token: str) -> ExportPage:
 def log_page(directory: Path, token: str) -> ExportPage:
     """Return a page of an export of the audit log's files.
 
-    Checkpoint files come first, so that no exported checkpoint covers records that the export lacks.
+    The checkpoint files are exported before the record files. Because the log keeps growing during the
+    export, this order ensures that the export contains every record that its checkpoints cover.
     """
     # List the checkpoints last, so that they cover the removal of any record file missing from the list.
     records = files.list_files(directory, files.RECORDS)

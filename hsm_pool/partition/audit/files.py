@@ -99,7 +99,8 @@ def parse_index(value: Any) -> int:
     """Return a JSON value if it is a non-negative 63-bit integer.
 
     Raises:
-        ValueError: The value is anything else. Python's parser also accepts Infinity, 1e999 and 1.5.
+        ValueError: The value is anything else. This includes Infinity, 1e999 and 1.5, which Python's JSON
+            parser accepts as numbers.
     """
     if type(value) is not int or not 0 <= value <= _INDEX_MAX:
         raise ValueError(f"the value must be an integer from 0 to {_INDEX_MAX}")
@@ -151,7 +152,9 @@ def read_lines(path: Path, *, skip_header: bool = False) -> Iterator[bytes]:
 
 
 def sequence_of(record: bytes) -> tuple[int, int]:
-    """Return the sequence number of a record's transaction and that transaction's record count.
+    """Return the sequence number of the transaction that an audit record describes, and its record count.
+
+    The record count is the number of audit records that the transaction produced.
 
     The result is (0, 0) for a record that does not belong to a committed transaction.
     """

@@ -62,8 +62,8 @@ class CheckpointHistory:
     def newest_and_signers(self) -> tuple[Note | None, list[SignerKey]]:
         """Return the newest checkpoint with the keys that signed it.
 
-        A signer's key can be missing from the result if the checkpoint file has just been rotated: the key is
-        in the previous file, and the current file has no checkpoint yet.
+        A signer's key can be missing from the result just after a new checkpoint file has been started. The
+        key is then stored only in the previous file, because the new file has no checkpoint yet.
         """
         with self._lock:
             if self.newest is None:
@@ -111,7 +111,10 @@ class CheckpointHistory:
             self.newest = self.newest_cosigned = self.newest.with_cosignatures([line])
 
     def _write(self, entry: dict[str, Any], signer: SignerKey) -> None:
-        """Append and sync an entry, preceded by its signer's key if the current file lacks that key."""
+        """Append an entry and sync it to disk.
+
+        If the current file does not contain the signer's public key yet, the key is written before the entry.
+        """
         assert self._file is not None
         data = canonical(entry) + b"\n"
         if (signer.name, signer.public_key) not in self._signers:

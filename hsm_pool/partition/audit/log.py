@@ -1,8 +1,9 @@
 """The append-only audit log on a partition's disk (guarantee G7, audit).
 
 ``append`` returns once the kernel has the record, so records survive kill -9. A background thread syncs the
-file to disk within 100 ms. A checkpoint covers only records that are already synced, so a crash cannot leave
-a log shorter than its checkpoint. A log that is shorter has been truncated.
+file to disk within 100 ms. A checkpoint (a signed statement of the log's size and root hash) covers only
+records that are already synced, so a crash cannot leave a log shorter than its checkpoint. A log that is
+shorter than its checkpoint must therefore have been truncated.
 
 The failure policy decides what happens if a record cannot be written. Under the ``stop`` policy, the
 operation fails. Under the ``continue`` policy, it proceeds and the record is counted as lost. A failed write
@@ -200,7 +201,7 @@ class AuditLog:
             self._current_tree()
 
     def _current_tree(self) -> Tree:
-        """Return the tree, after adding the newest records to it. The caller must hold the lock."""
+        """Return the Merkle tree, after adding any records that it lacks. The caller must hold the lock."""
         for record in self._unhashed:
             self._tree.append(leaf_hash(record))
         self._unhashed.clear()
@@ -405,10 +406,11 @@ class AuditLog:
 
 
 def _complete_records(path: Path) -> list[bytes]:
-    """Return the records of a file, without those of an incomplete last transaction.
+    """Return the audit records in a file, omitting the last transaction's if only some were written.
 
-    A transaction's records are written together. If a crash interrupted the write, this partition has not
-    applied the transaction, and will read it again from the shared store.
+    A transaction's records are written together. If a crash interrupted that write, this partition had not
+    applied the transaction yet. It will read the transaction from etcd again and write all of its records
+    then.
     """
     records = list(files.read_lines(path, skip_header=True))
     last, count = 0, 0

@@ -1,4 +1,4 @@
-"""Detects audit logs that no longer exist, from checkpoints of them that are stored elsewhere.
+"""Detects lost audit logs, by finding checkpoints elsewhere that refer to a log that no longer exists.
 
 A partition that is replaced on an empty disk starts a log with a new id. The old log is lost with its disk,
 but its last checkpoint survives at both peers, in the pool's shared store, in backups and in ceremony
@@ -15,7 +15,7 @@ from hsm_pool.partition.audit.checkpoint import Checkpoint
 
 @dataclass(frozen=True, slots=True)
 class Anchor:
-    """A checkpoint that is stored outside its own log, and its source, such as a peer or a backup."""
+    """A copy of an audit log's checkpoint, and the place that stores it, such as a peer or a backup."""
 
     checkpoint: Checkpoint
     source: str
@@ -59,12 +59,12 @@ def log_id_of(checkpoint: Checkpoint) -> str:
 def find(
     anchors: Iterable[Anchor], present: Mapping[int, str | None], known: Collection[str]
 ) -> list[LostLog]:
-    """Return the lost logs, by partition and id.
+    """Return the audit logs that have a surviving checkpoint but no longer exist, by partition and ID.
 
     Args:
         anchors: Checkpoints that are stored outside their logs.
-        present: The origin of each partition's current log. None means that the log is unreadable, which
-            counts as damaged rather than lost. Partitions without a log are omitted.
+        present: The name (checkpoint origin) of each partition's current log. None means that the log is
+            unreadable, which counts as damaged rather than lost. Partitions without a log are omitted.
         known: Ids of logs whose loss the operator has acknowledged.
     """
     by_origin: dict[tuple[int, str], list[Anchor]] = {}

@@ -42,8 +42,7 @@ class Mutations:
 
         Args:
             partition: The partition that owns the log.
-            before: The sequence number of the last transaction audited before the first record that will be
-                read.
+            before: The sequence number of the last transaction that precedes the records to be checked.
         """
         return LogMutations(self._add_finding, self._known, partition, before)
 
@@ -110,8 +109,8 @@ class LogMutations:
         """Finish checking the log.
 
         Args:
-            covered: The number of records that the log's checkpoints cover. A transaction after that point
-                may still be incomplete.
+            covered: The number of records that the log's checkpoints cover. If the last transaction's records
+                go beyond that point, it may still be being written, so it is not reported as incomplete.
         """
         if self._open and not self._open.is_complete and self._open.size > covered:
             self._last = self._open.sequence - 1

@@ -4,8 +4,8 @@ An inclusion proof shows that a record is in a checkpoint's Merkle tree. A consi
 tree extends an older one (RFC 6962 section 2.1, RFC 9162 sections 2.1.3 and 2.1.4).
 
 A proof file also contains the checkpoint, its cosignatures and the signers' certificates. It must be
-canonical JSON, so any changed byte is detected. The file has the same content as a C2SP tlog-proof, but uses
-its own format because a tlog-proof cannot carry certificates.
+canonical JSON, so any changed byte is detected. The content is equivalent to the standard C2SP tlog-proof
+format, which is not used because it cannot carry certificates.
 """
 
 from __future__ import annotations

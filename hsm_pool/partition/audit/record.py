@@ -175,7 +175,8 @@ class Operation:
     def _more_properties(self) -> dict[str, Any]:
         """Return the less common properties of the record, such as the vault, officer or role.
 
-        The result is empty for ordinary cryptographic operations and reads, whose serialization is cached.
+        The result is empty for ordinary cryptographic operations and reads. That allows most of their audit
+        record to be cached in serialized form.
         """
         properties: dict[str, Any] = {}
         if self.vault:
@@ -211,10 +212,11 @@ def _serialize(
     injected_status: int,
     more: Mapping[str, Any] | None,
 ) -> tuple[str, str]:
-    """Serialize the fields of a record that stay the same when a request is repeated, so they can be cached.
+    """Serialize the fields of an audit record that are the same for every repetition of a request.
 
-    Returns two JSON fragments, because a record's fields are sorted by name. The first fragment precedes
-    ``correlationId``, and the second goes between ``durationMs`` and ``time``.
+    The result can therefore be cached. It consists of two JSON fragments, because a record's fields are
+    sorted by name and the changing fields fall between them. The first fragment precedes ``correlationId``,
+    and the second goes between ``durationMs`` and ``time``.
     """
     first = {"callerIpAddress": address} if address else {}
     first["category"] = "AuditEvent"

@@ -3,8 +3,9 @@
 Before files are removed, the removal is committed to the pool's shared store and must appear in another
 partition's audit log; see :mod:`hsm_pool.partition.audit.retention` for the reason.
 
-Nothing is removed unless each file continues the previous one. This prevents an attacker with disk access
-from triggering a removal by adding a large file.
+Nothing is removed unless each file starts exactly where the previous one ends. Without this check, an
+attacker with disk access could add a large file to push the log over its size limit, and so have real records
+removed.
 """
 
 from __future__ import annotations
@@ -58,10 +59,12 @@ class Removals:
     ) -> RetentionBoundary | None:
         """Remove old audit files whose removal is committed, or return a new removal to commit.
 
-        A removal is expressed as a retention boundary: the oldest record and checkpoint to keep. This method
-        is called every :data:`limits.AUDIT_NOTE_SECONDS`, which gives another partition time to sign a
-        checkpoint over its audit record of the removal before the next call. An interrupted removal resumes
-        after a restart.
+        A removal is expressed as a retention boundary: the oldest record and checkpoint to keep. An
+        interrupted removal resumes after a restart.
+
+        The call that first sees a committed boundary removes nothing; a later call does. Calls are
+        :data:`limits.AUDIT_NOTE_SECONDS` apart, which gives another partition time to write an audit record
+        of the removal and sign a checkpoint that covers it.
 
         Args:
             committed: This log's retention boundary in the shared store; None if everything is retained.

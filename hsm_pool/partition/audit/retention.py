@@ -5,8 +5,8 @@ statement of its boundary cannot be trusted: an attacker with disk access could 
 the partition would sign it after a restart.
 
 The running partition therefore commits the boundary to the pool's shared store, and every partition writes an
-audit record of it before anything is removed. Each such record lists the boundaries of all logs, so removing
-one log's old records never removes the last statement about another log.
+audit record of it before anything is removed. Each of these records lists the boundaries of all logs. The
+newest record therefore always has every boundary, and none is lost when older records are removed.
 """
 
 from __future__ import annotations
@@ -83,7 +83,9 @@ class Claims:
         self._covered: dict[int, tuple[int, int]] = {}
 
     def add_record(self, partition: int, record: bytes, sequence: int, size: int) -> None:
-        """Collect any retention boundaries (each log's oldest retained record) in a mutation's audit record.
+        """Collect the retention boundaries that an audit record states, if any.
+
+        A retention boundary names the oldest record that a log must still contain.
 
         Args:
             partition: The partition whose log contains the record.
@@ -96,7 +98,7 @@ class Claims:
     def cover(self, partition: int, size: int, sequence: int) -> None:
         """Record how many of a log's records are covered by signed checkpoints.
 
-        Retention boundaries that are stated in later, unsigned records are ignored.
+        Records after that point are unsigned, so what they state about the removal of old records is ignored.
 
         Args:
             partition: The partition that owns the log.
@@ -108,13 +110,14 @@ class Claims:
     def kept_from(self, partition: int, log_id: str) -> RetentionBoundary:
         """Return the oldest record and checkpoint that a log must contain. Call it after reading all logs.
 
-        The result is the latest trusted retention boundary of that log. A boundary that another partition's
-        log states is always trusted.
+        The result is called the log's retention boundary. Audit records state these boundaries, and the
+        latest one that can be trusted is returned. A boundary is always trusted if it appears in another
+        partition's log.
 
-        A boundary that only the log itself states could be forged. It is trusted only if its transaction is
-        newer than every transaction in the other logs, which happens when an export read those logs first. If
-        it is forged, that is exposed later, when the other logs record the real transaction with the same
-        sequence number.
+        A boundary that appears only in the log itself could be forged. It is trusted only if its transaction
+        is newer than every transaction in the other logs, because those logs may have been exported just
+        before it was committed. Such a forgery would be exposed later, when the other logs record a different
+        transaction with the same sequence number.
 
         Args:
             partition: The partition that owns the log.

@@ -116,8 +116,9 @@ class AuditTrail:
     def checkpoint_to_commit(self, committed_size: int) -> Note | None:
         """Return the newest cosigned checkpoint if it should be committed to the shared store, or None.
 
-        It should be committed if the log has new records, other than the records of earlier checkpoint
-        commits.
+        A checkpoint should be committed if the log has gained records since the last committed checkpoint.
+        Committing a checkpoint adds an audit record itself. Such records do not count as new, or each commit
+        would trigger another.
 
         Args:
             committed_size: The number of records covered by this log's last committed checkpoint.

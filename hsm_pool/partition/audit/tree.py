@@ -91,7 +91,7 @@ class Tree:
         )
 
     def forget(self, size: int) -> None:
-        """Free memory by dropping the nodes that only proofs about the first ``size`` leaves need."""
+        """Free memory by dropping nodes that are needed only for proofs about the first ``size`` leaves."""
         size = self._checked(size)
         for level, nodes in enumerate(self._levels):
             first = _first_remembered(size, level)
@@ -121,7 +121,9 @@ class Tree:
         return tuple(reversed(path))
 
     def consistency_proof(self, old_size: int, size: int | None = None) -> tuple[bytes, ...]:
-        """Return the proof that the tree of old_size is a prefix (RFC 6962, PROOF(m, D[n])).
+        """Return a proof that the tree of ``size`` leaves extends the tree of ``old_size`` leaves.
+
+        RFC 6962 calls this PROOF(m, D[n]).
 
         Raises:
             Forgotten: :meth:`forget` dropped a node that the proof needs.
@@ -168,9 +170,9 @@ class Tree:
 
 
 def _first_remembered(size: int, level: int) -> int:
-    """Return the index of the first node at height ``level`` that must stay in memory.
+    """Return the index of the leftmost Merkle tree node at height ``level`` that must stay in memory.
 
-    Earlier nodes are not needed to append more leaves to a tree of ``size`` leaves.
+    Once the tree has ``size`` leaves, the nodes to its left are no longer needed to append more leaves.
     """
     return (size >> level) - (size >> level & 1)
 

@@ -2,8 +2,9 @@
 
 The records of each log are hashed once, in order, and each checkpoint's root hash must match the Merkle root
 of the records that it covers. Three kinds of checkpoint are checked: the log's own, those that other
-partitions stored when they cosigned, and those saved in backups and ceremony records. The code calls the last
-two kinds anchors. The check is equivalent to verifying a consistency proof between every pair of checkpoints.
+partitions stored when they cosigned, and those saved in backups and ceremony records. A checkpoint that is
+stored outside its own log is called an anchor. The check is equivalent to verifying a consistency proof
+between every pair of checkpoints.
 """
 
 from __future__ import annotations
@@ -282,7 +283,10 @@ class Verifier:
         return found
 
     def _check_missing(self, partition: int, checkpoints: list[Checkpoint], anchors: list[Anchor]) -> None:
-        """Check that the log contains every external checkpoint, except those removed by retention."""
+        """Check that each checkpoint held by a peer or a backup is also in the log's own checkpoint files.
+
+        Checkpoints older than the log's oldest one are skipped, because the size limit may have removed them.
+        """
         shown = {checkpoint.number: checkpoint for checkpoint in checkpoints}
         first = min(shown, default=1)
         for anchor in anchors:
@@ -383,7 +387,10 @@ class Verifier:
         self._claims.cover(partition, report.covered, covered_sequence)
 
     def _check_removals(self) -> None:
-        """Report old records that are missing without a committed removal. Call it after reading all logs."""
+        """Report old records and checkpoints that were deleted without the pool approving their removal.
+
+        Call this after all logs have been read.
+        """
         for log in self._report.logs:
             boundary = self._claims.kept_from(log.partition, log.log_id)
             if log.first_record > boundary.first_record:

@@ -52,7 +52,7 @@ class Witness:
     def cosign(
         self, request: peer_pb2.CosignRequest, partition: int, committed: CheckpointRecord | None = None
     ) -> peer_pb2.CosignResponse:
-        """Cosign another partition's checkpoint if the request proves that it extends the last one seen here.
+        """Cosign another partition's checkpoint if it provably extends the last one cosigned for that log.
 
         If the request's consistency proof starts at a different log size than that last checkpoint, the
         response has no cosignature. It contains the expected size instead, so that the sender can retry.
@@ -116,11 +116,12 @@ class Witness:
 
 
 def _proof_base(known: Checkpoint, committed: CheckpointRecord | None) -> Checkpoint:
-    """Return the checkpoint that the next one must extend, normally the newest one witnessed here.
+    """Return the checkpoint that another partition's next checkpoint must be proved to extend.
 
-    This partition may have been offline for so long that the other partition has removed the records that
-    follow that checkpoint. No consistency proof from it exists then. In that case, return the checkpoint in
-    the pool's shared store (``committed``), which another partition cosigned.
+    Normally this is ``known``, the newest checkpoint of that log that this partition has cosigned. But if
+    this partition was offline for long, the log's owner may have removed the records that follow ``known``,
+    and can no longer prove consistency with it. In that case, return ``committed``: the newer checkpoint in
+    the pool's shared store, which another partition cosigned.
     """
     if committed is None or committed.first_record <= known.size:
         return known
@@ -130,7 +131,7 @@ def _proof_base(known: Checkpoint, committed: CheckpointRecord | None) -> Checkp
 
 def _check_order(known: Checkpoint, new: Checkpoint) -> None:
     if new.number < known.number or (new.number == known.number and new != known):
-        raise CheckpointRefused("the checkpoint does not follow the one that was cosigned before")
+        raise CheckpointRefused("the checkpoint is older than the last cosigned one, or conflicts with it")
     if new.number == known.number + 1 and new.previous != known.digest:
         raise CheckpointRefused(
             "the checkpoint does not contain the digest of the previously cosigned checkpoint"

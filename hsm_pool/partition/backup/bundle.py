@@ -106,7 +106,10 @@ class ContentKey:
 
 
 class Sealer:
-    """Creates one backup. The caller encrypts each part with ``content_key``, then calls :meth:`manifest`."""
+    """Creates one encrypted backup, which consists of parts and a manifest that lists them.
+
+    The caller encrypts each part with ``content_key``, then calls :meth:`manifest`.
+    """
 
     def __init__(
         self, backup_id: str, domain: Domain, backup_private_key: SecretBytes, form: str = FORMAT
@@ -150,7 +153,7 @@ def open_manifest(manifest: bytes, pool_id: str, key_of: KeyOf) -> Manifest:
     Args:
         manifest: The manifest.
         pool_id: The pool id in the security domain.
-        key_of: Looks up the backup key for a generation.
+        key_of: Returns the backup key for a generation (version) of the security domain.
 
     Raises:
         BackupRefused: The manifest is malformed, was changed, or belongs to another security domain.
@@ -218,7 +221,7 @@ def part_digest(part: bytes) -> bytes:
 def seal_key_backup(
     domain: Domain, backup_private_key: SecretBytes, snapshot: Snapshot, plaintext: bytes
 ) -> bytes:
-    """Create the backup of a single key: a manifest with its only part embedded."""
+    """Create the backup of a single key. It has only one part, which is embedded in the manifest."""
     sealer = Sealer(os.urandom(16).hex(), domain, backup_private_key, KEY_FORMAT)
     content = sealer.content_key.seal(0, plaintext)
     return canonical({**sealer.manifest(snapshot, [part_digest(content)]), "content": encode(content)})

@@ -1,4 +1,8 @@
-"""Converts keys, roles and vaults to and from backup parts, re-encrypting key material for each pool."""
+"""Converts keys, roles and vaults to and from the parts of a backup.
+
+Key material is decrypted when a part is created, and is encrypted under the restoring pool's own keys when a
+part is read.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,10 @@ class StoredKey:
 
 @dataclass(frozen=True, slots=True)
 class StoredAccess:
-    """A backup entry other than a key: a principal's roles, a custom role, a vault, or the payment LMKs."""
+    """A backup entry that is not a key.
+
+    It holds a principal's role assignments, a custom role, a vault, or the Payment HSM's local master keys.
+    """
 
     record: AccessRecord | PaymentRecord
 

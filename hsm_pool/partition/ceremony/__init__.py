@@ -1,1 +1,1 @@
-"""Security-domain ceremonies: the short-lived child process and the parent that controls it."""
+"""Security domain ceremonies, each of which runs in a short-lived child process of a partition."""

@@ -109,11 +109,14 @@ class Ceremonies:
             return started.snapshot()
 
     def init_recovery(self, file: bytes = b"") -> Ceremony:
-        """Start a ceremony that unlocks a locked pool or recovers a lost pool's domain in a new pool.
+        """Start a recovery ceremony.
+
+        The ceremony either unlocks a locked pool, or loads a lost pool's security domain into a new pool.
 
         Args:
-            file: The lost pool's security domain file, in the native or Azure format. Pass b"" for a locked
-                pool, which stores its own file, or if a restore blob will supply it.
+            file: The lost pool's security domain file, in the native or Azure format. Pass b"" if the pool is
+                locked, because it already stores its own file. Also pass b"" if the file will be uploaded
+                later as part of an Azure-format restore blob.
 
         Raises:
             InvalidField: The file is not a security domain, or differs from a locked pool's own file.
@@ -251,7 +254,9 @@ class Ceremonies:
             return self._complete_if_ready(attempt, result, requester)
 
     def upload_restore_blob(self, attempt_id: bytes, restore_blob: bytes, requester: Requester) -> Ceremony:
-        """Pass a restore blob in Azure's format to the child process instead of shares.
+        """Complete a recovery with an Azure-format restore blob instead of individual officers' shares.
+
+        The blob is passed to the ceremony's child process.
 
         Raises:
             CeremonyState: The attempt is not in progress or is not a recovery, or its child process died.
@@ -277,7 +282,7 @@ class Ceremonies:
     def _complete_if_ready(
         self, attempt: Attempt, result: ceremony_pb2.SubmitResult, requester: Requester
     ) -> Ceremony:
-        """Run the ceremony's final step if the child has enough shares, and return its status."""
+        """Finish the ceremony if its child process has enough shares, and return the ceremony's status."""
         if result.complete:
             attempt.complete = True
             try:
@@ -354,7 +359,7 @@ def _split_by_format(file: bytes) -> tuple[bytes, bytes]:
 
 
 def _completed(header: record_pb2.PoolHeader) -> Ceremony:
-    """Rebuild the status of a completed activation, to respond to a retried request."""
+    """Rebuild the status of a finished activation ceremony, to return it for a retried request."""
     file = header.security_domain_file
     officers = container.parse(file).officers
     return Ceremony(

@@ -74,7 +74,7 @@ class Ceremony:
 
 @dataclass(slots=True)
 class Attempt:
-    """The mutable state of one ceremony attempt, including its child process."""
+    """The mutable state of one run of a security domain ceremony, including its child process."""
 
     attempt_id: bytes
     purpose: Purpose
@@ -100,7 +100,7 @@ class Attempt:
     """Aborts the attempt when it expires."""
 
     def snapshot(self) -> Ceremony:
-        """Return a snapshot of the attempt's public status."""
+        """Return a snapshot of the ceremony's status, which contains no secrets."""
         return Ceremony(
             self.attempt_id,
             self.purpose,
@@ -122,12 +122,13 @@ class Attempt:
 
 
 class Attempts:
-    """Holds a partition's single active ceremony attempt.
+    """Holds the security domain ceremony that a partition is running. Each run is called an attempt.
 
     Not thread-safe: callers must hold ``lock`` for every method except :meth:`close`.
 
     Args:
-        partition: The partition whose state the attempt depends on and which attests its exchange key.
+        partition: The partition that runs the ceremony. It attests the public key that officers encrypt their
+            shares to.
         lock: The caller's lock, which the expiry timer also acquires.
     """
 
@@ -138,7 +139,7 @@ class Attempts:
         """The active attempt. If it is read without the lock, it may already have ended."""
 
     def close(self) -> None:
-        """Abort the attempt in progress and wait for its timer thread to exit."""
+        """Abort the ceremony in progress and wait for its timer thread to exit."""
         with self._lock:
             timer = self.current.timer if self.current else None
             self.end()
@@ -146,7 +147,7 @@ class Attempts:
             timer.join()
 
     def begin(self, purpose: Purpose, attempt_id: bytes, request: ceremony_pb2.CeremonyRequest) -> Attempt:
-        """Start a child process and a new attempt, which is aborted automatically when it expires.
+        """Start a new ceremony and its child process. The ceremony is aborted automatically when it expires.
 
         Raises:
             InvalidField: The child rejected the officers, the quorum or the file.
@@ -196,7 +197,10 @@ class Attempts:
                 self.end()
 
     def live(self) -> Attempt | None:
-        """Return the attempt in progress, or None. An attempt that cannot continue is aborted first."""
+        """Return the ceremony in progress, or None if there is none.
+
+        A ceremony that can no longer continue is aborted, and the result is then None.
+        """
         attempt = self.current
         stale = attempt and (
             boot_time() > attempt.expires_at
@@ -208,7 +212,7 @@ class Attempts:
         return self.current
 
     def named(self, attempt_id: bytes) -> Attempt:
-        """Return the attempt in progress if it has this ID.
+        """Return the ceremony in progress if its ID is ``attempt_id``.
 
         Raises:
             InvalidField: The ID has the wrong length.
@@ -224,7 +228,7 @@ class Attempts:
         return attempt
 
     def end(self) -> None:
-        """End the attempt in progress by stopping its child process, which destroys the shares."""
+        """End the ceremony in progress by stopping its child process, which destroys the submitted shares."""
         if self.current:
             if self.current.timer:
                 self.current.timer.cancel()

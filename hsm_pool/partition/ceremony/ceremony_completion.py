@@ -1,7 +1,7 @@
 """The final step of a security domain ceremony: applies its result once enough shares are submitted.
 
-Each change to the pool takes effect atomically, in one store transaction (guarantees G1, durability, and G4,
-quorum).
+Each change to the pool takes effect atomically, in one store transaction. This supports guarantee G1
+(durability) and guarantee G4 (quorum).
 """
 
 from __future__ import annotations
@@ -54,7 +54,10 @@ def complete(
 
 
 def _replace(partition: Partition, attempt: Attempt, requester: Requester) -> None:
-    """Commit the new security domain file, unless the stored one or its keys changed during the ceremony."""
+    """Commit the new security domain file that a ceremony created.
+
+    The commit fails if the stored file or the pool's keys changed during the ceremony.
+    """
     header = record_pb2.PoolHeader()
     header.CopyFrom(epochs.active_header(partition))
     header.security_domain_file = attempt.file

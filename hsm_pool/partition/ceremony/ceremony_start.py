@@ -1,8 +1,9 @@
-"""Starts the child process of a ceremony, and handles the case that Python was reinstalled meanwhile.
+"""Starts a ceremony's child process, and detects if Python was reinstalled since the partition started.
 
-A partition keeps running when Python or its virtual environment is reinstalled, but its Landlock rules then
-prevent new children from finding their program. Restarting the partition fixes that. A partition without keys
-restarts itself; for one with keys, the operator must request a restart from the controller.
+A partition keeps running when Python or its virtual environment is reinstalled, but its Landlock sandbox then
+prevents it from starting child processes from the new files. Restarting the partition fixes that. A partition
+that does not hold the pool's keys restarts itself. A partition that holds them may be one of the last to do
+so, so the operator must restart it through the fabric controller, which first checks that this is safe.
 """
 
 from __future__ import annotations

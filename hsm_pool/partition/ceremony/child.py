@@ -2,8 +2,8 @@
 
 A partition runs it as ``python -m hsm_pool.partition.ceremony.child`` and exchanges mhsm.ceremony.v1 frames
 over standard input and output. It cannot open sockets, or files other than Python's own. It exits when its
-command completes or its partition exits (end of input), so the secrets do not outlive the ceremony
-(guarantees G3, key secrecy, and G4, quorum).
+command completes, or when its input ends because the partition has exited. The secrets therefore do not
+outlive the ceremony, which supports guarantee G3 (key secrecy) and guarantee G4 (quorum).
 """
 
 from __future__ import annotations
@@ -114,9 +114,10 @@ class _Ceremony:
             )
 
     def _signed_purpose(self) -> tuple[str, bytes]:
-        """Return the purpose that the officers' submissions must be signed for, and the signed detail.
+        """Return the (purpose, detail) pair that each officer must sign when submitting a share.
 
-        In a share rotation, the detail is a digest of the new officers and quorum. Otherwise it is empty.
+        The purpose is recovery, verification or share rotation. For a share rotation, the detail is a digest
+        of the new officers and quorum. Otherwise the detail is empty.
         """
         if self.new_thumbprints:
             return SHARE_ROTATION, officers_digest(self.new_thumbprints, self._open.new_required)
@@ -194,9 +195,9 @@ class _Ceremony:
         Return the Recovery object that now holds them.
 
         Raises:
-            InvalidFile: The secrets belong to another domain. Or, in a new pool, the supplied file differs
-                from the one that the quorum decrypted: nothing else authenticates it, and its officers might
-                be unable to open it.
+            InvalidFile: The secrets belong to another domain. This is also raised in a new pool if the file
+                that started the ceremony differs from the decrypted ``file``. Such a file cannot be
+                authenticated, and the officers might be unable to open it later.
         """
         recovery = self._recovery
         if recovery is None:
@@ -208,7 +209,10 @@ class _Ceremony:
         return recovery
 
     def _split_among_new_officers(self, opened: Recovery, officer: str) -> ceremony_pb2.SubmitResult:
-        """Split the secret among the new officers. ``officer`` submitted the last share of the old quorum."""
+        """Split the security domain secret into shares for the new officers.
+
+        ``officer`` is the current officer whose share completed the quorum.
+        """
         certificates, required = self._new_officers, self._open.new_required
         self.file, self._recovery = opened.next_phase(certificates, required)
         self.azure_file = azure_domain.make(opened.opened(), self.file, certificates, required)
@@ -236,9 +240,10 @@ class _Ceremony:
 def _require_own(pool_keys: bytes, recovery: Recovery) -> None:
     """Reject pool keys that were not encrypted by a partition of this security domain.
 
-    An attacker can encrypt known keys to the public recovery key and write them to the store. But only the
-    partitions have the domain's backup key, and they encrypt it together with the pool keys, so its presence
-    proves who wrote them (guarantees G3, key secrecy, and G6, tamper detection).
+    The recovery key is public, so an attacker could encrypt keys of their own choice to it and write them to
+    the store. Genuine pool keys are always encrypted together with the domain's backup key, which an attacker
+    does not have. Finding the backup key therefore proves that a partition wrote them. This check keeps keys
+    secret (guarantee G3) and detects tampering (G6).
 
     Raises:
         InvalidFile: The pool keys do not contain the domain's backup key.

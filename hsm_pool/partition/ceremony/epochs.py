@@ -1,8 +1,9 @@
-"""Rotation of the key-encryption key, alone or with a new generation of the security domain.
+"""Rotates the pool's key-encryption key, and optionally replaces the security domain at the same time.
 
 The new key is first proposed in a committed transaction. The other partitions fetch it over the attested peer
-channel and acknowledge it. Only then does one transaction activate it, together with a pool header that holds
-it encrypted to the security domain. A crash before that leaves the old key active.
+channel and acknowledge it. Only then does a second transaction activate the key. That transaction also writes
+a new pool header, the etcd record that holds the pool's keys encrypted to the security domain. A crash before
+that transaction leaves the old key active.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class NewDomain:
 
 
 def begin(partition: Partition, new: NewDomain, operation: Operation, *, unconfirmed: bool = False) -> None:
-    """Generate a new pool's keys and commit its first transaction under a security domain.
+    """Generate a new pool's keys, encrypt them to a security domain, and commit the first transaction.
 
     Args:
         partition: A partition of a pool that has no keys yet.
@@ -117,7 +118,10 @@ def rotate(
 
 
 def sealed(domain: SecurityDomainFile, keys: PoolKeys, epoch: int) -> record_pb2.SealedEpoch:
-    """Encrypt the pool's keys to the security domain's recovery key with HPKE, with ``epoch`` as active."""
+    """Encrypt the pool's keys to the security domain's public recovery key, using HPKE.
+
+    The encrypted copy marks the key-encryption key with version number ``epoch`` as the active one.
+    """
     plaintext = keys.at_epoch(epoch).export().reveal()
     return record_pb2.SealedEpoch(
         epoch=epoch,
@@ -128,7 +132,9 @@ def sealed(domain: SecurityDomainFile, keys: PoolKeys, epoch: int) -> record_pb2
 
 
 def active_header(partition: Partition) -> record_pb2.PoolHeader:
-    """Return the header of an active pool whose keys this partition holds.
+    """Return the pool header, which holds the security domain file and the encrypted pool keys.
+
+    The pool must be active, and this partition must hold its keys.
 
     Raises:
         MHSMError: The pool is not activated or is locked; the error says which.
@@ -147,7 +153,9 @@ def commit_header(
     requester: Requester,
     deadline: Deadline,
 ) -> None:
-    """Commit a new pool header (security domain file and keys); wait until the partition's status has it.
+    """Commit a new pool header, and wait until this partition's status reflects it.
+
+    The pool header is the etcd record that holds the security domain file and the encrypted pool keys.
 
     Raises:
         CeremonyState: The pool changed concurrently. The status shows the header that was committed instead.
@@ -167,7 +175,7 @@ def commit_header(
 
 
 def _await_holders(serving: Serving, epoch: int) -> None:
-    """Wait until all serving partitions, and at least two, hold the proposed key-encryption key."""
+    """Wait until at least two partitions are serving and all of them hold the proposed key-encryption key."""
     replica = serving.replica
 
     def held() -> bool:

@@ -6,10 +6,12 @@
     retry        the same request returns the same file; a different one creates a new generation
     first poll   the header is confirmed ──► the pool is active; downloads can no longer replace it
 
-The Azure CLI (az) cannot prove that each officer can decrypt their share, so polling the status counts as
-confirmation that the caller has the file (guarantee G4, quorum). Until then, the response may have been lost.
-All state is in the pool header in etcd, and the partitions get the keys from each other, so any partition may
-crash and any may handle the next request.
+The Azure CLI (az) cannot prove that each officer can decrypt their share. Instead, the first status poll is
+taken as confirmation that the caller has received the file (guarantee G4, quorum). The pool stays inactive
+until that poll, because the response with the file may have been lost.
+
+All state is stored in the pool header in etcd, and the partitions get the keys from each other. Any partition
+may therefore crash, and any partition may handle the next request.
 
 Source: Azure Managed HSM security domain REST API. The polling behavior is that of az.
 """
@@ -134,7 +136,10 @@ class UnverifiedDownload:
         return False
 
     def _header(self, status: Status) -> record_pb2.PoolHeader | None:
-        """Return the pool header: verified if this partition has the pool's keys, else unverified."""
+        """Return the pool header, which holds the security domain file.
+
+        The header is verified if this partition has the pool's keys. Otherwise it is returned unverified.
+        """
         return status.header if status.holding_keys() else self._partition.activation.stored_header()
 
     def _create_first(
@@ -161,8 +166,8 @@ class UnverifiedDownload:
     ) -> None:
         """Replace a security domain whose download has not been confirmed with a newly generated one.
 
-        The commit requires the header to be unchanged, so it fails if a status poll confirms the old download
-        first.
+        A status poll confirms a download. If a poll confirms the old download before the replacement is
+        committed, the commit fails and the old security domain stays.
         """
         new = self._create_domain(header.generation + 1, certificates_der, required, digest)
         old_header_digest = pool_header.digest(header)
@@ -171,7 +176,10 @@ class UnverifiedDownload:
     def _create_domain(
         self, generation: int, certificates_der: Sequence[bytes], required: int, digest: bytes
     ) -> epochs.NewDomain:
-        """Create a security domain in a child process, which reveals no secret except the backup key."""
+        """Create a security domain in a child process.
+
+        The only secret that the child returns is the backup key.
+        """
         create = ceremony_pb2.CreateCommand(
             pool_id=self._partition.settings.pool_id,
             generation=generation,
@@ -190,7 +198,7 @@ class UnverifiedDownload:
         )
 
     def _await_holders(self, deadline: Deadline) -> None:
-        """Wait until a second partition holds the keys, so that any one partition may crash."""
+        """Wait until a second partition holds the pool's keys, so that one crash cannot lose them."""
         status = self._partition.status
         serving = status.holding_keys()
         if serving is None:
@@ -203,8 +211,9 @@ class UnverifiedDownload:
 def _missing_keys_error(status: Status) -> MHSMError:
     """Return the error for a download request that reaches a partition without the pool's keys.
 
-    The stored header cannot be trusted without the keys. An attacker who controls the store could have
-    planted their own domain, and the administrator would then unlock the pool with it (guarantee G4, quorum).
+    Without the keys, the partition cannot verify the security domain that is stored in etcd, so it must not
+    return it. An attacker who controls etcd could have planted their own security domain there, and the
+    administrator would then unlock the pool with it. That would break guarantee G4 (quorum).
     """
     if status.state is PartitionState.PROVISIONED:
         return CommitUnknown("this partition has not received the pool's keys yet; retry the request")

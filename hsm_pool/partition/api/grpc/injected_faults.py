@@ -9,7 +9,7 @@ from hsm_pool.partition.core.model import Fault
 
 
 def resource_of(request: Any) -> str:
-    """Return the target of a request message, in the form that the fault injector expects."""
+    """Return the path of the object that a request targets, so that injected faults can be matched to it."""
     name: str = getattr(getattr(request, "issuer", request), "name", "")
     if "/" in name:
         return name

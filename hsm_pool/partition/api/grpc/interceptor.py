@@ -31,7 +31,10 @@ from hsm_pool.partition.services.testing.fault_injector import FaultInjector
 
 @dataclass(slots=True, eq=False)
 class GrpcCall(Call):
-    """The call object that the handlers of unary methods receive instead of the servicer context."""
+    """The argument that a unary gRPC handler receives in place of gRPC's servicer context.
+
+    It holds the caller's identity, the audit record and the deadline, as well as the servicer context.
+    """
 
     context: grpc.ServicerContext
 
@@ -40,7 +43,8 @@ class GrpcCall(Call):
 class _UnaryCall:
     """The gRPC-specific steps of a unary call.
 
-    It reads the request, runs the handler, and counts the response against the limit on unread bytes.
+    This class reads the request and runs the handler. It then counts the size of the response against the
+    limit on response data that clients have not read yet.
     """
 
     reader: RequestReader
@@ -80,12 +84,13 @@ class PipelineInterceptor(grpc.ServerInterceptor):
     """Authenticates the calls of one listener, and passes them to the pipeline.
 
     Args:
-        pipeline: Authorizes, admits and audits the calls.
+        pipeline: Authorizes, queues and audits the calls.
         identify: Authenticates the caller.
         observer: Records metrics and traces.
         reader: Reads the requests of unary calls.
         responses: Limits the memory used by responses that clients have not read yet.
-        rate_limit: Gets the caller and the method before the pipeline does, and raises to reject the call.
+        rate_limit: Called with the caller and the method before the pipeline runs. It raises an exception to
+            reject the call.
         bare_errors: Whether errors carry only their status code.
         faults: Applies injected faults; None except on the client listeners of a testing pool.
         call_streams: Serves StreamCalls; None except on the client listeners.
@@ -186,7 +191,11 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         return subscribe
 
     def _stream(self, handle: Any, parse: Any, method: str) -> Any:
-        """Wrap a stateless handler that yields one response per request. It is called for each message."""
+        """Wrap a streaming handler that yields one response for each request message.
+
+        The wrapper calls the handler separately for each message, so the handler must keep no state between
+        messages.
+        """
 
         def run(data: bytes, observed: Observation, call: Call) -> Any:
             (response,) = handle(iter((parse_request(data, parse),)), call)

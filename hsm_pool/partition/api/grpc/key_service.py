@@ -48,7 +48,7 @@ class KeyService:
         new = _new_version(call, request)
         form = request.material.WhichOneof("form")
         if form is None:
-            raise InvalidField("material is missing", field="material")
+            raise InvalidField("the 'material' field must contain the key to import", field="material")
         data: bytes = getattr(request.material, form)
         mutation = _mutation(call, request, keys_pb2.ImportKeyResponse)
         return self._creation.import_key(call, new, _FORMS[form], data, mutation)
@@ -189,7 +189,11 @@ def _new_version(call: Call, request: keys_pb2.CreateKeyRequest | keys_pb2.Impor
 
 
 def _mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
-    """Build a mutation request whose response is empty or holds a key, a deleted key or a policy."""
+    """Wrap a gRPC request that changes a key, so that the key service can commit it idempotently.
+
+    ``response`` is the type of the response message, which is empty or holds a key, a deleted key or a
+    policy.
+    """
     return convert.mutation(call, request, response, lambda reply: key_response(reply, response))
 
 

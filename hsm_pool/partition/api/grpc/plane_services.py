@@ -90,8 +90,8 @@ class PoolService:
 class PeerService:
     """The gRPC service that partitions call on each other.
 
-    It sends the pool's keys to an attested peer, cosigns the peers' audit logs, and shares the state of the
-    Azure compatibility rules.
+    A partition uses it to get the pool's keys from a peer after proving its identity with attestation, to
+    have its audit log cosigned, and to share the state of the checks for Azure compatibility.
     """
 
     def __init__(self, partition: Partition, compatibility: Compatibility) -> None:
@@ -160,8 +160,8 @@ class PeerService:
 class NodeService:
     """The gRPC service for node agents, each of which supervises one partition's process.
 
-    An agent can report that its partition's process exited, and ask whether the pool has admitted a
-    replacement for that partition. It cannot do either for another partition.
+    An agent can report that its partition's process exited, and ask whether the pool has approved a
+    replacement for that partition. An agent can make these calls only about the partition that it supervises.
     """
 
     def __init__(self, partition: Partition) -> None:
@@ -169,7 +169,7 @@ class NodeService:
         self._waits = AdmissionWaits(self._ready_admission)
 
     def close(self) -> None:
-        """End the GetAdmission long polls that are waiting, so that the server can stop."""
+        """End all waiting GetAdmission calls (long polls from node agents), so that the server can stop."""
         self._waits.close()
 
     def NotifyExit(self, request: node_pb2.NotifyExitRequest, call: GrpcCall) -> node_pb2.NotifyExitResponse:
@@ -207,7 +207,7 @@ class HealthService:
     """The standard gRPC health service (grpc.health.v1).
 
     SERVING means that this partition has the pool's keys, holds the lease that allows it to serve reads, and
-    is not draining.
+    is not being taken out of service (drained).
 
     All services of a partition share one status, so the service name of a request is ignored.
     """
@@ -253,7 +253,9 @@ class HealthService:
 
 
 class WatchNeedsToken(grpc.ServerInterceptor):
-    """Returns UNIMPLEMENTED for a health Watch without a token on the port that uses bearer tokens.
+    """An interceptor that returns UNIMPLEMENTED for a health Watch call that has no bearer token.
+
+    It is used only on the port where clients authenticate with bearer tokens.
 
     The gRPC client library opens the Watch stream itself, so the stream lacks the bearer token that the
     application adds to its own calls. UNIMPLEMENTED makes the library turn health checking off; after any

@@ -1,8 +1,9 @@
 """Reads the request of a unary call after authentication and with a timeout.
 
 A synchronous gRPC server assigns a thread to a call when the headers arrive, and then waits for the message
-indefinitely. Unary methods are therefore registered as client-streaming, which is identical on the wire: the
-handler starts immediately and reads the message itself.
+indefinitely. To avoid that wait, unary methods are registered as client-streaming methods, which look the
+same on the wire. The handler of a streaming method starts immediately, so it can authenticate the caller
+first and then read the message with a timeout.
 """
 
 from __future__ import annotations
@@ -24,7 +25,9 @@ from mhsm.crypto.v1 import crypto_pb2
 
 
 class RequestReader:
-    """Reads the requests of one listener's calls. Thread-safe. :meth:`close` ends its thread.
+    """Reads the request message of each gRPC call on one listener.
+
+    The class is thread-safe. Call :meth:`close` to stop its background thread.
 
     Concurrent reads are limited in total and per principal, so a caller that withholds its requests blocks
     only its own calls.
@@ -98,7 +101,10 @@ def _decrypts(data: bytes, parse: Callable[[bytes], Any]) -> bool:
 
 
 def _check_lists(request: Message) -> None:
-    """Apply the limits of ``request_bounds`` to the repeated fields and maps of a request."""
+    """Check that the repeated fields and maps of a request do not have too many items.
+
+    The limits are defined in the ``request_bounds`` module.
+    """
     messages, values = [request], 0
     while messages:
         for field, value in messages.pop().ListFields():
@@ -114,7 +120,10 @@ def _check_lists(request: Message) -> None:
 
 @cache
 def _may_hold_lists(kind: Descriptor) -> bool:
-    """Return whether a message type can contain repeated fields. Batch items and map entries cannot."""
+    """Return whether a protobuf message type could contain repeated fields, directly or in nested messages.
+
+    The result is False for map entries, and for types with only single scalar fields, such as batch items.
+    """
     return not kind.GetOptions().map_entry and any(
         field.is_repeated or field.message_type for field in kind.fields
     )

@@ -1,8 +1,8 @@
 """Limits the memory used by responses that clients have not read yet.
 
-Admission control counts a call only until its handler returns. gRPC then buffers the response until the
-client reads it, and this module counts those bytes. A caller with too many unread bytes is rejected until it
-reads them or disconnects.
+The limit on concurrent calls covers a call only until its handler returns. After that, gRPC buffers the
+response until the client reads it, so this module counts those bytes. If a caller has too many unread bytes,
+its new calls are rejected until it reads its responses or disconnects.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from hsm_pool.partition.api.grpc.quotas import Quotas
 
 
 class UnreadResponses:
-    """Tracks one listener's large unread responses. Thread-safe; :meth:`close` stops its thread."""
+    """Tracks the large responses on one gRPC listener that clients have not finished reading.
+
+    The class is thread-safe. Call :meth:`close` to stop its background thread.
+    """
 
     def __init__(
         self,
@@ -42,7 +45,10 @@ class UnreadResponses:
             )
 
     def hold(self, principal: str, response: Any, context: grpc.ServicerContext) -> None:
-        """Count a response until its call ends, and cancel the call if the client is too slow to read."""
+        """Count a large response against the limit on unread bytes until its call ends.
+
+        The call is cancelled if the client takes too long to read the response.
+        """
         size = 0 if response is None else response.ByteSize()  # a subscription sends its responses later
         if size < limits.UNREAD_BYTES_COUNTED:
             return

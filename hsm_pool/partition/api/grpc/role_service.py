@@ -67,7 +67,8 @@ class RoleService:
         if request.HasField("conditional_role"):
             if role or not request.conditional_role.condition:
                 raise InvalidField(
-                    "conditional_role must have a condition, and role_definition_id must then be empty",
+                    "if 'conditional_role' is set, it must have a condition, "
+                    "and 'role_definition_id' must be empty",
                     field="conditional_role",
                 )
             role, condition = request.conditional_role.role_definition_id, request.conditional_role.condition
@@ -98,7 +99,10 @@ class RoleService:
 
 
 def _mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
-    """Build a mutation request whose response contains a role definition or a role assignment."""
+    """Wrap a gRPC request that changes a role, so that the role service can commit it idempotently.
+
+    ``response`` is the type of the response message, which holds a role definition or a role assignment.
+    """
 
     def render(reply: Reply) -> R:
         fields: dict[str, Message] = {}

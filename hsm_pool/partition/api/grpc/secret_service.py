@@ -140,7 +140,10 @@ def _secret(call: Call, name: str, *, version_allowed: bool = True) -> KeyRefere
 
 
 def _mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
-    """Build a mutation request whose response is empty or holds a secret or a deleted secret."""
+    """Wrap a gRPC request that changes a secret, so that the secret service can commit it idempotently.
+
+    ``response`` is the type of the response message, which is empty or holds a secret or a deleted secret.
+    """
 
     def render(reply: Reply) -> R:
         fields: dict[str, Message] = {}

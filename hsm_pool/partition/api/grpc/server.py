@@ -1,8 +1,10 @@
 """A partition's gRPC listeners: one for each kind of caller, each with its own CA.
 
-The kinds, called planes, are clients, peer partitions, the fabric controller and node agents. If bearer
-tokens are configured, clients have a second listener that does not request client certificates, because gRPC
-cannot make them optional.
+There are four kinds of caller: clients, peer partitions, the fabric controller and node agents. The code
+calls the listener for each kind a "plane".
+
+If bearer tokens are configured, clients get a second listener, which does not request client certificates. A
+separate listener is needed because gRPC cannot make client certificates optional.
 """
 
 from __future__ import annotations

@@ -93,7 +93,10 @@ class VaultService:
 
 
 def _mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
-    """Build a mutation request whose response is empty or contains a vault."""
+    """Wrap a gRPC request that changes a vault, so that the vault service can commit it idempotently.
+
+    ``response`` is the type of the response message, which is empty or holds a vault.
+    """
 
     def render(reply: Reply) -> R:
         has_vault_field = "vault" in response.DESCRIPTOR.fields_by_name

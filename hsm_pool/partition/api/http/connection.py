@@ -189,7 +189,7 @@ class Connection(asyncio.Protocol):
         self._target += url
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Count a header against the size limit and store it if it is needed."""
+        """Count a header against the size limit, and store it if it is one that the server uses."""
         self._head_bytes += len(name) + len(value)
         if self._past_head:  # trailers are ignored
             self._check_head_size(0)
@@ -309,7 +309,10 @@ class Connection(asyncio.Protocol):
             self._transport.close()
 
     def _resume(self) -> None:
-        """Resume reading only once all pipelined requests are handled, so that the queue cannot grow."""
+        """Resume reading from the socket, but only if all pipelined requests have been handled.
+
+        Waiting until then keeps the queue of requests from growing without limit.
+        """
         if not self._requests:
             self._paused = False
             self._transport.resume_reading()

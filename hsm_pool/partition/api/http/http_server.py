@@ -203,8 +203,9 @@ class HttpServer:
     def _sweep(self) -> None:
         """Run periodic maintenance on the event loop.
 
-        It closes timed-out connections, clears the set of URLs whose requests go straight to a worker thread,
-        and starts or stops listening on the port that all partitions share.
+        It closes timed-out connections, and starts or stops listening on the port that all partitions share.
+        It also forgets which URLs were recently too slow for the event loop, so that requests for them are no
+        longer sent straight to a worker thread.
         """
         self._loop.call_later(_SWEEP_SECONDS, self._sweep)
         self._slow_targets.clear()

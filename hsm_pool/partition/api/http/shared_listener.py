@@ -43,10 +43,11 @@ class SharedListener:
     def refresh(self) -> None:
         """Start or stop listening, according to whether this partition should accept connections.
 
-        The socket outlives partition processes, so its state may differ from what this object last set. It
-        may already be listening, with clients that have been queued since the previous partition process
-        exited. It may also have been stopped by the process that created it, which does that if this
-        partition leaves queued clients waiting.
+        Another process creates the socket and keeps it open across partition restarts, so the socket's state
+        may differ from what this object last set. For example, the socket may already be listening, with
+        clients that have been queued since the previous partition process exited. The process that created
+        the socket may also have stopped it from listening, because this partition left queued clients
+        waiting.
         """
         if not self._should_accept():
             if self._accepting:

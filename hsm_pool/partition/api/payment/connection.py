@@ -33,7 +33,7 @@ class Connection(asyncio.Protocol):
 
     Args:
         server: The listener.
-        identify: Returns the caller for the URI names of a client certificate.
+        identify: Returns the caller's identity, given the URI names in its client certificate.
         header_bytes: The length of the message header.
     """
 
@@ -102,8 +102,8 @@ class Connection(asyncio.Protocol):
     def next_request(self) -> bytes | None:
         """Remove the next request from the buffer and return it.
 
-        Return None if it is incomplete, an earlier request is still running, or the host is not reading
-        responses.
+        Return None if the request is incomplete, an earlier request is still running, or the host is not
+        reading responses.
         """
         if self.busy or not self._writable or not self._has_request():
             return None

@@ -1,4 +1,4 @@
-"""Runs host commands through the request pipeline, and converts its errors to the protocol's codes."""
+"""Runs payShield host commands through the request pipeline, and converts errors to payShield error codes."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ _INLINE: Final = Deadline(math.inf, inline=True)
 
 
 class Host(NamedTuple):
-    """An authenticated host and its IP address."""
+    """An authenticated payShield host application and its IP address."""
 
     caller: Caller
     address: str
 
 
 class Response(NamedTuple):
-    """A response frame, including its length."""
+    """The response to a host command, as the bytes to send, including the length prefix."""
 
     frame: bytes
     closes: bool = False
@@ -51,7 +51,8 @@ class HostDispatcher:
     def handle(self, host: Host, request: bytes, *, inline: bool = False) -> Response:
         """Run a host command and return its response. ``request`` includes the message header.
 
-        Inline calls must all use one thread, and their responses must not be sent before :meth:`flush_audit`.
+        If ``inline`` is true, the command runs only if it would not block. All such calls must come from the
+        same thread, and the caller must call :meth:`flush_audit` before it sends their responses.
 
         Raises:
             WouldBlock: ``inline`` is set and the command would block.
@@ -80,7 +81,10 @@ class HostDispatcher:
         return response
 
     def flush_audit(self) -> bool:
-        """Write the audit records of the inline commands. Return whether their responses may be sent."""
+        """Write the audit records of the commands that were handled with ``inline=True``.
+
+        Return whether the responses to those commands may be sent.
+        """
         try:
             self._pipeline.flush(self._audit_batch)
         except AuditUnavailable:
@@ -88,7 +92,7 @@ class HostDispatcher:
         return True
 
     def unavailable(self, request: bytes) -> Response:
-        """Return the response that replaces one whose audit record could not be written."""
+        """Return the error response to send if the audit record of ``request`` could not be written."""
         return Response(self._error(request, Code.UNAVAILABLE), closes=True)
 
     def _error(self, request: bytes, code: Code) -> bytes:

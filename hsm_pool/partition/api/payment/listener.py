@@ -32,7 +32,7 @@ _BATCH_MAX: Final = 32
 
 
 class HostListener:
-    """Serves hosts on the partition's own port and on the ports that all partitions share.
+    """Serves payShield host applications on the partition's own port and on ports shared by all partitions.
 
     Each partition binds a shared port with SO_REUSEPORT and listens only while it can serve, so the kernel
     sends a reconnecting host to a partition that works.
@@ -90,7 +90,10 @@ class HostListener:
         self._thread.start()
 
     def close(self) -> None:
-        """Stop listening and close all connections. Hosts retry what was in progress on another partition."""
+        """Stop listening and close all connections.
+
+        Host applications then retry their unfinished commands on another partition.
+        """
         if self._thread.is_alive():
             asyncio.run_coroutine_threadsafe(self._end(), self._loop).result()
             self._loop.call_soon_threadsafe(self._loop.stop)
@@ -101,7 +104,10 @@ class HostListener:
             listener.close()
 
     def schedule(self, connection: Connection) -> None:
-        """Handle a connection's requests in the next iteration of the event loop, in one audit batch."""
+        """Schedule a connection's buffered requests for the next iteration of the event loop.
+
+        The audit records of all requests handled in that iteration are written in one batch.
+        """
         if not self._scheduled:
             self._loop.call_soon(self._handle_scheduled)
         self._scheduled[connection] = None

@@ -95,7 +95,10 @@ class RestCall:
 
     @property
     def path(self) -> str:
-        """The decoded path without empty segments; literal segments are spelled as in the route."""
+        """The request's URL path, percent-decoded and without empty segments.
+
+        The fixed segments, such as ``keys``, use the letter case of the route's template, not of the request.
+        """
         if not self._route_path:
             return "/" + "/".join(self.http.parts)
         segments = self._route_path.split("/")
@@ -134,7 +137,9 @@ class RestCall:
         return self.call.key(self.names["name"], self.names.get("version", ""), kind=kind)
 
     def mutation(self, render: Callable[[Reply], Mapping[str, Any]]) -> Request[Mapping[str, Any]]:
-        """Build a mutation request whose JSON response is produced by ``render``.
+        """Wrap this REST request so that a service can commit it as a write.
+
+        ``render`` converts the result of the write to the JSON response.
 
         Azure requests carry no idempotency key, so a retry counts as a new request.
         """
@@ -172,7 +177,9 @@ class RestCall:
         return size or limits.PAGE_SIZE_MAX
 
     def position(self) -> str:
-        """Decode ``$skiptoken`` to the position after which the page starts; "" for the first page.
+        """Decode the ``$skiptoken`` parameter, which identifies the last item of the previous page.
+
+        Return "" if the request asks for the first page.
 
         Raises:
             InvalidField: The token is malformed.
@@ -186,7 +193,11 @@ class RestCall:
         return "" if position == FIRST_PAGE else position
 
     def page(self, path: str, items: Sequence[Mapping[str, Any]], last: str) -> Response:
-        """Build a list response. If more items follow, ``nextLink`` repeats the query for the next page."""
+        """Build one page of a list response.
+
+        If more items follow, the page's ``nextLink`` is a URL that requests the next page with the same
+        query.
+        """
         if not last:
             return Response({"value": items, "nextLink": None} if self.call.vault else {"value": items})
         query = self.http.parameters
@@ -211,7 +222,9 @@ class RestCall:
         return JsonFields(spelling.normalize(request_schema.checked(body, schema) if schema else body))
 
     def body(self) -> dict[str, Any]:
-        """Return the JSON object of the request as it was sent. Routes use :meth:`fields`.
+        """Parse the request body as a JSON object, keeping its field names exactly as they were sent.
+
+        Route handlers should use :meth:`fields` instead, which ignores the letter case of field names.
 
         Raises:
             InvalidField: The body is not a JSON object or exceeds the limits of ``request_bounds``.

@@ -142,7 +142,7 @@ def operation(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
 
 
 def as_in_progress(document: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a CertificateOperation as it would be before the operation completed."""
+    """Return a copy of a completed CertificateOperation that shows it as still in progress."""
     fields = {name: value for name, value in document.items() if name != "target"}
     return {"status_details": _PENDING_DETAILS, **fields, "status": "inProgress"}
 

@@ -106,7 +106,9 @@ class CertificateRoutes(ObjectRoutes):
         body = request.fields(schemas.CERTIFICATE)
         value, password = body.string("value"), body.string("pwd")
         if not value:
-            raise InvalidField("value is missing", field="value")
+            raise InvalidField(
+                "the 'value' field is missing: it must contain the certificate to import", field="value"
+            )
         mutation = self._mutation(request)
         options = documents.parse_request(body)
         found = self._certificates.import_certificate(
@@ -118,7 +120,9 @@ class CertificateRoutes(ObjectRoutes):
         body = request.fields(schemas.MERGE)
         x5c = body.strings("x5c") or []
         if not x5c:
-            raise InvalidField("x5c is missing", field="x5c")
+            raise InvalidField(
+                "the 'x5c' field is missing: it must contain the certificate chain to merge", field="x5c"
+            )
         merged = self._certificates.merge(
             request.call, self._named(request), x5c, documents.parse_request(body), self._mutation(request)
         )
@@ -210,7 +214,7 @@ class CertificateRoutes(ObjectRoutes):
     def _delete_from_vault(
         self, request: RestCall, change: UpdateVault, describe: Callable[[RestCall, VaultRecord], Document]
     ) -> Response:
-        """Delete the contacts or an issuer, and respond with exactly what was deleted."""
+        """Delete a vault's certificate contacts or one of its issuers, and return the deleted data."""
         deleted: Document = {}
 
         def prepare(vault: VaultRecord) -> UpdateVault:

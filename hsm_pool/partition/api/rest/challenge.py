@@ -17,9 +17,11 @@ class Challenge:
     """Builds a partition's WWW-Authenticate challenges.
 
     Azure clients send their token only if the server's host name is a subdomain of the challenge's
-    ``resource``. With an external token issuer such as Entra ID, the resource is fixed for each service. The
-    pool's built-in issuer accepts any resource, so the challenge uses the request's host name without its
-    first label. The clients' check then passes and need not be disabled.
+    ``resource``. With an external token issuer such as Entra ID, the resource is fixed for each service.
+
+    The pool's built-in issuer accepts any resource. With that issuer, the challenge names the parent domain
+    of the request's host as the resource. The client's subdomain check then passes, so users do not have to
+    disable it.
 
     Args:
         authority: The URL of the token issuer.

@@ -1,7 +1,7 @@
 """Authenticates and routes REST requests, runs them through the pipeline and converts errors to responses.
 
-Each route names an entry in the operations table, which sets the permissions that it requires, the admission
-queue in which it waits, and its name in the audit log.
+Each route refers to an entry in the operations table. That entry defines the permissions that the operation
+requires, the queue in which its requests wait under load, and its name in the audit log.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class RestDispatcher:
     """Handles the REST requests of one partition. Thread-safe.
 
     Args:
-        pipeline: Authorizes, admits and audits requests.
+        pipeline: Authorizes, queues and audits requests.
         observer: Records metrics and traces.
         authenticator: Identifies callers by their bearer tokens.
         challenge: Returns the WWW-Authenticate value for a Host header.
@@ -140,7 +140,8 @@ class RestDispatcher:
         """Write the audit records of the requests handled with ``inline=True``, in one batch for speed.
 
         Returns:
-            None on success. If the write fails, the error to send instead of each of their responses.
+            None on success. If the write fails, the error response that must be sent in place of each
+            request's own response.
         """
         try:
             self._pipeline.flush(self._audit_batch)
@@ -184,7 +185,10 @@ class RestDispatcher:
 
 
 def _router(routes: Sequence[Route]) -> Router[Route]:
-    """Return a router that also serves HEAD for each safe GET; the connection omits the body."""
+    """Return a router for ``routes``, with an added HEAD route for each GET route that changes no state.
+
+    A HEAD request runs the GET handler, and the HTTP connection omits the response body.
+    """
     safe = [route for route in routes if route.method == "GET" and not route.get_changes_state]
     return Router([*routes, *(replace(route, method="HEAD") for route in safe)])
 

@@ -30,12 +30,12 @@ _CODE_BY_REASON: Final = {
 
 
 def status_of(error: MHSMError, *, in_vault: bool = False) -> int:
-    """Return the HTTP status of a typed error."""
+    """Return the HTTP status code for an MHSMError."""
     return http_status(error.code, error.reason, in_vault=in_vault)
 
 
 def body_of(error: MHSMError, correlation_id: str) -> dict[str, object]:
-    """Build the JSON error body for a typed error.
+    """Build the JSON error body for an MHSMError.
 
     If no Azure error code is known for the error, the code is derived from its ``reason``.
     """
@@ -43,7 +43,7 @@ def body_of(error: MHSMError, correlation_id: str) -> dict[str, object]:
 
 
 def code_of_error(error: MHSMError) -> str:
-    """Return the Azure error code for a typed error."""
+    """Return the Azure error code for an MHSMError."""
     if isinstance(error, RoleAssignmentExists) and vault_of_scope(error.metadata.get("scope", "")):
         return "RoleAssignmentExists"  # Resource Manager's code; only it assigns roles at vaults
     return _CODE_BY_REASON.get(error.reason) or _CODE.get(error.code) or code_of(error.reason)

@@ -1,4 +1,4 @@
-"""The REST responses of injected faults."""
+"""Builds the REST responses for faults that a test has injected into the pool."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from hsm_pool.partition.audit.record import Operation
 
 
 def resource_of(request: HttpRequest, vault: str, names: Mapping[str, str]) -> str:
-    """Return the target of a routed request, in the form that the fault injector expects."""
+    """Return the path of the object that a request targets, so that injected faults can be matched to it."""
     path = f"{request.parts[0].lower().removeprefix('deleted')}/{names.get('name', '')}"
     return f"vaults/{vault}/{path}" if vault else path
 

@@ -60,7 +60,10 @@ def curve(body: JsonFields, key_type: KeyType) -> Curve:
 
 
 def size_bits(body: JsonFields, key_type: KeyType) -> int:
-    """Return the size of the key to create. For key type AKP (Algorithm Key Pair), ``alg`` sets it."""
+    """Return the size in bits of the key to create.
+
+    For the key type AKP (Algorithm Key Pair), the size is derived from the request's ``alg`` field.
+    """
     if key_type is KeyType.AKP and body.string("alg"):
         return azure_fields.akp_size_bits(body.string("alg"))
     size = body.number("key_size")
@@ -150,7 +153,7 @@ def key_url(request: RestCall, version: ObjectVersion) -> str:
 
 
 def release_format(request: RestCall) -> ReleaseFormat:
-    """Return the API version and key identifiers to use in a signed key release."""
+    """Return the details that a signed key release response needs: the API version and a key URL builder."""
     return ReleaseFormat(request.api_version, lambda version: key_url(request, version))
 
 
@@ -226,7 +229,7 @@ def rotation_policy(body: JsonFields, *, in_vault: bool) -> RotationPolicy:
 def rotation_policy_document(
     request: RestCall, object_id: ObjectId, policy: RotationPolicy | None
 ) -> dict[str, Any]:
-    """Build the KeyRotationPolicy JSON. A key without a policy gets one that never rotates."""
+    """Build the KeyRotationPolicy JSON. If ``policy`` is None, describe a policy that never rotates."""
     policy = policy or RotationPolicy()
     notify = policy.notify_before_expiry or (request.call.vault and _NOTIFY_BEFORE_EXPIRY)
     triggers = (

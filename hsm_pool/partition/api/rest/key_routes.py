@@ -110,7 +110,7 @@ class KeyRoutes(ObjectRoutes):
         documents.reject_external_key(body)
         key = body.nested("key")
         if not key.value:
-            raise InvalidField("key is missing", field="key")
+            raise InvalidField("the 'key' field is missing: it must contain the key to import", field="key")
         blob = key.base64url("key_hsm")
         form, material = (
             (key_creation.Form.KEY_TRANSFER_BLOB, blob) if blob else key_creation.material_of_jwk(key.value)

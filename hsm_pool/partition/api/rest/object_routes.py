@@ -76,7 +76,7 @@ class ObjectRoutes(ABC):
         return request.key(self._kind)
 
     def _mutation(self, request: RestCall) -> Request[Mapping[str, Any]]:
-        """Build a mutation request whose response is the object or the deleted object."""
+        """Wrap a REST request as a write whose response is the JSON of the changed or deleted object."""
         return request.mutation(lambda reply: self._document(request, reply))
 
     def _document(self, request: RestCall, reply: Reply) -> Document:

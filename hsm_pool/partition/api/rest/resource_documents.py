@@ -163,7 +163,7 @@ def vault_id(vault: VaultRecord, subscription: str) -> str:
 
 
 def document(request: RestCall, vault: VaultRecord, pool_tenant_id: str) -> dict[str, Any]:
-    """Build the Vault resource JSON. A vault that was given no tenant reports the pool's tenant."""
+    """Build the Vault resource JSON. If the vault has no tenant ID of its own, use the pool's."""
     stored = json.loads(vault.resource or "{}")
     tenant = stored.get("properties", {}).get("tenantId", pool_tenant_id)
     return {
@@ -221,7 +221,10 @@ def deleted(request: RestCall, vault: VaultRecord) -> dict[str, Any]:
 
 
 def vault_uri(request: RestCall, name: str) -> str:
-    """Return the vault's URL, as a subdomain of the request's host, or of localhost for an IP address."""
+    """Return the vault's URL, whose host is a subdomain of the request's host.
+
+    If the request was sent to an IP address, the vault's host is a subdomain of localhost instead.
+    """
     if is_for_azure_host(request):
         return f"https://{name}.vault.azure.net/"
     host, _, port = request.resource("").removeprefix("https://").partition(":")
@@ -260,9 +263,10 @@ def role_definition(request: RestCall, role: VaultRole) -> dict[str, Any]:
 
 
 def _networks(vault: VaultRecord, stored: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the network properties that override the ``stored`` Resource Manager properties.
+    """Return a vault's current network rules if its ``stored`` Resource Manager properties are out of date.
 
-    The result is empty unless the vault's allowed networks were since changed through another API.
+    That happens if the vault's allowed networks were changed through another API. Otherwise the result is
+    empty.
     """
     if checked_networks(addresses(JsonFields(stored))) == vault.addresses:
         return {}

@@ -128,7 +128,8 @@ class ResourceRoleRoutes:
 def _reject_scope(_: RestCall) -> Response:
     """Reject a GET of a role assignment whose scope is not a vault or an object in a vault.
 
-    Terraform reads an assignment before creating it, so this is the error that its user sees.
+    Terraform reads an assignment before creating it, so a Terraform user who chooses an unsupported scope
+    gets this error from that read.
     """
     raise InvalidField("the scope of a role assignment must be a vault or an object in it", field="scope")
 

@@ -70,7 +70,7 @@ class ResourceRoutes:
         return request.page("", [azure_subscription.subscription(self._vaults.tenant_id)], "")
 
     def _subscription(self, request: RestCall) -> Response:
-        """Return a subscription. Every subscription ID exists and belongs to the pool's tenant."""
+        """Return a subscription. Any ID is accepted and reported as belonging to the pool's tenant."""
         name = request.names["subscription"]
         known = azure_subscription.subscription(self._vaults.tenant_id)
         return Response({**known, "id": f"/subscriptions/{name}", "subscriptionId": name})
@@ -79,7 +79,7 @@ class ResourceRoutes:
         return request.page("", [azure_subscription.tenant(self._vaults.tenant_id)], "")
 
     def _group(self, request: RestCall) -> Response:
-        """Return a resource group. Every resource group name exists."""
+        """Return a resource group. Any name is accepted and reported as an existing group."""
         names = request.names
         return Response(
             {
@@ -231,7 +231,10 @@ class ResourceRoutes:
 
 
 def _require(request: RestCall, stored: VaultRecord | None, *, deleted: bool = False) -> VaultRecord:
-    """Return ``stored``; raise VaultNotFound if it is None or its deletion state is not ``deleted``."""
+    """Return the vault ``stored``, or raise VaultNotFound if it is missing or in the wrong state.
+
+    If ``deleted`` is true, the vault must be soft-deleted. Otherwise it must not be soft-deleted.
+    """
     if stored is None:
         raise VaultNotFound(f"there is no vault {request.names['name'].lower()}")
     if stored.deleted != deleted:

@@ -70,7 +70,7 @@ class SecretRoutes(ObjectRoutes):
     def _set(self, request: RestCall) -> Response:
         body = request.fields(restrictions.SECRET)
         if body.value.get("value") is None:
-            raise InvalidField("value is missing", field="value")
+            raise InvalidField("the 'value' field is missing", field="value")
         value = body.string("value")
         new = documents.new_version(self._named(request), body)
 

@@ -28,8 +28,8 @@ class SecurityDomainRoutes:
 
     Args:
         domain: The service that runs the security domain operations.
-        hsm_name: The name under which the Managed HSM is served at Azure's production host names, in its
-            original letter case.
+        hsm_name: The Managed HSM's name as it appears in Azure's production host names, in its original
+            letter case.
     """
 
     def __init__(self, domain: SecurityDomain, hsm_name: str = "") -> None:
@@ -56,8 +56,8 @@ class SecurityDomainRoutes:
         """Return a URL to poll, with the HSM's name in the letter case that it was created with.
 
         The Azure CLI sends the Host header in lowercase, but caches the authentication challenge under the
-        host name as the user typed it. It would treat a lowercase URL as a different host, and send the
-        original request again to that URL.
+        host name as the user typed it. If the polling URL were in lowercase, the CLI would treat it as a
+        different host, and would send its original request again to that URL.
         """
         url, origin = request.url(path, **query), self._hsm_origin
         return origin + url[len(origin) :] if url.startswith(origin.lower()) else url
@@ -69,7 +69,7 @@ class SecurityDomainRoutes:
             required = _REQUIRED_DEFAULT
         if not isinstance(required, int) or isinstance(required, bool) or not 0 <= required <= OFFICERS_MAX:
             raise InvalidField(
-                "required must be an integer no greater than the number of certificates, and not negative",
+                "'required' must be a non-negative integer no greater than the number of certificates",
                 field="required",
             )
         request.url(_DOWNLOAD)  # reject an invalid Host header before the domain is created
@@ -143,7 +143,8 @@ def _certificates(entries: Any) -> list[bytes]:
 def _certificate(entry: Any) -> bytes:
     """Return the certificate in a JWK's x5c.
 
-    Other fields are ignored, as in Azure: Terraform's azurerm provider sends a wrong x5t#S256.
+    The JWK's other fields are ignored, as they are in Azure. Checking them would break Terraform's azurerm
+    provider, which sends a wrong x5t#S256 thumbprint.
     """
     chain = entry.get("x5c") if isinstance(entry, dict) else None
     text = chain[0] if isinstance(chain, list) and chain else None

@@ -41,7 +41,7 @@ THROTTLED: Final = (
 
 
 def error_response(error: MHSMError, record: Operation | None, resource: str) -> tuple[int, dict[str, Any]]:
-    """Return the HTTP status and JSON body for a typed error.
+    """Return the HTTP status and JSON body for an MHSMError in a request to a vault.
 
     Args:
         error: The error.

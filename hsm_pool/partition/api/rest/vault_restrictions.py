@@ -32,16 +32,19 @@ def check_request(given: JsonFields, result: JsonFields) -> None:
     _check_choice(rules, "defaultAction", "Allow", "Deny")
     has_rules = rules.objects("ipRules") or rules.objects("virtualNetworkRules")
     if has_rules and not result.nested("networkAcls").string("defaultAction"):
-        raise rules.field_error("must be set: network rules restrict access only with Deny", "defaultAction")
+        raise rules.field_error(
+            "must be set, because network rules restrict access only if it is Deny", "defaultAction"
+        )
     if given.objects("accessPolicies"):
         check_tenants(given, result.string("tenantId"))
 
 
 def check_tenants(given: JsonFields, tenant_id: str) -> None:
-    """Check that access policies are for the vault's tenant, if it has one.
+    """Check that each access policy names the vault's tenant. Skip the check if the vault has no tenant.
 
     Raises:
-        InvalidField: A policy is for another tenant and would grant access to the same object ID in this one.
+        InvalidField: A policy names another tenant. If it were accepted, it would grant access to the
+            principal with the same object ID in the vault's tenant.
     """
     for policy in given.objects("accessPolicies"):
         if tenant_id and policy.string("tenantId").lower() not in {"", tenant_id.lower()}:

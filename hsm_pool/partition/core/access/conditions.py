@@ -56,7 +56,7 @@ def validate(condition: str) -> None:
 
 
 def check_applies(actions: Iterable[object], scope: str) -> None:
-    """Check that a condition could restrict a role with these data actions at a scope.
+    """Check that a role assignment gives access to secrets, the only access that a condition can restrict.
 
     Raises:
         InvalidField: The role or the scope gives no access to secrets.
@@ -72,7 +72,7 @@ def evaluate(condition: str, action: object, vault: str, secret: str) -> bool | 
 
     Args:
         condition: The stored condition.
-        action: The data action. Conditions restrict only ``ACTIONS``.
+        action: The data action. A condition restricts only the actions that are listed in ``ACTIONS``.
         vault: The name of the vault.
         secret: The name of the secret; "" if the request names none.
     """
@@ -89,10 +89,11 @@ def evaluate(condition: str, action: object, vault: str, secret: str) -> bool | 
 
 
 def _like(pattern: str) -> _Matcher:
-    """Return a matcher for a pattern with ``*`` and ``?`` that reads each character of a name once.
+    """Return a function that matches a name against a pattern with the wildcards ``*`` and ``?``.
 
-    This is the shift-and algorithm: bit ``i`` of the state is set if the characters read so far match the
-    pattern up to its ``i``-th character that is not a ``*``.
+    The function uses the shift-and algorithm, so it reads each character of the name only once. Number the
+    pattern's characters, skipping each ``*``. Bit ``i`` of the state is then set if the input read so far
+    matches the pattern up to character ``i``.
     """
     masks: dict[str, int] = {}
     stars, last = 0, 1

@@ -1,8 +1,9 @@
 """Pure logic for creating and deleting role definitions and role assignments.
 
-Assignments are stored per principal: an access check reads one record for each principal, and a change to
-that record delays only that principal's requests. Every change also updates the single ROLES record. Listings
-and error responses read that record, so they wait for any pending role change.
+Each principal's assignments are stored in one record. An access check reads only the caller's records, so a
+role change that is still being committed delays only the requests of the affected principal. Every change
+also updates the pool-wide ROLES record. Listings and error responses read that record, so they wait for any
+role change that is in progress.
 
 As in the real service, a role can stay assigned after its definition is deleted, and then allows nothing.
 Purging a key does not remove the assignments at its scope.
@@ -221,7 +222,7 @@ def _create_assignment(command: CreateRoleAssignment, view: View) -> tuple[RoleA
 
 
 def _updated(stored: RoleAssignment, command: CreateRoleAssignment) -> RoleAssignment:
-    """Return an assignment with the fields that a PUT can change.
+    """Return a copy of the ``stored`` assignment, updated with the fields that a PUT request may change.
 
     Raises:
         InvalidField: The request omits the assignment's condition, which would widen the access silently.
@@ -229,7 +230,8 @@ def _updated(stored: RoleAssignment, command: CreateRoleAssignment) -> RoleAssig
     new = command.assignment
     if stored.condition and not new.condition and not command.remove_condition:
         raise InvalidField(
-            "condition must be given, because the role assignment has one; an empty string removes it",
+            "the role assignment has a condition, so 'condition' must be given; "
+            "to remove the condition, pass an empty string",
             field="condition",
         )
     principal_type = new.principal_type or stored.principal_type
@@ -255,8 +257,8 @@ def _same_grant(first: RoleAssignment, other: RoleAssignment) -> bool:
 def _is_implicit(found: RoleAssignment, initial: frozenset[tuple[str, str]]) -> bool:
     """Return whether the pool created a role assignment automatically, without a request for it.
 
-    Older records do not store this. It is then inferred from ``initial``, the (principal, role) pairs that
-    were assigned when the pool was activated.
+    Records written by older versions have no flag for this. For those, the answer is inferred from
+    ``initial``, the (principal, role) pairs that were assigned when the pool was activated.
     """
     if found.implicit is not None:
         return found.implicit
@@ -287,7 +289,7 @@ def _check_kind(view: View, new: RoleAssignment) -> None:
 
     Raises:
         InvalidField: A Managed HSM role is assigned in a vault, or a vault role at a Managed HSM key scope.
-            Or the assignment has a condition, which would not restrict anything.
+            This is also raised if the assignment has a condition that could not restrict any of its access.
     """
     vault, of_vaults = roles.vault_of_scope(new.scope), new.role_definition_id in VAULT_ROLES
     if vault and not of_vaults:
@@ -356,6 +358,9 @@ def without_scope(view: View, scope: str) -> Changes:
 
 
 def counter_change(view: View) -> Changes:
-    """Return the change that increments the ROLES record. Every RBAC change must include it."""
+    """Return the change that increments the pool-wide counter of role changes (the ROLES record).
+
+    Every transaction that changes a role definition or a role assignment must include this change.
+    """
     record = view.get(ROLES)
     return {ROLES: RolesRecord(record.changes + 1 if isinstance(record, RolesRecord) else 1)}

@@ -312,7 +312,7 @@ def check(view: View, access: Access) -> None:
 
 
 def permitted(access: Access, decide: Callable[[V], T]) -> Callable[[V], T]:
-    """Wrap ``decide`` so that it runs only after the access check passes on the same view."""
+    """Wrap the function ``decide`` so that ``access`` is checked first, against the same state snapshot."""
 
     def checked(view: V) -> T:
         check(view, access)
@@ -335,7 +335,7 @@ def check_anywhere(
         principals: The caller and the caller's groups.
         actions: The caller needs at least one of these.
         vault: The target vault; "" if there is none or it is not known yet.
-        in_vaults: Actions that also suffice, in case the target turns out to be a vault.
+        in_vaults: Additional actions that are accepted, because the target may turn out to be in a vault.
 
     Raises:
         PermissionDenied: No assignment allows any of the actions.
@@ -407,8 +407,9 @@ def _allowed(
 def _meets(view: View, access: Access, condition: str) -> bool:
     """Return whether an access meets the condition of a role assignment.
 
-    Conditions are case-sensitive and names are not. The condition must therefore hold for the stored name
-    too, or a caller could reach an excluded secret by spelling its name in another case.
+    Conditions compare names case-sensitively, but secret names are case-insensitive. The condition must
+    therefore hold both for the name in the request and for the stored name. Otherwise a caller could reach an
+    excluded secret by changing the letter case of its name.
     """
     vault = vault_of_scope(access.scope)
     _, _, requested = access.scope.partition(f"{vault_scope(vault)}/{ObjectKind.SECRET}/")
@@ -481,14 +482,19 @@ def covers(view: View, assigned: str, wanted: str) -> bool:
 
 
 def same_scope(view: View, scope: str, other: str) -> bool:
-    """Return whether two scopes are the same. Key names are compared as in ``key_names.same``."""
+    """Return whether two RBAC scopes are the same.
+
+    The letter case of key names is ignored, unless the pool has several keys whose names differ only in case.
+    """
     if scope == other or is_whole_pool(scope) or is_whole_pool(other):
         return scope == other
     return key_names.same(view, _key_in(scope), _key_in(other))
 
 
 def stored_scope(view: View, scope: str) -> str:
-    """Return a scope with its key name in the stored case, or unchanged if the key does not exist.
+    """Return a scope with its key name in the letter case that the key was created with.
+
+    The scope is returned unchanged if the key does not exist.
 
     Raises:
         InvalidField: Several keys differ from this name in case only.
@@ -498,7 +504,10 @@ def stored_scope(view: View, scope: str) -> str:
 
 
 def _key_in(scope: str) -> ObjectId:
-    """Return the id of the Managed HSM key in a /keys/{key} scope. A vault scope matches no key."""
+    """Return the ID of the Managed HSM key that a /keys/{key} scope names.
+
+    For a vault scope, the result is an ID that no key has.
+    """
     return ObjectId("", ObjectKind.KEY, scope.removeprefix(_KEYS))
 
 

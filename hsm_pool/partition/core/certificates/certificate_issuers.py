@@ -103,6 +103,6 @@ def check_issuer(vault: VaultRecord, name: str) -> None:
         raise InvalidField(f"issuer {name} is disabled", field="policy.issuer.name")
     if issuer["provider"].lower() != VAULT_CA_PROVIDER.lower():
         raise InvalidField(
-            "the issuer's provider must be Test, a CA inside this vault; external CAs are not contacted",
+            "the issuer's provider must be Test (the vault's built-in CA); external CAs are not supported",
             field="policy.issuer.name",
         )

@@ -70,7 +70,8 @@ def check(sans: Mapping[str, list[str]], known: Mapping[str, list[str]]) -> None
 
     Args:
         sans: The subject alternative names, keyed by Azure's JSON field for their type.
-        known: Names of the stored policy. They stay valid, so a client can send back a policy that it read.
+        known: The names in the stored policy. These are accepted without a check, so that a client can always
+            send back a policy that it has read.
 
     Raises:
         InvalidField: A name is malformed.

@@ -262,8 +262,8 @@ def merged(base: Mapping[str, Any], document: Mapping[str, Any]) -> dict[str, An
 def _remaining_key_props(old: KeyProperties, given: JsonFields) -> dict[str, Any]:
     """Return the stored key properties that still apply after the update in ``given``.
 
-    The old size and curve are dropped if the update selects another key type or curve. An HSM key becomes
-    non-exportable.
+    The old size and curve are dropped if the update selects another key type or curve. If the updated key
+    type is HSM-protected, ``exportable`` is set to false.
     """
     remaining = _key_document(old)
     key_type, hsm = given.choice("kty", _KINDS, (old.key_type, old.hsm))
@@ -363,7 +363,7 @@ def _x509_props(given: JsonFields, platform: JsonFields | None) -> X509Propertie
     ca = bool(constraints.flag("ca"))
     path_length = constraints.bounded_number("path_len_constraint", 0, _PATH_LENGTH_MAX)
     if path_length is not None and not ca:
-        raise constraints.field_error("ca must be true to limit the path length", "path_len_constraint")
+        raise constraints.field_error("can be set only if 'ca' is true", "path_len_constraint")
     return X509Properties(
         subject if subject.strip() else "",
         sans,
@@ -383,7 +383,8 @@ def _sans(given: JsonFields) -> AlternativeNames | None:
     for field in ("dns_names", "emails", "uris"):
         if not all(item.isascii() and item.isprintable() for item in getattr(found, field) or ()):
             raise sans.field_error(
-                "must be printable ASCII; encode other characters (a domain as xn--...)", field
+                "must be printable ASCII; encode other characters, using Punycode (xn--...) for domains",
+                field,
             )
     for address in found.ip_addresses or ():
         try:

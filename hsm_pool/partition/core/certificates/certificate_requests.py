@@ -1,7 +1,8 @@
 """Validation of the certificate policies and attributes that callers send.
 
 Stored policies are parsed by :mod:`certificate_policy` alone. The stricter rules here apply only to new
-input. A restriction in a request is either enforced or rejected with an error that names its field.
+input. A restriction in a request is never silently ignored: either it is enforced, or the request is rejected
+with an error that names the field.
 """
 
 from __future__ import annotations
@@ -45,7 +46,8 @@ class ValidityLimit:
     def check(self, now_ms: int, not_before_ms: int = 0, expires_ms: int = 0) -> None:
         """Check that the requested ``nbf`` and ``exp`` are not narrower than the certificate's validity.
 
-        A version is valid exactly as long as its X.509 certificate, so a narrower limit cannot be enforced.
+        A certificate version always has the validity period of its X.509 certificate. A later ``nbf`` or an
+        earlier ``exp`` could not be enforced, so it is rejected.
 
         Args:
             now_ms: The current time.
@@ -67,7 +69,10 @@ class ValidityLimit:
 
 
 def policy_attributes(document: Mapping[str, Any] | None) -> JsonFields:
-    """Return the ``attributes`` of a policy. The JavaScript SDK repeats the version's attributes there."""
+    """Return the ``attributes`` object of a certificate policy in a request.
+
+    Azure's JavaScript SDK copies the certificate version's attributes into this object.
+    """
     return JsonFields(document or {}, "policy").nested("attributes")
 
 
@@ -108,7 +113,8 @@ def imported_policy(
     Args:
         derived: The policy that describes the imported certificate and key.
         document: The policy of the request, which may be partial or empty.
-        stored: The policy of an existing certificate. Its key protection stays unless the request changes it.
+        stored: The policy of an existing certificate. Its settings for protecting the key are kept unless the
+            request changes them.
 
     Raises:
         InvalidField: The policy is invalid, or asks for a larger key than the imported one.

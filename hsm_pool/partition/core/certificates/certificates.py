@@ -1,8 +1,11 @@
-"""Pure logic for vault certificates. Each is three objects with one name: certificate, key and secret.
+"""The rules for creating and changing vault certificates, without I/O.
 
-The three objects share their versions. Deleting, recovering, purging or disabling the certificate does the
-same to its key and secret, which cannot be changed directly. A pending certificate has a version with no key
-or secret. That version is listed only if the certificate has no other.
+As in Azure, a certificate is stored as three objects with the same name and the same versions: the
+certificate, a key and a secret. Deleting, recovering, purging or disabling the certificate does the same to
+its key and secret, which cannot be changed directly.
+
+While a certificate is waiting to be issued, it has a pending version with no key or secret. Listings show
+that version only if the certificate has no other version.
 """
 
 from __future__ import annotations
@@ -119,17 +122,19 @@ def _store(command: StoreCertificate, view: View) -> tuple[CertificateReply, Cha
 
 
 def _check(command: StoreCertificate, key: ObjectRecord) -> None:
-    """Check that a version may be stored now.
+    """Check that the certificate's current state allows a new version to be stored.
 
     Raises:
         KeyExists: The certificate is soft-deleted.
-        KeyChanged: The stored name differs in case.
+        KeyChanged: The certificate is stored under a name with different letter case.
         CertificateInProgress: Another certificate operation is pending.
     """
     if key.deleted:
         raise KeyExists(f"{key.object_id.label} is soft-deleted: recover or purge it", state="deleted")
     if key.object_id != command.versions[0].object_id:
-        raise KeyChanged(f"the certificate's stored name is {key.object_id.name}: try again")
+        raise KeyChanged(
+            f"the certificate's name is stored in a different letter case, as {key.object_id.name}; try again"
+        )
     pending = key.certificate.pending if key.certificate else None
     operation = command.certificate.pending
     if pending and pending.in_progress and not (operation and operation.request_id == pending.request_id):
@@ -146,8 +151,9 @@ def _key_props(policy: str) -> dict[str, object]:
 def _check_pending_key(record: CertificateRecord, policy: str) -> None:
     """Reject a policy change that would make the key of a pending certificate exportable.
 
-    A merge copies the private key into the certificate's secret if the policy at the time of the merge allows
-    export, so the change would expose a key that was created as non-exportable.
+    When the signed certificate is later merged, its private key is copied into the certificate's secret if
+    the policy allows export at that time. The policy change would therefore expose a key that was created as
+    non-exportable.
 
     Raises:
         CertificateInProgress: The policy would make a pending non-exportable key exportable.

@@ -133,7 +133,7 @@ def _value(match: re.Match[str]) -> str:
 
 
 def _without_trailing_whitespace(bare: str) -> str:
-    """Strip whitespace from the end, except for one character that a backslash escapes."""
+    """Strip trailing whitespace, but keep a whitespace character that is escaped with a backslash."""
     stripped = bare.rstrip()
     return bare[: len(stripped) + 1] if stripped.endswith("\\") else stripped
 

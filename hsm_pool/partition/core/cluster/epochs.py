@@ -2,9 +2,9 @@
 
 Each key-encryption key is identified by a number, its epoch.
 
-A new key is activated only when every serving partition holds it, and at least two do, so no partition's
-failure makes data unreadable. A proposal that is never activated is abandoned, and the next proposal takes
-the next epoch number.
+A new key is activated only when at least two partitions are serving and all of them hold the key. The failure
+of one partition therefore cannot make data unreadable. If a proposed key is never activated, it is abandoned,
+and the next proposal uses the next epoch number.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ HOLDERS_MIN = 2
 
 @dataclass(frozen=True, slots=True)
 class FetchAttempt:
-    """A partition's attempt to fetch a proposed key-encryption key: its epoch, and when to give up."""
+    """The version (epoch) of a proposed key-encryption key that a partition is fetching, and the deadline."""
 
     epoch: int = 0
     until: float = 0.0
@@ -31,8 +31,8 @@ class FetchAttempt:
 def fetch_attempt(before: FetchAttempt, pool: PoolRecord, now: float) -> FetchAttempt:
     """Return the state of this partition's attempt to fetch the proposed key-encryption key.
 
-    ``before`` is returned if the proposal is unchanged. A new proposal starts a new attempt, which lasts
-    EPOCH_HOLD_SECONDS.
+    If the same key is still proposed, return the existing attempt, ``before``. If a new key has been
+    proposed, return a new attempt that times out after EPOCH_HOLD_SECONDS.
     """
     if pool.next_epoch == before.epoch:
         return before
@@ -43,12 +43,13 @@ def must_fetch(attempt: FetchAttempt, pool: PoolRecord, index: int, now: float, 
     """Return whether a partition must fetch a proposed key-encryption key, or report that it already has it.
 
     Args:
-        attempt: The proposed key's epoch, and the deadline for fetching it from a peer.
+        attempt: The proposed key's version number (epoch), and the deadline for fetching it from a peer.
         pool: The pool.
         index: The partition.
         now: The time on the partition's own clock, in seconds.
-        holds: Whether the partition has the key. A recorded holder may have lost it: it may have been killed
-            and then have obtained the pool's keys from a peer that did not have the key yet.
+        holds: Whether the partition actually has the key. This can be false even if the pool lists it as a
+            holder. That happens if the partition was killed, and then got the pool's keys from a peer that
+            did not have the new key yet.
     """
     if not pool.next_epoch or (holds and index in pool.holders):
         return False
@@ -104,5 +105,5 @@ def held_by_enough(serving: frozenset[int], holders: frozenset[int]) -> bool:
 def _check_header(pool: PoolRecord, old_header_digest: bytes) -> None:
     if pool.header_digest != old_header_digest:
         raise CeremonyState(
-            "another ceremony or rotate-kek changed the security domain concurrently; start again"
+            "the security domain was changed by a concurrent ceremony or rotate-kek command; start again"
         )

@@ -1,12 +1,14 @@
-"""A bounded admission queue for one class of calls, with fair scheduling between principals.
+"""A bounded queue that limits how many calls of one kind run at once, and is fair to all principals.
 
 The numbers of running and waiting calls are both limited. Waiting calls start in start-time fair queueing
-order (Goyal, Vin, Cheng, SIGCOMM 1996). Each principal has a virtual time that grows by the measured duration
-of its calls, so a batch is charged for its actual work, and the principal with the lowest usage goes next.
+order (Goyal, Vin, Cheng, SIGCOMM 1996). Each principal has a virtual time, which grows by the measured
+duration of its calls. The principal with the lowest virtual time goes next. A large batch request therefore
+counts for the time that it really takes, not as one call.
 
 When the queue is full, the newest call of the principal with the most queued calls is rejected, so a greedy
-principal displaces only its own calls. No principal can occupy all running slots, so others find a free one
-however long its calls take. Times are seconds on any one monotonic clock. Not thread-safe.
+principal displaces only its own calls. One principal can never use the whole limit of running calls, so other
+principals can start calls however long its calls take. Times are seconds on any one monotonic clock. Not
+thread-safe.
 """
 
 from __future__ import annotations
@@ -100,7 +102,7 @@ class FairQueue:
         return not self._queue and self._may_run(principal)
 
     def charge(self, principal: str, seconds: float) -> None:
-        """Charge a principal for the duration of a call that bypassed the queue because a slot was free."""
+        """Add a call's duration to its principal's usage, for a call that ran without being queued."""
         self._evict_idle()
         self._virtual_time = max(self._used.get(principal, 0.0), self._virtual_time)
         self._used[principal] = self._virtual_time + seconds
@@ -145,7 +147,10 @@ class FairQueue:
         return self._start(now)
 
     def pause(self, ticket: Ticket, now: float) -> list[Ticket]:
-        """Release the slot of a blocked call, and return the tickets of calls that start as a result."""
+        """Stop counting a blocked call as running.
+
+        Return the tickets of the queued calls that start as a result.
+        """
         if ticket.state is not TicketState.RUNNING or ticket.paused or self.paused >= self.bounds.paused:
             return []
         ticket.paused = True
@@ -168,7 +173,10 @@ class FairQueue:
         self._running_of[ticket.principal] = self._running_of.get(ticket.principal, 0) + 1
 
     def _stop(self, ticket: Ticket, now: float) -> None:
-        """Release a call's slot, and charge its principal the measured duration instead of the estimate."""
+        """Stop counting a call as running, and update its principal's usage.
+
+        The usage was increased by an estimate when the call started. The measured duration now replaces it.
+        """
         seconds = max(0.0, now - ticket.began)
         ticket.seconds += seconds
         self._used[ticket.principal] += seconds - ticket.charged
@@ -178,7 +186,7 @@ class FairQueue:
             del self._running_of[ticket.principal]
 
     def _start(self, now: float) -> list[Ticket]:
-        """Start queued calls while slots are free."""
+        """Start queued calls until the limit on running calls is reached."""
         started: list[Ticket] = []
         while self._queue and self.running < self.bounds.running:
             allowed = [entry for entry in self._queue if self._may_run(entry.principal)]

@@ -14,10 +14,12 @@ number m as stable when one of these holds for every other partition p:
   lease of a p that has not applied m);
 * p surrendered its lease, or its node agent reported that its process has exited.
 
-Records changed by a mutation that is not stable yet are *pending*: operations that
-depend on them wait. All observers use the same rule, so nobody sees the new state
-on one partition and afterwards the old one on another. Times are seconds on the
-observer's own boot clock; only bounded clock rates are assumed.
+A record is *pending* while the last write to it is not yet stable, and operations that depend on it wait. All
+partitions use the same rule, so a client can never see the new state on one partition and then the old state
+on another.
+
+Times are seconds on the observer's own CLOCK_BOOTTIME. The partitions' clocks need not agree, but their rates
+must differ by no more than the rate error.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ class PeerRenewal:
 
 @dataclass(frozen=True, slots=True)
 class _Hold:
-    """Another partition that may serve reads until the time ``until`` without having applied a write."""
+    """A peer that delays a write: it has not confirmed the write, and its lease may last until ``until``."""
 
     index: int
     incarnation: int
@@ -67,7 +69,7 @@ class _Pending:
 
 
 def _pending_name(name: RecordName) -> RecordName:
-    """Lowercase a key's record name, so that a pending write delays lookups of that name in any case.
+    """Lowercase a key's record name, so that reads wait for an unfinished write under any spelling of it.
 
     Key names are case-insensitive, so creating "A" also changes the result of looking up "a".
     """
@@ -103,11 +105,11 @@ class FreshnessTracker:
         return True
 
     def incarnation_seen(self, index: int) -> int:
-        """Return the highest known incarnation (process start counter) of another partition, or 0.
+        """Return the highest known boot count (incarnation) of another partition, or 0 if none is known.
 
-        The number may come from :meth:`observe_unverified` instead of a verified lease renewal. Such a number
-        grants no lease, and the partition's next verified renewal replaces it even if that has a lower
-        number.
+        The number may come from a lease renewal that could not be verified (see :meth:`observe_unverified`).
+        An unverified number is only provisional: it grants no lease, and the partition's next verified
+        renewal replaces it, even with a lower number.
         """
         known = self._peers.get(index)
         return max(known.incarnation if known else 0, self._reported.get(index, 0))
@@ -133,15 +135,19 @@ class FreshnessTracker:
     def observe_exit(self, index: int, incarnation: int) -> None:
         """Record a node agent's report that a partition's process has exited.
 
-        ``incarnation`` is the start counter of that process. The report is ignored if no such process was
-        seen.
+        ``incarnation`` is the boot count of that process. The report is ignored if it is higher than the boot
+        count in the partition's latest known lease renewal, or if no renewal is known.
         """
         known = self._peers.get(index)
         if known is not None and incarnation <= known.incarnation:
             self._exited[index] = max(incarnation, self._exited.get(index, 0))
 
     def applied(self, sequence: int, names: tuple[RecordName, ...], now: float) -> None:
-        """Record that a transaction was applied locally, and mark the records it changed as pending."""
+        """Record that a transaction was applied to this partition's replica.
+
+        The records that it changed become pending: reads of them wait until no peer can serve their old
+        values.
+        """
         names = tuple(map(_pending_name, names))
         self._queue.append(_Pending(sequence, names, self._holds()))
         for name in names:
@@ -161,7 +167,10 @@ class FreshnessTracker:
         self.advance(now)
 
     def advance(self, now: float) -> bool:
-        """Mark transactions as stable once no peer can serve older data; return whether any were."""
+        """Make each waiting transaction visible to reads if no peer can still serve the data from before it.
+
+        Return whether any transaction became visible.
+        """
         moved = False
         while self._queue and self._released(self._queue[0], now):
             done = self._queue.popleft()
@@ -173,9 +182,10 @@ class FreshnessTracker:
         return moved
 
     def next_release(self) -> float | None:
-        """Return the latest time at which the oldest pending transaction becomes visible; None if none.
+        """Return the time by which the oldest waiting transaction will be visible; None if none is waiting.
 
-        That is when the leases of the partitions that may not have applied it expire.
+        A transaction waits for the partitions that may not have applied it yet. At the latest, it becomes
+        visible when their leases expire.
         """
         if not self._queue:
             return None

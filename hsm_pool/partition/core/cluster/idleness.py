@@ -5,9 +5,10 @@ Each lease renewal says whether its sender is *idle*: it sees a healthy pool and
 ``IDLE_RENEWAL_SECONDS``, to show that it is alive. A request, a transaction, a renewal that is not idle, or
 any sign of a failure wakes it.
 
-Sleeping cannot break linearizability (guarantee G2), because every response still needs a lease. From falling
-asleep until one lease duration after waking, the pool is on *standby*: its partitions are reported as
-available although they may hold no lease. Times are seconds on the boot clock.
+Sleeping cannot break linearizability (guarantee G2), because a partition must get a lease again before it
+responds to a request. While the partitions sleep, and for one lease duration after they wake, they are
+reported as available although they may hold no lease. This period is called *standby*. Times are seconds on
+CLOCK_BOOTTIME.
 """
 
 from __future__ import annotations
@@ -16,7 +17,10 @@ from hsm_pool import limits
 
 
 class IdleTracker:
-    """One partition's view of whether the pool is in use. Only ``used_at`` may be written without a lock."""
+    """One partition's view of whether the pool is in use.
+
+    Callers must hold a lock to change it, except that any thread may set ``used_at``.
+    """
 
     def __init__(self, now: float) -> None:
         self.used_at = now
@@ -39,12 +43,20 @@ class IdleTracker:
         return idle == limits.PARTITIONS and self.is_unused(now)
 
     def sleep(self, now: float) -> None:
-        """Pause lease renewals, or extend the pause after a successful renewal."""
+        """Stop the frequent lease renewals because the pool is idle.
+
+        A sleeping partition still renews occasionally to show that it is alive. Call this again after each of
+        those renewals, so that the partitions continue to be reported as available.
+        """
         self.asleep = True
         self.standby_until = _next_renewal_by(now)
 
     def wake(self, now: float) -> None:
-        """Resume lease renewals. The partitions still count as available for at most one lease duration."""
+        """Resume the frequent lease renewals.
+
+        The partitions need time to get their leases back, so they are still reported as available for up to
+        one lease duration.
+        """
         self.asleep = False
         self.standby_until = min(self.standby_until, now + limits.LEASE_SECONDS)
 

@@ -1,7 +1,7 @@
 """Pure logic for draining, resuming, restarting and replacing partitions, and for firmware updates.
 
-It also assigns the role that runs background jobs. The rules limit what the untrusted fabric controller can
-do to the pool (guarantee G5, blind controller).
+This module also decides which partition runs the background jobs. Its rules limit the harm that the untrusted
+fabric controller can do to the pool (guarantee G5).
 
 All commands are committed in one order. If two are concurrent, the second is checked against the state that
 the first produced.
@@ -69,7 +69,11 @@ MembershipCommand = (
 
 
 def housekeeper(preferred: int, serving: frozenset[int]) -> int | None:
-    """Return the partition that runs pool-wide background jobs: ``preferred``, or the next serving one."""
+    """Return the index of the partition that runs the pool-wide background jobs.
+
+    This is ``preferred`` if that partition is serving, and otherwise the next serving partition in index
+    order, wrapping around.
+    """
     return min(serving, key=lambda index: (index < preferred, index), default=None)
 
 
@@ -88,8 +92,9 @@ def boot_count_min(pool: PoolRecord, index: int, renewed: int) -> int:
 def is_plausible_incarnation(pool: PoolRecord, index: int, incarnation: int) -> bool:
     """Return whether a partition could have reached this incarnation (boot count) by restarts alone.
 
-    Each replacement of a partition reserves a new range of numbers. A number above the current range would
-    belong to a replacement that the pool has not approved.
+    Each time the pool approves a replacement of a partition, the boot count jumps to a new, higher range. A
+    boot count above the current range could therefore come only from a replacement that the pool has not
+    approved.
     """
     admission = pool.admissions.get(index)
     number = admission.number if admission else 0
@@ -99,7 +104,7 @@ def is_plausible_incarnation(pool: PoolRecord, index: int, incarnation: int) -> 
 def half_replaced(pool: PoolRecord, seen: Mapping[int, int]) -> frozenset[int]:
     """Return the partitions whose replacement has been approved but has not been seen running yet.
 
-    Only the new partition can be resumed, so these replacements must be completed.
+    After the approval, the old partition can no longer be resumed, so these replacements must be completed.
 
     Args:
         pool: The pool record, which lists the approved partition replacements.
@@ -143,7 +148,7 @@ def apply(command: MembershipCommand, view: View) -> Changes:
                 return {}
             successor = housekeeper(command.index, serving - {command.index})
             if successor is None:
-                raise FloorOfTwo("no other serving partition can take over the housekeeping role")
+                raise FloorOfTwo("no other partition is serving, so none can take over the background jobs")
             return {POOL: replace(pool, housekeeper=successor)}
         case AdmitPartition():
             return _admit(command, pool)
@@ -158,12 +163,16 @@ def apply(command: MembershipCommand, view: View) -> Changes:
 
 
 def _admit(command: AdmitPartition, pool: PoolRecord) -> Changes:
-    """Approve the replacement of a partition. A retry changes nothing until the new one has been seen.
+    """Approve the replacement of a partition with a new one that has the same index.
 
-    The partition index counts as drained from then on, and only the replacement can be resumed. Otherwise an
-    old partition that was still alive would count as serving until its node agent stopped it. As a result, no
-    other partition is drained or replaced, and no other etcd member is removed, until the new one is running.
-    The replacement's incarnation (boot count) starts so high that restarts of the old partition never reach
+    Repeating the command changes nothing until the new partition has been seen running.
+
+    The approval marks the index as drained, and only the new partition can resume it. Without this, an old
+    partition that is still alive would count as serving until its node agent stopped it. Because the index is
+    drained, no other partition can be drained or replaced, and no other etcd member removed, until the new
+    partition is running.
+
+    The new partition's boot count (incarnation) starts so high that restarts of the old partition never reach
     it.
     """
     if command.index in command.serving:

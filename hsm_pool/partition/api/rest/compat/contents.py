@@ -84,7 +84,10 @@ def _key_exchange_key(
 
 
 def with_import_key_expiry(new: NewVersion, compatibility: Compatibility) -> NewVersion:
-    """In strict mode, give a vault's new key exchange key Azure's default expiry."""
+    """In strict mode, set Azure's default expiry on a new key exchange key in a vault, if it has no expiry.
+
+    A key exchange key has the ``import`` operation, and is used to import other keys (bring your own key).
+    """
     needs_expiry = (
         new.key.object_id.vault and KeyOperation.IMPORT in new.key_operations and not new.expires_ms
     )
@@ -129,7 +132,7 @@ def _imported_certificate(request: RestCall, compatibility: Compatibility) -> It
 
 
 def check_ip_rules(request: RestCall, _: Compatibility) -> Iterator[Violation]:
-    """Check the firewall in a Resource Manager request that creates or updates a vault."""
+    """Yield a violation for each private IP range that a request adds to a vault's firewall rules."""
     for rule in request.fields().nested("properties").nested("networkAcls").objects("ipRules"):
         try:
             network = ipaddress.IPv4Network(rule.string("value"), strict=False)

@@ -31,7 +31,8 @@ def check(
         path: The path of the route.
         api_version: The request's API version.
         host: The Host header.
-        audience: The resource that the token was requested for; "" if the issuer's audience was verified.
+        audience: The resource that the token was requested for. It is "" if authentication has already
+            verified the token's audience.
         untyped_body: Whether there is a body that is not declared as JSON.
         missing_length: Whether this is a POST with neither Content-Length nor Transfer-Encoding.
     """

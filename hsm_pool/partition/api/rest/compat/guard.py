@@ -53,7 +53,7 @@ def guard_resources(services: Services, routes: Iterable[Route]) -> list[Route]:
 
 
 class _Guard:
-    """Rejects or records the violations of one route's requests."""
+    """Checks one route's requests against the compatibility rules, and rejects or records violations."""
 
     def __init__(self, services: Services, route: Route) -> None:
         self._compatibility = services.compatibility
@@ -63,7 +63,7 @@ class _Guard:
         self._kind = _KINDS.get(route.path.split("/")[1]) if is_object else None
 
     def _collect(self, request: RestCall, check: Iterator[Violation]) -> tuple[Violation, ...]:
-        """Run a compatibility check, and return its violations or raise the first one that is enforced.
+        """Run a compatibility check and return its violations. Raise if strict mode enforces one of them.
 
         The check may read stored state, so the caller is authorized before any violation is revealed.
         """
@@ -91,7 +91,10 @@ class _Guard:
 
 
 class _ResourceGuard(_Guard):
-    """Checks Resource Manager's requests, which have their own audience and API versions."""
+    """Checks Resource Manager requests against the Azure compatibility rules.
+
+    These requests use a different token audience and different API versions than data plane requests.
+    """
 
     def _vault(self, request: RestCall) -> str:
         return checked_name(request.names["name"])
@@ -136,7 +139,10 @@ class _DataPlaneGuard(_Guard):
         return found
 
     def _check_algorithm(self, request: RestCall) -> tuple[Violation, ...]:
-        """Check a cryptographic operation after it has run, so that its body is parsed only once."""
+        """Check that the request's API version supports the cryptographic algorithm that it used.
+
+        This check runs after the operation, so that the request body does not have to be parsed twice.
+        """
         algorithm = request.call.record.algorithm
         first = api_versions.ALGORITHMS[algorithm]
         found = tuple(api_versions.check_feature(request.api_version, algorithm, first))
@@ -197,7 +203,10 @@ class _VaultGuard(_DataPlaneGuard):
         return in_progress.poll(request, response)
 
     def _with_empty_page(self, request: RestCall, response: Response) -> Response:
-        """In strict mode, put an empty page before the first page of a list that has items."""
+        """In strict mode, replace the first page of a list with an empty page whose ``nextLink`` leads to it.
+
+        Azure can return empty pages, so clients must handle them. A list without items is not changed.
+        """
         if request.parameter("$skiptoken") or not self._compatibility.enforces(compat_rules.EMPTY_PAGES):
             return response
         has_items = response.value and response.value["value"]

@@ -2,9 +2,11 @@
 
 Each of these operations starts a transition (:mod:`hsm_pool.partition.services.compat.transitions`): a short
 period in which Azure would still be working on the object. During that period most requests for the object
-violate a compatibility rule, but polling for completion does not. If strict mode enforces the rule, a poll
-reports that the operation is still in progress. Otherwise the poll sees the completed operation and ends the
-transition, so no violation is recorded for a client that waits correctly.
+violate a compatibility rule, but polling for completion does not.
+
+If strict mode enforces the rule, a poll during that period reports that the operation is still in progress.
+Otherwise, the first poll reports the operation as complete and ends the period. A client that polls before it
+uses the object therefore causes no violation.
 """
 
 from __future__ import annotations
@@ -100,7 +102,7 @@ class InProgress:
         self._compatibility.set_phase(request.call, self._named(request), phase)
 
     def poll(self, request: RestCall, response: Response) -> Response:
-        """Adjust the response to a successful read, so that it reflects an operation still pending on Azure.
+        """Adjust the response to a successful read, to show an operation that Azure would still be running.
 
         Raises:
             MHSMError: The object would not exist yet on Azure.
@@ -129,8 +131,8 @@ class InProgress:
     def _is_pending(self, request: RestCall, object_id: ObjectId, phase: Phase) -> bool:
         """Return whether a poll must report the operation as still in progress.
 
-        That is the case only if strict mode enforces the rule. Otherwise this method ends the simulated
-        operation.
+        An operation is reported as in progress only if strict mode enforces its compatibility rule. Otherwise
+        this method marks the simulated operation as finished.
         """
         if self._compatibility.enforces(_RULES[phase]):
             return True
@@ -167,7 +169,10 @@ class InProgress:
         return object_id
 
     def _named(self, request: RestCall) -> ObjectId:
-        """Return the object in the path. Unlike ``request.key``, this leaves the audit record unchanged."""
+        """Return the ID of the key, secret or certificate that the URL path names.
+
+        Unlike ``request.key``, this method does not add the object to the audit record.
+        """
         return ObjectId(request.call.vault, self._kind, request.names["name"])
 
 

@@ -22,7 +22,7 @@ _CACHED_WEIGHTS_MAX: Final = 4_096
 
 
 class Meter:
-    """Counts the requests of one route against their vault's throttling budget. Thread-safe."""
+    """Counts the requests of one route against their vault's rate limit. Thread-safe."""
 
     def __init__(self, compatibility: Compatibility, route: Route) -> None:
         self._compatibility = compatibility
@@ -38,7 +38,7 @@ class Meter:
         self._exceeded = (Violation(compat_rules.THROTTLING, message, 429, "Throttled", "", THROTTLED),)
 
     def charge(self, request: RestCall) -> tuple[Violation, ...]:
-        """Deduct a request's cost from its throttling budget. Return a violation if too little is left."""
+        """Count a request against its vault's rate limit, and return a violation if it exceeds the limit."""
         call, units = request.call, 1
         if self._is_weighted:
             units = self._weights.get((call.record.object_id, call.record.key_version)) or self._weigh(

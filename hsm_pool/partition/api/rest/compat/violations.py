@@ -1,4 +1,4 @@
-"""A request's violation of a rule, and the response that it gets in strict mode."""
+"""Violations of the Azure compatibility rules, and the error responses that they cause in strict mode."""
 
 from __future__ import annotations
 
@@ -54,7 +54,10 @@ class Violation:
 
 
 def strict_response(error: MHSMError) -> tuple[int, dict[str, Any]] | None:
-    """Return the status and JSON body for an error from :meth:`Violation.error`; None for other errors."""
+    """Return the HTTP status and JSON body for an error that a compatibility rule raised in strict mode.
+
+    Return None if ``error`` was not created by :meth:`Violation.error`.
+    """
     if "azure_status" not in error.metadata:
         return None
     body: dict[str, Any] = {"code": error.metadata["azure_code"], "message": error.message}
