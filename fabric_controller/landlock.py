@@ -1,10 +1,12 @@
 """Restricts what this process and its children can access, using landlock(7).
 
-Files are allowed by path and TCP by port. Signals and abstract sockets cannot leave the sandbox. The
-restrictions also apply to root and cannot be removed. Support depends on the kernel's ABI version: files from
-1 (Linux 5.13), moving files between directories from 2, truncation from 3, TCP from 4 (6.7), device ioctls
-from 5, and signals and abstract sockets from 6 (6.12). Operations that an older kernel cannot restrict stay
-allowed, with one exception: ABI 1 never allows moving or linking a file into another directory.
+Access to files is allowed by path, and access to TCP by port. A sandboxed process cannot send signals or
+connect to abstract sockets outside its sandbox. The restrictions also apply to root and cannot be removed.
+
+What can be restricted depends on the kernel's Landlock ABI version. Version 1 (Linux 5.13) covers files, 2
+adds moving files between directories, 3 adds truncation, 4 (Linux 6.7) adds TCP, 5 adds device ioctls, and 6
+(Linux 6.12) adds signals and abstract sockets. Operations that an older kernel cannot restrict stay allowed,
+with one exception: version 1 never allows moving or linking a file into another directory.
 
 A rule applies to the file or directory that is at its path now, not to a later replacement. Prefer rules for
 directories that contain no secrets, so that files replaced inside them stay accessible.
@@ -57,9 +59,10 @@ class LandlockUnavailable(Exception):
 def system_configuration() -> list[Path]:
     """Return the system configuration paths that a process needs to read.
 
-    The system may replace these files at any time (ldconfig, DHCP). An unprivileged process gets all of /etc,
-    because file permissions protect the secrets there. Root, and a process that can switch users, gets only
-    the specific files as they exist now.
+    The system may replace these files at any time (ldconfig, DHCP), and a rule for a single file does not
+    cover its replacement. An unprivileged process is therefore allowed all of /etc, where file permissions
+    still protect the secrets. Root, or a process that can switch users, could bypass those permissions, so it
+    is allowed only the specific files as they exist now.
     """
     etc = Path("/etc")
     return [etc / name for name in _CONFIGURATION] if _may_read_secrets() else [etc]
@@ -133,7 +136,7 @@ class _Port(ctypes.Structure):
 
 
 def python_directories(*packages: str) -> list[Path]:
-    """Return the directories of Python, installed libraries and these packages, for lazy imports.
+    """Return the directories that later imports need: Python's own, installed libraries and ``packages``.
 
     Other source trees on the import path are omitted, because they may contain anything.
     """

@@ -1,7 +1,8 @@
-"""Deadlines for calls.
+"""Deadlines for API calls.
 
-A deadline also refers to the call's slot under the concurrency limit, so that the call can release the slot
-while it waits.
+Only a limited number of calls may run at once, and each running call occupies one slot of that limit. A
+deadline holds a reference to its call's slot, so that a call that has to wait can let another one run in the
+meantime.
 """
 
 from __future__ import annotations
@@ -18,21 +19,31 @@ def boot_time() -> float:
 
 
 class WouldBlock(Exception):
-    """A call on a thread that must not block needs to wait, so it must be restarted on a worker thread."""
+    """Raised when a call needs to wait but is running on a thread that must not block.
+
+    The call must then be restarted on a worker thread.
+    """
 
 
 class Slot(Protocol):
-    """One of the limited slots in which a request queue runs calls concurrently. Neither method blocks."""
+    """A permit for one call to run, under a request queue's limit on concurrent calls.
+
+    Neither of its methods blocks.
+    """
 
     def pause(self) -> None:
         """Release the concurrency slot so that another call can run while this one is blocked."""
 
     def resume(self) -> None:
-        """Take the slot back immediately, even if that exceeds the concurrency limit."""
+        """Reacquire the concurrency slot without waiting, even if that exceeds the concurrency limit."""
 
 
 class Deadline(NamedTuple):
-    """A deadline on CLOCK_BOOTTIME, and the concurrency slot that the call releases while it is blocked."""
+    """The time at which a call times out, measured on CLOCK_BOOTTIME.
+
+    It also holds the call's slot (its permit to run under the concurrency limit), which the call releases
+    while it is blocked.
+    """
 
     at: float
     slot: Slot | None = None

@@ -1,4 +1,8 @@
-"""The commands that change a pool, and their replies. Time and new key material are passed in as fields."""
+"""The commands that change a pool's state, and their replies.
+
+The code that applies a command reads no clock and generates no keys, so commands carry the current time and
+any new key material as fields.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +91,10 @@ class RecoverDeletedKey:
 
 @dataclass(frozen=True, slots=True)
 class PurgeDeletedKey:
-    """Purges a soft-deleted key. ``time_ms`` is a time that a majority of the partitions agrees on."""
+    """Purges a soft-deleted key.
+
+    ``time_ms`` is the current time, as agreed by the clocks of a majority of the partitions.
+    """
 
     time_ms: int
     object_id: ObjectId
@@ -134,7 +141,11 @@ class DrainPartition:
 
 @dataclass(frozen=True, slots=True)
 class ResumePartition:
-    """Returns a drained partition to service. ``incarnation`` is the boot count of its current process."""
+    """Returns a drained partition to service.
+
+    ``incarnation`` identifies the partition's current process by the number of times that the partition has
+    started.
+    """
 
     index: int
     incarnation: int
@@ -142,7 +153,11 @@ class ResumePartition:
 
 @dataclass(frozen=True, slots=True)
 class RestartPartition:
-    """Approves the restart of a drained partition. Changes no record, but is ordered with other writes."""
+    """Approves the restart of a drained partition.
+
+    The command changes no record. It is committed like a write so that it has a definite order among other
+    writes.
+    """
 
     index: int
     serving: frozenset[int]
@@ -150,7 +165,7 @@ class RestartPartition:
 
 @dataclass(frozen=True, slots=True)
 class RelinquishHousekeeping:
-    """Moves the job of running pool-wide background tasks from a partition to the next serving one."""
+    """Makes a partition hand over the pool-wide background tasks to the next partition that is serving."""
 
     index: int
     serving: frozenset[int]
@@ -158,7 +173,7 @@ class RelinquishHousekeeping:
 
 @dataclass(frozen=True, slots=True)
 class AdmitPartition:
-    """Admits a new partition to replace a dead one, whose etcd member will be removed."""
+    """Approves a new partition as the replacement for a dead one, whose etcd member will be removed."""
 
     time_ms: int
     index: int
@@ -169,7 +184,7 @@ class AdmitPartition:
 
 @dataclass(frozen=True, slots=True)
 class CompleteAdmission:
-    """Records that the etcd membership was updated, so the new partition may start."""
+    """Records that a dead partition's etcd member has been replaced, so the new partition may start."""
 
     index: int
     number: int
@@ -204,7 +219,7 @@ class ReplaceSecurityDomain:
 
 @dataclass(frozen=True, slots=True)
 class ProposeEpoch:
-    """Announces a new key-encryption key that one partition holds."""
+    """Proposes a new version (epoch) of the pool's key-encryption key. So far, one partition holds it."""
 
     epoch: int
     holder: int
@@ -220,10 +235,12 @@ class HoldEpoch:
 
 @dataclass(frozen=True, slots=True)
 class ActivateEpoch:
-    """Activates the proposed key-encryption key, and installs a pool header that holds it encrypted.
+    """Makes the proposed version (epoch) of the pool's key-encryption key the active one.
 
-    ``serving`` and ``drained`` are the partitions that held a lease and those that were drained, both read at
-    the same moment.
+    The command also installs a new pool header, which contains that key in encrypted form.
+
+    ``serving`` lists the partitions that held a lease to serve requests, and ``drained`` lists those that
+    were taken out of service. The two sets must be read at the same moment.
     """
 
     epoch: int
@@ -246,7 +263,7 @@ class StartRestore:
 
 @dataclass(frozen=True, slots=True)
 class StageRecords:
-    """Stages records from one part of a backup. ``last`` marks the part as complete."""
+    """Stages records from one part of a backup for a restore. ``last`` is true for the part's final batch."""
 
     restore_id: str
     part: int
@@ -326,8 +343,8 @@ class DeleteRoleAssignment:
 class SetPaymentRecord:
     """Replaces the stored state of the Payment HSM.
 
-    The command does not check for concurrent changes, so the caller must put the previous record in the
-    transaction's read set.
+    The command does not check for concurrent changes. The caller must therefore add the previous record to
+    the transaction's read set, so that the commit fails if that record has changed.
     """
 
     record: PaymentRecord
@@ -342,7 +359,7 @@ class UpdateSettings:
 
 @dataclass(frozen=True, slots=True)
 class AdvanceClock:
-    """Moves the object clock of a testing pool forward."""
+    """Advances the clock that a testing pool uses for keys, secrets, certificates and vaults."""
 
     duration_ms: int
 
@@ -374,9 +391,10 @@ class DrawFault:
 
 @dataclass(frozen=True, slots=True)
 class Seeded:
-    """A vault, object or principal to save in the baseline, the state that a reset of a test pool restores.
+    """A vault, object or principal to save in the baseline of a testing pool.
 
-    If ``drop`` is true, it is removed from the baseline instead.
+    The baseline is the saved state to which a reset returns the pool. If ``drop`` is true, the item is
+    removed from the baseline instead of being saved.
     """
 
     part: RecordName
@@ -472,7 +490,10 @@ class RecoverDeletedVault:
 
 @dataclass(frozen=True, slots=True)
 class PurgeDeletedVault:
-    """Starts purging a soft-deleted vault. ``time_ms`` is a time that most partitions' clocks agree on."""
+    """Starts purging a soft-deleted vault.
+
+    ``time_ms`` is the current time, as agreed by the clocks of a majority of the partitions.
+    """
 
     time_ms: int
     name: str
@@ -487,7 +508,10 @@ class AdvanceVaultPurge:
 
 @dataclass(frozen=True, slots=True)
 class StoreCertificate:
-    """Adds a certificate version with its key and secret, or a pending version without them."""
+    """Adds a certificate version, together with its key and its secret.
+
+    A version that is still waiting to be issued is added without a key or a secret.
+    """
 
     time_ms: int
     versions: tuple[ObjectVersion, ...]
@@ -513,7 +537,10 @@ class ChangeCertificate:
 
 @dataclass(frozen=True, slots=True)
 class SetIssuer:
-    """Creates or updates a certificate issuer. The fields are merged with the issuer stored at commit."""
+    """Creates or updates a certificate issuer.
+
+    By default, the given fields are merged into the issuer as it is stored when the command commits.
+    """
 
     time_ms: int
     vault: str
@@ -689,7 +716,7 @@ class ExternalEndpointReply:
 
 @dataclass(frozen=True, slots=True)
 class FaultsReply:
-    """The injected faults that were added, removed or drawn."""
+    """The injected faults that a command added, removed or selected for a request."""
 
     faults: tuple[Fault, ...]
 

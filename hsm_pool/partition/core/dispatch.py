@@ -1,6 +1,7 @@
-"""The entry point of the pure core: ``apply(command, view)`` routes a command to the module that decides it.
+"""Routes each command to the module that validates it and computes its record changes.
 
-Nothing in the core reads a clock, a file or a socket.
+``apply(command, view)`` is the entry point of the ``core`` package. That package is pure logic: it never
+reads a clock, a file or a socket.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ def apply(command: Command, view: View) -> Outcome:  # noqa: C901 - one case per
     """Validate a command against the current state, and return its reply and record changes.
 
     Raises:
-        MHSMError: The command is rejected, and nothing changes (guarantee G8, bounded input).
+        MHSMError: The command is rejected, and nothing changes. This is part of guarantee G8 (bounded input).
     """
     if isinstance(command, lifecycle.ObjectCommand):
         return Outcome(*lifecycle.apply(command, view))
@@ -106,7 +107,8 @@ def apply(command: Command, view: View) -> Outcome:  # noqa: C901 - one case per
 def _note_checkpoint(command: NoteCheckpoint, view: View) -> Changes:
     """Store a partition's latest audit log checkpoint and the position of its oldest retained record.
 
-    Within one log, both only move forward. A new log replaces them, because its numbering starts again.
+    For the same audit log, the stored checkpoint and position never move backward. If the partition has
+    started a new log, the stored values are replaced, because numbering starts again in a new log.
     """
     index, notes = command.partition_index, 1
     newest = (command.number, command.checkpoint)

@@ -30,7 +30,7 @@ A write stores only one new response, so a backlog of expired ones shrinks over 
 
 
 def remember(view: View, record: RequestRecord, room: int) -> Changes:
-    """Return the changes that store a response and evict old ones, oldest first.
+    """Return the changes that store a response for idempotent retries and evict the oldest stored ones.
 
     Stored responses are limited by age, count and total size. Eviction is part of the transaction, so all
     partitions retain the same responses.

@@ -18,7 +18,7 @@ from hsm_pool.partition.core.objects.ids import ObjectId
 
 
 class KeyOrigin(IntEnum):
-    """Where key material came from; numbers as in mhsm.record.v1.KeyOrigin."""
+    """Where key material came from. The values match mhsm.record.v1.KeyOrigin."""
 
     UNKNOWN = 0
     """The version was created before origins were recorded."""
@@ -259,7 +259,10 @@ class ExternalEndpointsRecord:
 
 
 class ConnectionReset(IntEnum):
-    """When a fault resets the connection; numbers as in mhsm.testing.v1.ConnectionReset."""
+    """The point at which an injected fault resets the client's connection.
+
+    The values match mhsm.testing.v1.ConnectionReset.
+    """
 
     NONE = 0
     BEFORE = 1
@@ -287,7 +290,7 @@ class Fault:
 
     @property
     def active(self) -> bool:
-        """Whether the fault has not reached its count."""
+        """Whether the fault can still be injected: it has no ``count`` limit, or has not reached it."""
         return self.count is None or self.injected < self.count
 
     @property
@@ -427,7 +430,7 @@ class VaultRecord:
 
     @property
     def deleted(self) -> bool:
-        """Whether it is soft-deleted."""
+        """Whether the vault is soft-deleted."""
         return self.deleted_time_ms != 0
 
     @property
@@ -502,7 +505,10 @@ class PrincipalRecord:
 
 @dataclass(frozen=True, slots=True)
 class RoleDefinitionRecord:
-    """A role, which allows data_actions minus not_data_actions (Azure's names without their prefix)."""
+    """A role definition. It allows the actions in ``data_actions`` that are not in ``not_data_actions``.
+
+    Actions are stored under their Azure names, without a prefix such as ``Microsoft.KeyVault/managedHsm/``.
+    """
 
     role_definition_id: str
     role_name: str
@@ -515,8 +521,9 @@ class RoleDefinitionRecord:
 class RolesRecord:
     """A counter that every RBAC change increments.
 
-    Role listings and RBAC error responses read this record. As a result, they wait until every serving
-    partition has applied the latest RBAC change.
+    Requests that list roles or fail with an RBAC error read this record. A response is sent only after every
+    serving partition has applied the records that the request read. These responses therefore wait until the
+    latest RBAC change has taken effect everywhere.
     """
 
     changes: int
@@ -670,7 +677,7 @@ def name_of(record: Record) -> RecordName:  # noqa: C901 - one case per record t
 
 
 def estimated_bytes(record: Record) -> int:  # noqa: C901 - one case per record type
-    """Estimate a record's serialized size in bytes. The estimate is at most slightly below the true size."""
+    """Estimate a record's serialized size in bytes. The estimate may be too high, but never much too low."""
     match record:
         case ObjectVersion():
             tags = sum(len(name.encode()) + len(value.encode()) + 8 for name, value in record.tags.items())
@@ -732,7 +739,10 @@ def _text_bytes(texts: tuple[str, ...]) -> int:
 
 
 def stored_bytes(record: Record | None) -> int:
-    """Estimate the space that a record takes in the store, including padding to a size bucket; 0 for None."""
+    """Estimate the bytes that a record takes in the store, or return 0 for None.
+
+    The estimate includes the padding that rounds each stored record up to one of a set of standard sizes.
+    """
     if record is None:
         return 0
     size = estimated_bytes(record)

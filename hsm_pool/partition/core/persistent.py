@@ -1,8 +1,8 @@
 """Immutable collections whose updated copies share most of their memory with the original.
 
-Each one is split into small built-in containers. An update copies only the containers that it changes and the
-lists that lead to them. Lookups and bulk loading run at nearly the speed of a ``dict``, which is several
-times faster than a hash trie.
+Each collection is split into small built-in containers. An update copies only the containers that it changes
+and the lists that refer to them. Lookups and bulk loading run at nearly the speed of a ``dict``, and several
+times faster than in a hash trie.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ _CHUNK_ITEMS = 256
 class ShardedMap(Generic[K, V]):
     """An immutable, unordered map. None is not a valid value.
 
-    The shards are arranged in rows, so an update copies two short lists instead of one long one.
+    The entries are spread over many small dictionaries (shards), which are kept in a two-level table. An
+    update therefore copies two short lists of references instead of one long list of all shards.
     """
 
     __slots__ = ("_length", "_rows")
@@ -128,7 +129,10 @@ class SortedSet(Generic[T]):
             yield from chunk[bisect.bisect_right(chunk, item) :]
 
     def updated(self, added: Iterable[T], removed: Iterable[T]) -> SortedSet[T]:
-        """Return a copy with the new items ``added`` and without the existing items ``removed``."""
+        """Return a copy of the set with the items in ``added`` inserted and those in ``removed`` deleted.
+
+        The added items must be new, and the removed items must be in the set.
+        """
         edited: dict[int, list[T]] = {}
 
         def chunk_of(item: T) -> list[T]:

@@ -22,9 +22,10 @@ def capture(view: View, read: Callable[[View], T]) -> tuple[T, ReadSet]:
 
 
 def validate(view: View, read_set: ReadSet) -> None:
-    """Check that the view still has the records of a read set.
+    """Check that none of the records that a transaction read has changed since it read them.
 
-    Records are compared by value, because a partition that reloads the store creates new objects.
+    Records are compared by value instead of identity, because a partition that reloads the store creates new
+    Python objects for unchanged records.
 
     Raises:
         KeyChanged: A record was created, changed or deleted.

@@ -1,8 +1,8 @@
-"""The immutable applied state of a pool, and a read-tracking overlay over it.
+"""An immutable snapshot of a pool's records, and an overlay that adds uncommitted changes to a snapshot.
 
-Commands are evaluated against a :class:`View`. Their changes are a mapping from
-record name to new record (``None`` deletes). The same classes serve the partition
-and the tests' reference model.
+Commands are evaluated against a :class:`View`. The overlay also tracks which records they read. A command's
+changes are a mapping from record name to new record, in which ``None`` deletes the record. The partition and
+the tests' reference model use the same classes.
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ class View(Protocol):
         """Return a record, or None when it does not exist."""
 
     def key_count(self, vault: str | None = None) -> int:
-        """Count objects, including soft-deleted ones, in a vault, the Managed HSM ("") or all (None)."""
+        """Count objects, including soft-deleted ones.
+
+        ``vault`` is the name of a vault, "" for the Managed HSM, or None for the whole pool.
+        """
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
         """Return up to ``count`` of the responses stored for idempotent retries, oldest first."""
@@ -48,7 +51,10 @@ class View(Protocol):
         """Return the number of responses stored for idempotent retries."""
 
     def bytes_held(self, *kinds: str) -> int:
-        """Return the stored size of all records of these kinds. A kind is a record name's first part."""
+        """Return the total stored size in bytes of all records of the given kinds.
+
+        A record's kind is the first element of its name, such as "request".
+        """
 
     def object_ids(self, count: int) -> list[ObjectId]:
         """Return up to count object ids in order: Managed HSM keys first, then vault objects."""
@@ -59,7 +65,8 @@ class View(Protocol):
     def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
         """Return the object ids that match this one when case is ignored, in order.
 
-        Some may have been deleted. The caller must read their records, which also adds them to its read set.
+        The result may include objects that no longer exist, so the caller must read the record of each id.
+        That also adds those records to the transaction's read set.
         """
 
     def staged(self, count: int) -> list[StagedRecord]:
@@ -79,7 +86,7 @@ class LazyRecords(Protocol):
         """Return a record, or None if it is not in this set. Repeated calls return the same object."""
 
     def name_of(self, opaque_id: bytes) -> RecordName:
-        """Return the name of the record in this set that is stored under an id."""
+        """Return the name of the record in this set that etcd stores under ``opaque_id``."""
 
     def without(self, names: Iterable[RecordName]) -> LazyRecords:
         """Return this set without the named records. Names that are not in it are ignored."""
@@ -94,7 +101,7 @@ class LazyRecords(Protocol):
         """Return the number of stored responses in this set."""
 
     def bytes_held(self, kind: str) -> int:
-        """Return how many bytes the records of a kind take as stored."""
+        """Return the total stored size in bytes of this set's records of one kind."""
 
 
 class State:
@@ -135,7 +142,10 @@ class State:
         return record if isinstance(record, PoolRecord) else PoolRecord()
 
     def key_count(self, vault: str | None = None) -> int:
-        """Count objects, including soft-deleted ones, in a vault, the Managed HSM ("") or all (None)."""
+        """Count objects, including soft-deleted ones.
+
+        ``vault`` is the name of a vault, "" for the Managed HSM, or None for the whole pool.
+        """
         return self._counts[vault]
 
     def object_ids_after(self, after: ObjectId | None, count: int) -> list[ObjectId]:
@@ -157,7 +167,7 @@ class State:
         return len(self._requests) + (self._lazy.request_count() if self._lazy else 0)
 
     def bytes_held(self, *kinds: str) -> int:
-        """Return how many bytes the records of these kinds take as stored."""
+        """Return the total stored size in bytes of all records of the given kinds."""
         lazy = sum(self._lazy.bytes_held(kind) for kind in kinds) if self._lazy else 0
         return lazy + sum(self._bytes[kind] for kind in kinds)
 
@@ -187,7 +197,7 @@ class State:
         return len(self._staged)
 
     def names(self) -> list[RecordName]:
-        """Return the names of all records, except those that were loaded encrypted and never accessed."""
+        """Return the names of all records, except those loaded from etcd that have not been decrypted yet."""
         return [*self._records, *(self._lazy.decrypted_names() if self._lazy else ())]
 
     def apply(self, changes: Changes) -> State:
@@ -198,7 +208,11 @@ class State:
         return state
 
     def _initialize(self, changes: Changes) -> None:
-        """Add changes to a state that is not shared yet. Fields are replaced, never modified in place."""
+        """Apply changes to a new state that no other thread can see yet.
+
+        The state's collections may be shared with an older state, so they are replaced instead of modified in
+        place.
+        """
         self._bytes = self._bytes.copy()
         requests: dict[RecordName, RequestRecord | None] = {}
         staged: dict[RecordName, StagedRecord | None] = {}
@@ -273,7 +287,10 @@ class Overlay:
         return self._base.key_count(vault) + added
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
-        """Return up to ``count`` responses stored for retries, oldest first, except those changed here."""
+        """Return up to ``count`` of the responses stored for idempotent retries, oldest first.
+
+        Records that have uncommitted changes in this overlay are skipped.
+        """
         changed = {name[1] for name in self._changes if name[0] == "request"}
         known = self._base.oldest_requests(count + len(changed))
         return [record for record in known if record.request_key.hex() not in changed][:count]
@@ -303,7 +320,10 @@ class Overlay:
         return sorted({*self._base.spellings(object_id), *changed})
 
     def staged(self, count: int) -> list[StagedRecord]:
-        """Return up to ``count`` records staged by a restore, oldest first, except those changed here."""
+        """Return up to ``count`` records that a restore has staged, oldest first.
+
+        Records that have uncommitted changes in this overlay are skipped.
+        """
         known = self._base.staged(count + len(self._changes))
         return [record for record in known if name_of(record) not in self._changes][:count]
 

@@ -1,4 +1,7 @@
-"""Derives elliptic-curve keys from other keys, so they need no storage and match on every partition."""
+"""Derives elliptic-curve keys from other keys.
+
+A derived key does not have to be stored, and every partition derives the same one.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Key generation and import. RSA keys are generated in a bounded thread pool, off the request threads."""
+"""Generates and imports keys.
+
+RSA keys are generated in a bounded thread pool instead of on the threads that handle requests.
+"""
 
 from __future__ import annotations
 

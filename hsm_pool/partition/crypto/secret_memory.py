@@ -1,8 +1,9 @@
 """Memory for long-lived secrets: memfd_secret if the kernel supports it, otherwise locked pages.
 
-Linux memfd_secret(2) pages are not reachable through /proc/PID/mem or ptrace, not even by root, are never
-swapped and never in a core file. The fallback is an anonymous mapping with mlock(2) and MADV_DONTDUMP; the
-partition's status reports which of the two is in use. This supports guarantee G3 (key secrecy).
+Pages from Linux's memfd_secret(2) cannot be read through /proc/PID/mem or ptrace, even by root. They are
+never swapped out or written to a core file. The fallback is an anonymous mapping with mlock(2) and
+MADV_DONTDUMP. The partition's status reports which kind of memory is in use. This helps keep keys secret
+(guarantee G3).
 """
 
 from __future__ import annotations

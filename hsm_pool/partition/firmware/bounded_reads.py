@@ -58,6 +58,6 @@ class BoundedReads:
             raise FirmwareUnavailable(_NO_RESPONSE) from None
 
     def close(self) -> None:
-        """Wait up to a second for a read in progress. If it hangs, its thread is left running until exit."""
+        """Wait up to a second for a read in progress. A hung read's thread runs until the process exits."""
         if self._thread:
             self._thread.join(_CLOSE_SECONDS)

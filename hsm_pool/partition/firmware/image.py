@@ -79,7 +79,8 @@ def parse_manifest(data: bytes) -> Manifest:
         manifest = Manifest(fields["version"], fields["security_version"], fields["product_id"])
     except (ValueError, TypeError, KeyError, RecursionError):
         raise FirmwareRefused(
-            "the image manifest must be a JSON object with version, security_version and product_id"
+            'the image manifest must be a JSON object with the fields "version", "security_version" and '
+            '"product_id"'
         ) from None
     numbers = (manifest.version, manifest.security_version, manifest.product_id)
     if any(type(number) is not int for number in numbers) or manifest.serialise() != data:
@@ -95,7 +96,7 @@ def parse_manifest(data: bytes) -> Manifest:
 
 
 def installed_roots() -> dict[str, Path]:
-    """Return the directory of each package as it is installed here."""
+    """Return the installed location of each Python package that goes into a firmware image, by name."""
     roots: dict[str, Path] = {}
     for package in PACKAGES:
         spec = importlib.util.find_spec(package)

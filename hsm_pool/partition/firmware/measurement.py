@@ -18,9 +18,10 @@ MANIFEST = "firmware.json"
 
 
 def files_of(package: str, root: Path, pattern: str = "*") -> Iterator[Path]:
-    """Yield, in sorted order, the files under ``root`` that count as a partition's code in ``package``.
+    """Yield, in sorted order, the paths in ``package`` that belong to a partition's code.
 
-    Subdirectories are searched only for names that match ``pattern``.
+    ``root`` is the package's directory. ``pattern`` filters the contents of its subdirectories, but not the
+    entries directly in ``root``.
     """
     for entry in sorted(root.iterdir()):
         if package != "hsm_pool" or entry.name in INSIDE:

@@ -1,9 +1,12 @@
 """A node's active and previous firmware images, and the rollback after failed starts.
 
-The partition stages and activates images; the node agent starts the active one. If an image is started three
-times without serving, the node rolls back to the previous image, unless that image is below the pool's
-minimum security version. A starting partition records when it is waiting for officers, the controller or
-etcd. If it neither serves nor records that it is waiting, the agent considers it hung and terminates it.
+The partition unpacks new images and selects the active one. The node agent starts the partition from the
+active image. If an image is started three times without serving requests, the node rolls back to the previous
+image, unless that image is below the pool's minimum security version.
+
+A new image may also hang at startup. To tell a hang from a legitimate wait, a starting partition records when
+it is waiting for officers, the controller or etcd. If it neither serves nor records such a wait, the agent
+terminates it.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ INSTALLED = 0
 class Active:
     """The content of active.json: the active and previous firmware versions, and a count of starts.
 
-    Starts are counted only until the partition first serves requests with the active version.
+    Starts are counted only until the active version is confirmed to work by serving requests.
     """
 
     version: int = INSTALLED
@@ -195,7 +198,8 @@ class Slots:
     def raise_floor(self, floor: int) -> None:
         """Raise the minimum security version, and stop using older images as rollback targets.
 
-        The partition calls this, because only the partition's Unix user can read the images.
+        The partition calls this instead of the node agent, because only the partition's Unix user can read
+        the images to find their security versions.
         """
         if floor <= self.floor():
             return
@@ -217,8 +221,8 @@ class Slots:
     def _can_roll_back(self, state: Active) -> bool:
         """Return whether there is a previous version to roll back to that meets the minimum security version.
 
-        If the previous version is the installed package, its security version is that of the running node
-        agent.
+        The previous version may be the installed Python package instead of a firmware image. The node agent
+        runs from that package, so the agent's own security version is used in that case.
         """
         if state.previous == INSTALLED:
             return self.floor() <= SECURITY_VERSION

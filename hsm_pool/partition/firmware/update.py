@@ -1,7 +1,8 @@
-"""Firmware downloads, which each partition fetches and verifies itself (guarantee G5, blind controller).
+"""Downloads and verifies firmware images.
 
-The fabric controller tells the partition only which version number to fetch. The partition accepts content
-from the repository only if its metadata (The Update Framework, TUF) chains to the root that was pinned at
+Each partition does this itself, so that it does not have to trust the fabric controller (guarantee G5). The
+controller tells the partition only which version number to fetch. The partition accepts content from the
+repository only if its metadata (The Update Framework, TUF) chains to the root that was pinned at
 provisioning. It rejects content that is unsigned, substituted, older than content already seen, expired, or
 of the wrong length.
 """
@@ -124,7 +125,8 @@ class FirmwareSource:
     def known(self) -> dict[int, Published]:
         """Return the images in the last verified metadata, by version; {} before the first refresh.
 
-        Expiry is ignored, so running peers are still admitted while the repository is unavailable.
+        The metadata's expiry time is ignored, so that other partitions that run these images are still
+        trusted while the repository is unavailable.
 
         Raises:
             FirmwareRefused: The cached metadata is not readable.

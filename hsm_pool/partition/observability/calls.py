@@ -31,7 +31,7 @@ class Spans(Protocol):
 
 @dataclass(slots=True)
 class Observation:
-    """The measurement state of a call in progress."""
+    """The start time, trace span and status code of an API call that is being measured."""
 
     method: str
     span: Any

@@ -49,8 +49,8 @@ _log = structlog.get_logger()
 class CallMetrics:
     """Call counts and durations by method and status code. Thread-safe.
 
-    Every API call is recorded here, so recording only updates two numbers. The histogram is built from them
-    when Prometheus scrapes the metrics.
+    Recording runs for every API call and must be cheap, so it updates only two numbers. The histogram is
+    built later, when Prometheus scrapes the metrics.
     """
 
     def __init__(self, registry: CollectorRegistry) -> None:

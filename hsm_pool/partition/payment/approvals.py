@@ -29,7 +29,9 @@ def component_algorithm(proposal: payment_pb2.Proposal) -> str:
 
 
 def component_check_value(proposal: payment_pb2.Proposal, component: bytes) -> str:
-    """Return the 16-digit check value of a component, or "" if the ceremony takes none.
+    """Return the 16-digit check value of an officer's key component.
+
+    The result is "" if the proposed ceremony does not use key components.
 
     Raises:
         InvalidField: The component is missing or unexpected, or has the wrong length.
@@ -51,7 +53,7 @@ def sign(key: rsa.RSAPrivateKey, ceremony: payment_pb2.Ceremony, component: byte
     The signature covers the ceremony's statement and the check value of the officer's key component, if any.
 
     Raises:
-        InvalidField: The component does not fit the ceremony.
+        InvalidField: The key component is missing or unexpected, or has the wrong length.
     """
     message = _message(ceremony.statement, component_check_value(ceremony.proposal, component))
     return key.sign(message, _PADDING, hashes.SHA256())

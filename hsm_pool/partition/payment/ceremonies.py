@@ -70,10 +70,11 @@ class Ceremonies:
         ]
 
     def begin(self, ceremony_id: str, proposal: Proposal, proposer: str, pool_id: str) -> Ceremony:
-        """Begin a ceremony, and apply its change at once if it needs no officers.
+        """Begin a ceremony. If it needs no approval from officers, apply its change immediately.
 
         Raises:
-            MHSMError: The proposal is invalid or does not fit the LMKs, or another ceremony is pending.
+            MHSMError: The proposal is invalid or conflicts with the current state of the local master keys
+                (LMKs), or another ceremony is pending.
         """
         for known in self.activity.ceremonies:
             if known.ceremony_id == ceremony_id:
@@ -194,7 +195,8 @@ class Ceremonies:
             _check_components(wanted.components)
         if wanted.variant and (wanted.components or wanted.replace or not wanted.test):
             raise InvalidField(
-                "the variant LMK must be a test LMK, has no components and cannot replace an LMK",
+                "the variant LMK must be created as a test LMK, without key components and without "
+                "replacing an existing LMK",
                 field="variant",
             )
         if self.lmks.current and self.lmks.test != wanted.test:
@@ -208,7 +210,8 @@ class Ceremonies:
             text += f", replacing {self._lmk(lmk_id).check_value}"
             if lmk_id in self.lmks.old:
                 raise KeyExists(
-                    f"LMK {lmk_id:02} still has an old LMK: translate its keys and delete it first"
+                    f"LMK {lmk_id:02} cannot be replaced again while its old LMK exists: translate the keys "
+                    "that are encrypted under the old LMK, then delete the old LMK"
                 )
         elif lmk_id in self.lmks.current:
             raise KeyExists(f"LMK {lmk_id:02} already exists")
@@ -245,7 +248,9 @@ class Ceremonies:
         if material in (*self.lmks.current.values(), *self.lmks.old.values()):
             raise KeyExists("the pool already has an LMK with this check value")
         if material == bytes(LMK_BYTES):
-            raise ShareRefused("the components cancel each other out")
+            raise ShareRefused(
+                "the key components cancel each other out: combining them gives an all-zero key"
+            )
         if wanted.replace:
             self.lmks.old[lmk_id] = self.lmks.current[lmk_id]
         self.lmks.current[lmk_id], self.lmks.test = material, wanted.test
@@ -295,7 +300,9 @@ def state_name(ceremony: Ceremony) -> str:
 
 def _check_components(count: int) -> None:
     if not limits.OFFICERS_REQUIRED <= count <= limits.COMPONENTS_MAX:
-        raise InvalidField(f"components must be 2 to {limits.COMPONENTS_MAX}", field="components")
+        raise InvalidField(
+            f"the number of key components must be 2 to {limits.COMPONENTS_MAX}", field="components"
+        )
 
 
 def _check_authorization(wanted: payment_pb2.Authorize) -> None:
@@ -317,7 +324,8 @@ def _check_table(table: str) -> None:
         verification_values.check_table(table)
     except Rejected:
         raise InvalidField(
-            "table must be 16 digits, with at least 8 different ones and none more than 4 times",
+            "the decimalization table must be 16 digits long, contain at least 8 different digits, and "
+            "contain no digit more than 4 times",
             field="table",
         ) from None
 

@@ -45,7 +45,7 @@ class Lmk(ABC):
 
     @abstractmethod
     def decrypt_pin(self, text: str, account: str) -> str:
-        """Return the PIN from :meth:`encrypt_pin`, or raise Rejected."""
+        """Decrypt a PIN that :meth:`encrypt_pin` encrypted. Raise Rejected if it is invalid."""
 
     def encrypt_table(self, table: str) -> str:
         """Return an encrypted decimalization table."""
@@ -59,15 +59,18 @@ class Lmk(ABC):
     def mac_state_key(self, mac_key: CipherKey) -> CipherKey:
         """Return the key that encrypts the intermediate state of a multi-part MAC before it goes to the host.
 
-        A host that learned the intermediate state could forge MACs. The returned key is different for each
-        MAC key. Otherwise a host could continue the MAC with a key that it knows, and compute the state from
-        the result.
+        A host that learned the intermediate state could forge MACs. The returned key is therefore different
+        for each MAC key. If all MAC keys shared it, a host could finish the MAC with another key whose value
+        it knows, and work back from the result to the state.
         """
         return CipherKey(mac_key.algorithm, hmac.digest(self._mac_state_key, mac_key.material, "sha256")[:24])
 
 
 class KeyBlockLmk(Lmk):
-    """An AES-256 LMK. Its key blocks state what each key may be used for."""
+    """An AES-256 local master key (LMK) that encrypts keys as key blocks.
+
+    The header of each key block states what its key may be used for.
+    """
 
     schemes = "S"
 
@@ -95,7 +98,10 @@ class KeyBlockLmk(Lmk):
 
 
 class VariantLmk(Lmk):
-    """The published variant test LMK, for programs that have keys under it in their test data."""
+    """Thales' published test local master key (LMK), which uses the variant scheme instead of key blocks.
+
+    It is provided for applications whose existing test data contains keys encrypted under it.
+    """
 
     schemes = "UT"
 
@@ -169,11 +175,14 @@ class State:
         return State(current, old, authorized, activity.fraud_reset)
 
     def activities(self, lmk: Lmk, now_ms: int) -> set[str]:
-        """Return the activities that are authorized for an LMK."""
+        """Return the restricted activities, such as key export, that officers currently allow for an LMK."""
         found = self.authorized_until_ms.items()
         return {activity for (lmk_id, activity), until_ms in found if lmk_id == lmk.id and now_ms < until_ms}
 
 
 def load_lmk(lmk_id: int, material: bytes, *, test: bool) -> Lmk:
-    """Create an LMK object from its stored key material. Empty material stands for the variant test LMK."""
+    """Create a local master key (LMK) object from its stored key material.
+
+    If the material is empty, the result is Thales' published variant test LMK.
+    """
     return KeyBlockLmk(lmk_id, material, test=test) if material else VariantLmk(lmk_id)

@@ -136,8 +136,8 @@ def content_of(keys: PoolKeys, version: ObjectVersion) -> record_pb2.Certificate
 def material_of(keys: PoolKeys, version: ObjectVersion, content: bytes = b"") -> KeyMaterial:
     """Decrypt and return the key material of a key version.
 
-    A pending certificate has no key version yet: pass its certificate version, and its private key as
-    ``content``.
+    A certificate that has not been issued yet has no key version. In that case, pass the certificate's
+    version as ``version`` and its private key as ``content``.
     """
     material = SecretBytes(content) if content else open_version(keys, version)
     key = version.certificate if content else version.key

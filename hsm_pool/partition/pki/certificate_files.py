@@ -45,7 +45,7 @@ class Imported:
 
 
 def parse_import(value: str, password: str, *, keep_order: bool, now_ms: int) -> Imported:
-    """Read a certificate with its private key: a PFX in base64, or PEM, plain or in base64.
+    """Parse a certificate and its private key from a base64 PFX, PEM text, or base64-encoded PEM text.
 
     Args:
         value: The file's content, as Azure clients send it.

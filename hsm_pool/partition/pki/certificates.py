@@ -204,7 +204,10 @@ def _extensions(policy: CertificatePolicy) -> Iterator[tuple[x509.ExtensionType,
 
 
 def _key_usage(usages: tuple[str, ...]) -> x509.UnrecognizedExtension:
-    """Encode KeyUsage by hand: Azure allows decipherOnly without keyAgreement; cryptography does not."""
+    """Encode the KeyUsage extension without using the cryptography library's class for it.
+
+    That class rejects decipherOnly without keyAgreement, a combination that Azure allows.
+    """
     bits = sum(1 << (15 - KEY_USAGES.index(usage)) for usage in usages)
     data = bits.to_bytes(2, "big").rstrip(b"\0")
     unused = (data[-1] & -data[-1]).bit_length() - 1

@@ -3,9 +3,10 @@
 Azure's variant uses old algorithms (3DES and SHA-1), but it is the only variant that OpenSSL, Java, .NET and
 Go can all open with an empty password.
 
-The reader does not use cryptography's PKCS #12 loader, which takes no iteration limit: a file of 1 KiB could
-keep a partition busy for half an hour. Here all key derivations of a file share one iteration limit, and all
-iteration counts that can be read without decrypting are checked against it before the first key is derived.
+The reader does not use cryptography's PKCS #12 loader, because that loader cannot limit key derivation
+iterations: a file of 1 KiB could keep a partition busy for half an hour. This module limits the total number
+of iterations per file. Before it derives the first key, it checks all iteration counts that can be read
+without decrypting anything against that limit.
 """
 
 from __future__ import annotations

@@ -34,8 +34,8 @@ class Activation:
     def activated_by(self, request_digest: bytes) -> PoolHeader | None:
         """Detect a retry of the request that activated the pool.
 
-        Return the pool's header if the request with this digest activated the pool, or None if the pool is
-        not activated yet.
+        Return the pool header if the request with this digest is the one that activated the pool. Return None
+        if the pool is not activated yet.
 
         Raises:
             AlreadyActivated: A different request activated the pool.

@@ -29,7 +29,7 @@ def admit(
     operation: Operation,
     deadline: Deadline,
 ) -> None:
-    """Admit a replacement for the partition with this index.
+    """Approve a replacement for a dead partition, and replace its member in the etcd cluster.
 
     Args:
         serving: The runtime of the partition that performs the admission.

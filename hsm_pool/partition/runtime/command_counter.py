@@ -1,9 +1,11 @@
 """Replay protection: each command from the fabric controller runs at most once, even across crashes.
 
-A command carries its issuer's counter and an expiry time. The counter is written and synced to the
-partition's disk *before* the command runs. A command whose counter is not higher is rejected, even after a
-restart (guarantee G5, blind controller). A new data directory has no counter, so in that case only the expiry
-time (at most a minute ahead) blocks old commands.
+Each command carries a counter and an expiry time. The partition writes the counter to disk and syncs it
+*before* it runs the command. It rejects any command whose counter is not higher than the stored one, even
+after a restart. This supports guarantee G5 (blind controller).
+
+A new data directory has no stored counter. In that case, old commands are blocked only by their expiry time,
+which may be at most a minute in the future.
 """
 
 from __future__ import annotations

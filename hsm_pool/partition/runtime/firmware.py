@@ -1,8 +1,8 @@
 """A partition's firmware updates. The partition fetches, verifies and activates images itself.
 
-The fabric controller supplies only a version number and is not otherwise trusted (guarantee G5, blind
-controller). The pool stores a minimum security version (the floor) in its replicated state. It never
-decreases, and it rises when all partitions run a higher one.
+The fabric controller supplies only a version number and is not otherwise trusted (guarantee G5). The pool
+stores a minimum firmware security version, called the floor, in its replicated state. The floor never
+decreases. It rises once all partitions run firmware with a higher security version.
 """
 
 from __future__ import annotations
@@ -51,7 +51,10 @@ _BELOW_FLOOR = "this partition runs firmware below the pool's security version"
 
 
 class PartitionFirmware:
-    """Manages one partition's firmware images and the policy for which images peers may run. Thread-safe."""
+    """Manages one partition's firmware images, and decides which images it trusts other partitions to run.
+
+    Thread-safe.
+    """
 
     def __init__(
         self,
@@ -59,10 +62,10 @@ class PartitionFirmware:
         anchors: TrustAnchors,
         clock: Callable[[], float] = boot_time,
     ) -> None:
-        """Load the local firmware state and the admission policy.
+        """Load the local firmware state, and the policy that other partitions' attestations must meet.
 
         Raises:
-            FirmwareRefused: The running image is below the security version that this node has seen.
+            FirmwareRefused: The running image is below the minimum security version recorded on this node.
             InvalidField: The pool's admission policy is invalid.
         """
         self._index = settings.index
@@ -151,10 +154,12 @@ class PartitionFirmware:
     def follow(self, version: int) -> None:
         """Fetch the version that a peer runs and restart with it, if it is newer than the running one.
 
-        A node with a new disk runs the originally installed version, which may be older than its pool
-        accepts. No peer then gives it the pool's keys, and without them it cannot accept an update command,
-        so it must update itself. Only the version number comes from the peer; the image is verified as usual.
-        A version that was rolled back is not tried again.
+        A node with a new disk runs the originally installed version, which may be too old for its pool. Peers
+        then refuse to give it the pool's keys. Without the keys it cannot accept an update command, so it
+        must update itself.
+
+        Only the version number comes from the peer. The image is verified as usual. A version that was rolled
+        back is not tried again.
         """
         if self._slots is None or not version > running().version:
             return
@@ -179,16 +184,20 @@ class PartitionFirmware:
         self._reads.close()
 
     def note_waiting(self) -> None:
-        """Record that the running image is waiting for an unlock, a resume command or etcd.
+        """Record that the partition is waiting for an unlock, a resume command or etcd, and is not hung.
 
-        This matters only for a new image that has not yet served long enough to be confirmed.
+        This matters only for a new firmware image, which the node agent would otherwise terminate as hung.
         """
         if self._slots and not self._confirmed:
             with self._retried_later("waiting marker"):
                 self._slots.note_waiting()
 
     def note_serving(self) -> None:
-        """Record that the partition is serving. A new image that serves long enough becomes permanent."""
+        """Record that the partition is serving requests.
+
+        Once a new firmware image has served for long enough, it is confirmed and can no longer be rolled
+        back.
+        """
         if self._slots is None or self._confirmed:
             return
         now = self._clock()
@@ -253,8 +262,8 @@ class PartitionFirmware:
 
         This also adopts the pool's minimum security version, as :meth:`take_floor` does.
 
-        A new image that can still be rolled back is not reported, because the pool's minimum could then rise
-        above the image that the rollback would restore.
+        Nothing is reported while a new image can still be rolled back. Reporting it could raise the pool's
+        minimum above the security version of the previous image, which a rollback needs.
 
         Raises:
             FirmwareRefused: The running image is below the pool's minimum security version.

@@ -1,8 +1,9 @@
 """Healing: a partition that lacks the pool's keys obtains them from a peer.
 
-Both sides present attestation evidence. The requester's evidence binds both nonces, its TLS key and an
-ephemeral HPKE key (RFC 9180). The peer encrypts the pool keys to that HPKE key, so relaying the channel gains
-an attacker nothing, and returns evidence that binds the ciphertext.
+Both sides present attestation evidence. The requester's evidence covers a nonce from each side, the
+requester's TLS key and an ephemeral HPKE public key (RFC 9180). The peer encrypts the pool's keys to that
+HPKE key, so an attacker who relays the connection cannot read them. The peer's own evidence covers the
+resulting ciphertext.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
-"""Looks for the pool header in etcd, and for the pool's keys in the local sealed file and on the peers.
+"""Finds what a starting partition needs: the pool header and the pool's keys.
 
-These lookups can take seconds, so they never run on the lifecycle thread. They report their results to it.
+The header is read from etcd. The keys come from an encrypted (sealed) file on the local disk, or from another
+partition. These lookups can take seconds, so they never run on the lifecycle thread, which manages the
+partition's status. They only report their results to that thread.
 """
 
 from __future__ import annotations
@@ -75,11 +77,11 @@ class KeySearch:
             self._thread.join()
 
     def hold_epoch(self, epoch: int) -> bool:
-        """Fetch a proposed key-encryption key on this thread; return whether this partition now holds it.
+        """Fetch a proposed key-encryption key from a peer, and return whether this partition now has it.
 
-        If the pool keeps a sealed copy of its keys on disk, the key counts only once it is in that copy.
-        Otherwise the pool could activate a key that it would not have after a restart (guarantee G1,
-        durability).
+        The fetch runs on the calling thread. If the partition keeps an encrypted (sealed) copy of the pool's
+        keys on disk, the result is true only once the new key is saved there. Otherwise the pool could
+        activate a key that would be lost in a restart, which would violate guarantee G1 (durability).
         """
         runtime = self._lifecycle.status.runtime
         if runtime is None:
@@ -120,7 +122,8 @@ class KeySearch:
     def _read_header(self) -> None:
         """Read the pool header from etcd if it has not been read yet or the partition is locked.
 
-        A locked partition reads it again because other partitions may have changed it before they stopped.
+        A locked partition (one that could not obtain the pool's keys) reads the header again, because other
+        partitions may have changed the header before they stopped.
         """
         status = self._lifecycle.status
         if status.header is not None and status.phase is not PartitionState.LOCKED:

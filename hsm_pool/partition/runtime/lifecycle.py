@@ -1,7 +1,8 @@
-"""The lifecycle thread: the only writer of a partition's status, keyring and sealed key file.
+"""Runs the lifecycle thread, the only thread that changes a partition's status, keyring and key file.
 
-Other threads read the published status without a lock, and request changes through a bounded queue. The
-thread never waits for the store, a peer or another thread's result, so its callers cannot deadlock with it.
+Other threads read the current status without a lock, and request changes through a bounded queue. The
+lifecycle thread never waits for the store, a peer or another thread's result, so its callers cannot deadlock
+with it.
 """
 
 from __future__ import annotations
@@ -67,8 +68,8 @@ class Lifecycle:
     Args:
         index: The partition's index.
         seal: The sealed copy of the keys on local disk; None if the pool does not keep one.
-        create_runtime: Creates a runtime from the pool's keys and the name of their source, without starting
-            it.
+        create_runtime: Creates the components that serve requests, but does not start them. It receives the
+            pool's keys and the name of the source that they came from.
     """
 
     def __init__(
@@ -106,7 +107,10 @@ class Lifecycle:
 
     @property
     def status(self) -> Status:
-        """The current status. Read it once for each decision, because the next read may differ."""
+        """The partition's current status.
+
+        It can change between two reads, so read it once and base a decision on that one value.
+        """
         status, quarantine = self._status, self._quarantine
         return status if quarantine is None else transition(status, quarantine)
 
@@ -152,7 +156,9 @@ class Lifecycle:
             raise CommitUnknown(f"partition {self._index} did not load the pool's keys in time")
 
     def add_keys(self, keys: PoolKeys) -> None:
-        """Add keys to the keyring, and to its sealed copy on disk, of a partition that already has pool keys.
+        """Add new keys to the partition's keyring and to the encrypted copy of the keyring on disk.
+
+        The partition must already have the pool's keys.
 
         Raises:
             CeremonyState: The keys could not be saved to disk, so they must not be activated (guarantee G1,
@@ -162,12 +168,12 @@ class Lifecycle:
             raise CeremonyState(f"partition {self._index} did not store the new key in time; start again")
         if failure := self._status.seal_failure:
             raise CeremonyState(
-                f"partition {self._index} cannot write its platform seal: {failure}; "
-                "free disk space and start again"
+                f"partition {self._index} cannot write its platform seal (the encrypted key file): "
+                f"{failure}; free disk space and start again"
             )
 
     def flush_seal(self) -> bool:
-        """Retry a failed write of the sealed key file.
+        """Retry writing the encrypted copy of the keyring to disk, if the last write failed.
 
         Return whether the file now has every key that the keyring had before this call.
         """
@@ -176,8 +182,9 @@ class Lifecycle:
     def await_header(self) -> None:
         """Wait until the partition's status shows the latest pool header that the replica has applied.
 
-        A commit on any partition can return before the thread that watches etcd has passed the new header to
-        the lifecycle thread.
+        The status is updated asynchronously: the thread that watches etcd passes each new header to the
+        lifecycle thread. A commit that changes the header, on this or another partition, can therefore return
+        before the status shows the change.
 
         Raises:
             CommitUnknown: The header was not published in time.
@@ -205,7 +212,11 @@ class Lifecycle:
                 self._changed.notify_all()
 
     def _next_request(self) -> _Request | None:
-        """Wait for a request, or until a failed write of the key file must be retried; None once closed."""
+        """Wait for the next request and return it, or return None once the lifecycle is closed.
+
+        If the last write of the key file failed and no request arrives in time, return a request to retry
+        that write.
+        """
         with self._changed:
             timeout = _SEAL_RETRY_SECONDS if self._status.seal_failure else None
             self._changed.wait_for(lambda: self._queue or self.closing.is_set(), timeout)

@@ -115,7 +115,7 @@ class Partition:
 
     @property
     def status(self) -> Status:
-        """The current status. A decision that depends on several of its fields must read it only once."""
+        """The partition's current status. To get consistent values of several fields, read it only once."""
         return self.lifecycle.status
 
     @property
@@ -124,11 +124,14 @@ class Partition:
         return self.lifecycle.status.state
 
     def holding_keys(self) -> Serving | None:
-        """Return the runtime, even if the partition is drained, or None if it lacks the pool's keys."""
+        """Return the components that serve requests, or None if the partition lacks the pool's keys.
+
+        Unlike :meth:`serving`, this also succeeds if the partition is drained.
+        """
         return self.lifecycle.status.holding_keys()
 
     def serving(self) -> Serving:
-        """Return the runtime that serves requests, or raise an MHSMError that says why there is none."""
+        """Return the components that serve requests. If the partition is not serving, raise an MHSMError."""
         return self.lifecycle.status.serving()
 
     def serving_or_unconfirmed(self) -> Serving:
@@ -188,7 +191,10 @@ class Partition:
         self.lifecycle.send(HeaderApplied(pool_header.parse(value, self.settings.pool_id)))
 
     def _check_firmware_floor(self, pool: PoolRecord) -> None:
-        """Quarantine the partition before it serves if its firmware is below the minimum security version."""
+        """Quarantine the partition if its firmware is below the pool's minimum security version.
+
+        This runs before the partition starts serving requests.
+        """
         try:
             self.firmware.take_floor(pool)
         except FirmwareRefused as error:

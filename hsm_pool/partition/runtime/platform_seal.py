@@ -1,6 +1,7 @@
-"""The platform seal: a copy of the pool's keys on disk, encrypted under the platform's sealing key.
+"""Stores the platform seal: a copy of the pool's keys on disk, encrypted under the platform's sealing key.
 
-It lets a partition of an unattended pool restart without a quorum of officers.
+In a pool that is configured to run unattended, this copy lets a partition restart without a quorum of
+officers having to unlock it.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ class PlatformSeal:
     def write(self, keys: PoolKeys) -> str:
         """Replace the sealed key file. Return the reason if that failed, or "" if it succeeded.
 
-        A full disk must not end the process, which may hold the only copy of the keys.
+        A failure is returned instead of raised, because a full disk must not end the process. The process may
+        hold the only copy of the keys.
         """
         try:
             self._storage.write_seal(self._sealing_key(), keys)

@@ -1,4 +1,8 @@
-"""The runtime of a partition that holds the pool's keys: replica, committer and private key cache."""
+"""The components that a partition runs once it has the pool's keys.
+
+They include its replica of the pool's records, the committer that writes changes to etcd, and the cache of
+private keys.
+"""
 
 from __future__ import annotations
 
@@ -78,8 +82,8 @@ class Serving:
     def keyring(self) -> PoolKeys:
         """Return the current keyring, which is immutable.
 
-        Call this once per attempt, after reading the records to decrypt. A keyring obtained before that read
-        may lack the key-encryption key that protects them.
+        Call this after reading the records to decrypt, and again each time the operation is retried. A
+        keyring obtained before the read may lack the key-encryption key that protects those records.
         """
         return self.replica.snapshot.keys
 
@@ -91,10 +95,11 @@ class Serving:
         return self.real_time_ms() + self.replica.clock_offset_ms
 
     def real_time_ms(self) -> int:
-        """Return the real time, in Unix milliseconds.
+        """Return the current time in Unix milliseconds, without any offset that a test has added.
 
-        This is the local clock, but at most CLOCK_SKEW_SECONDS_MAX ahead of the time that a majority of the
-        partitions agrees on, and never behind the pool's shared clock.
+        The result is the local clock, with two corrections. It is capped at CLOCK_SKEW_SECONDS_MAX ahead of
+        the time that a majority of the partitions agrees on. It is also never earlier than the pool's shared
+        clock, which only moves forward.
         """
         now_ms, agreed_ms = self.replica.wall_time_ms(), self.replica.agreed_time_ms()
         if agreed_ms is not None:

@@ -67,12 +67,16 @@ class Status:
 
     @property
     def needs_keys(self) -> bool:
-        """Whether the partition would start serving if it got the pool's keys."""
+        """Whether the partition is still waiting for the pool's keys and is not quarantined."""
         return self.runtime is None and self.phase is not PartitionState.QUARANTINED
 
     @property
     def state(self) -> PartitionState:
-        """The state that clients see. It reflects a drain or an unconfirmed security domain download."""
+        """The partition's state as clients see it.
+
+        This is ``phase``, with two exceptions for a partition in the SERVING phase. It appears as PROVISIONED
+        until the security domain download is confirmed, and as DRAINED while it is drained.
+        """
         if self.phase is PartitionState.SERVING and self.unconfirmed:
             return PartitionState.PROVISIONED
         if self.phase is PartitionState.SERVING and self.runtime and self.runtime.replica.drained:
@@ -81,12 +85,19 @@ class Status:
 
     @property
     def unconfirmed(self) -> bool:
-        """Whether the pool is inactive because no client has polled its security domain download yet."""
+        """Whether the security domain download has not been confirmed yet, which keeps the pool inactive.
+
+        A client confirms the download by polling its status.
+        """
         return self.header is not None and self.header.unconfirmed
 
     @property
     def cause(self) -> Cause | None:
-        """A machine-readable reason why the partition is locked or awaits download confirmation, or None."""
+        """A machine-readable reason why the partition is not serving.
+
+        It is set only if the partition is locked or the security domain download is unconfirmed. Otherwise it
+        is None.
+        """
         if self.state is PartitionState.PROVISIONED and self.unconfirmed:
             return Cause.DOWNLOADED_OVER_REST
         return self.locked_cause if self.phase is PartitionState.LOCKED else None
@@ -102,7 +113,10 @@ class Status:
         return self.detail
 
     def holding_keys(self) -> Serving | None:
-        """Return the runtime, even if the partition is drained, or None if it does not have the keys."""
+        """Return the components that serve requests, or None if the partition lacks the pool's keys.
+
+        The result is also None if the partition is quarantined, but not if it is only drained.
+        """
         return self.runtime if self.phase is PartitionState.SERVING else None
 
     def serving(self) -> Serving:
@@ -153,7 +167,10 @@ class StoreUnreachable:
 
 @dataclass(frozen=True, slots=True)
 class HeaderRead:
-    """Event: the pool header was read from etcd, unverified. It is None if the pool was never activated."""
+    """Event sent after the partition reads the pool header from etcd.
+
+    The header has not been verified yet. It is None if the pool was never activated.
+    """
 
     header: PoolHeader | None
 
@@ -170,7 +187,10 @@ class KeysNotFound:
 
 @dataclass(frozen=True, slots=True)
 class RuntimeCreated:
-    """Event: the partition has the pool's keys. ``header`` is set if it has just activated the pool."""
+    """Event sent when the partition has obtained the pool's keys and can start serving requests.
+
+    ``header`` is set only if this partition has just activated the pool.
+    """
 
     runtime: Serving
     recovery_path: str
@@ -179,7 +199,10 @@ class RuntimeCreated:
 
 @dataclass(frozen=True, slots=True)
 class HeaderApplied:
-    """Event: the replica has applied this pool header and verified it against the hash chain."""
+    """Event sent when the partition's replica has applied a pool header from etcd.
+
+    The replica has verified the header against the hash chain of the pool's transactions.
+    """
 
     header: PoolHeader
 

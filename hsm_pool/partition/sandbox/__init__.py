@@ -1,1 +1,4 @@
-"""Process isolation with Landlock, seccomp and related Linux features (guarantee G3, key secrecy)."""
+"""Process isolation with Landlock, seccomp and related Linux features.
+
+It helps keep keys secret (guarantee G3).
+"""

@@ -1,8 +1,8 @@
-"""Landlock sandboxes for a partition and its node agent (guarantee G3, key secrecy).
+"""Landlock sandboxes for a partition and its node agent. They help keep keys secret (guarantee G3).
 
-Both start child processes: the agent starts its partition and etcd member, and the partition starts the
-process that handles security-domain ceremonies. Children inherit the sandbox, so the agent keeps the access
-that all of them need, and each restricts itself further.
+The agent starts its partition and etcd member as child processes, and the partition starts the process that
+handles security domain ceremonies. Children inherit their parent's sandbox. The agent's sandbox must
+therefore allow everything that any of these processes needs, and each child then restricts itself further.
 
 A Landlock rule applies to the file that is at its path when the sandbox is created, not to a later
 replacement. Some files may be replaced by an upgrade or a new virtual environment. For those, the rule covers
@@ -80,7 +80,10 @@ def programs_at(program: Path) -> Path:
 
 
 def confine_partition(settings: PartitionSettings) -> bool:
-    """Sandbox this partition and its children; return whether it worked. Call before starting threads."""
+    """Sandbox this partition and its child processes, and return whether that succeeded.
+
+    Call this before starting any threads.
+    """
     firmware = [Path(settings.firmware.directory)] if settings.firmware else []
     held = _confine(
         readable=_read_by_partition(settings),

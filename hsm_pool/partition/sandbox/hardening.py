@@ -1,4 +1,4 @@
-"""Protects a partition and its ceremony subprocess from other processes (guarantee G3, key secrecy).
+"""Protects a partition and its ceremony subprocess from other processes, to keep keys secret (guarantee G3).
 
 Each measure is optional and is skipped if the kernel or machine lacks it. :func:`in_force` asks the kernel
 which measures are active. Sources: prctl(2), getrlimit(2), seccomp(2), proc_pid_status(5).
@@ -55,7 +55,11 @@ def harden_process() -> None:
 
 
 def filter_system_calls(denied: Iterable[str]) -> None:
-    """Block system calls in all threads. If seccomp is unavailable, :func:`in_force` omits the measure."""
+    """Block the given system calls in all threads.
+
+    If seccomp is unavailable, nothing is blocked and no error is raised. :func:`in_force` then does not list
+    the filter as active.
+    """
     global _filtered
     with contextlib.suppress(FilterUnavailable):
         system_calls.deny(denied)
@@ -76,10 +80,10 @@ def in_force() -> tuple[Measure, ...]:
 
 
 def drop_all_access() -> tuple[Measure, ...]:
-    """Drop access to TCP, signals and all files except Python's own; return the active measures.
+    """Give up access to TCP, to signaling other processes, and to all files except Python's own.
 
-    Call it while the process has one thread. The measures cannot be queried afterwards, because /proc becomes
-    inaccessible too.
+    Call this while the process has only one thread. It returns the hardening measures that are now active.
+    They cannot be queried later, because /proc becomes inaccessible too.
     """
     before = in_force()
     try:

@@ -1,10 +1,13 @@
-"""seccomp(2) system call filters for the pool's processes (guarantees G3, key secrecy; G5, blind controller).
+"""seccomp(2) system call filters for the pool's processes.
 
-The deny lists block calls that read or modify other processes or the kernel, and calls that the process never
-needs. They limit the damage if the process is compromised. A denied call fails with EPERM. A node agent and a
-partition may still start programs. Filters are inherited, so they also apply to the etcd member, the
-partition and the partition's child process for key ceremonies; the last two add their own filters. The
-filters use libseccomp through pyseccomp.
+The filters limit the damage if a process is compromised. They help keep keys secret (guarantee G3) and stop
+the controller from reading the pool's data (G5). They block calls that read or modify other processes or the
+kernel, and calls that the process never needs. A blocked call fails with EPERM. The filters use libseccomp
+through pyseccomp.
+
+A node agent and a partition may still start programs. Child processes inherit filters, so the agent's filter
+also applies to the etcd member, the partition and the partition's child process for key ceremonies. The
+partition and the ceremony process each add a filter of their own.
 
 Identical copies of this file are in hsm_pool.partition.sandbox and in fabric_controller. Neither can import
 the other's copy: the controller must not import hsm_pool, and a partition must not run the controller's code,
@@ -135,8 +138,9 @@ def deny(names: Iterable[str]) -> None:
 def _libraries_by_name() -> Iterator[None]:
     """Make ctypes load libraries by soname, as the dynamic loader does.
 
-    Python's own search runs ldconfig and reads its cache. After the system replaces either file, a process
-    under Landlock cannot access it and would run without a filter.
+    By default, Python finds a library by running ldconfig, which reads its cache file. If the system replaces
+    ldconfig or that cache, a process under Landlock cannot access the new file. The process would then fail
+    to find libseccomp, and would run without a filter.
     """
 
     def find_library(name: str) -> str | None:

@@ -5,10 +5,12 @@
     STAGING ──commit──► REMOVING ──► PLACING ──► DONE
        └─────cancel───► CANCELLING ──► CANCELLED
 
-An etcd transaction holds about a hundred records, and a pool has thousands. The commit or cancel decision is
-therefore one transaction, and the work follows in batches that any partition can continue. No key is served
-until the restore ends. The caller who restores keeps their role assignments in addition to the backup's, and
-the custom roles that those refer to stay unchanged, so the caller is never locked out.
+An etcd transaction holds about a hundred records, and a pool has thousands. One transaction therefore records
+only the decision to commit or cancel. The records are then changed in batches, which any partition can
+continue. Keys cannot be used until the restore ends.
+
+A restore never locks out the caller who started it. That caller keeps their role assignments in addition to
+those in the backup, and the custom roles that the kept assignments refer to are not changed.
 """
 
 from __future__ import annotations
@@ -118,7 +120,7 @@ def _start(command: StartRestore, view: View) -> Changes:
 
 
 def _stage(command: StageRecords, view: View) -> Changes:
-    """Stage records. A retry overwrites them with the same values."""
+    """Store records from the backup in the staging area. A retry overwrites them with the same values."""
     restore = _in_phase(view, command.restore_id, RestorePhase.STAGING)
     changes: dict[RecordName, Record | None] = {}
     for record in command.records:
@@ -157,7 +159,7 @@ def _cancel(command: CancelRestore, view: View) -> Changes:
 
 
 def _advance(command: AdvanceRestore, view: View) -> Changes:
-    """Process the next batch. Returns no changes if there is no work left."""
+    """Return the next batch of changes for a committed or cancelled restore; empty if no work is left."""
     restore = restore_of(view)
     if restore is None or restore.restore_id != command.restore_id:
         return {}
@@ -217,7 +219,8 @@ def _check_name_conflicts(view: View, object_id: ObjectId) -> None:
     """Check that a restore would not give a certificate the same name as an unrelated key or secret.
 
     Raises:
-        KeyExists: The name is in use. The key or secret would otherwise be deleted with the certificate.
+        KeyExists: The name is in use. Sharing it is unsafe, because deleting the certificate would also
+            delete the unrelated key or secret.
     """
     if not object_id.vault:
         return
@@ -233,7 +236,7 @@ def _check_name_conflicts(view: View, object_id: ObjectId) -> None:
 
 
 def removal(view: View, object_ids: Iterable[ObjectId]) -> dict[RecordName, Record | None]:
-    """Return deletes for as many of these keys, with their versions, as fit in one transaction."""
+    """Return changes that delete the given objects and their versions, as many as fit in one transaction."""
     changes: dict[RecordName, Record | None] = {}
     for object_id in object_ids:
         record = view.get(object_name(object_id))
@@ -254,7 +257,10 @@ def _remove_roles(view: View, restore: RestoreRecord) -> dict[RecordName, Record
 
 
 def _retained_roles(view: View, restore: RestoreRecord) -> Iterator[RecordName]:
-    """Yield the names of the restoring caller's assignment records and of the roles that they refer to."""
+    """Yield the names of the role records that a restore must keep so that its caller is not locked out.
+
+    These records are the caller's role assignments and the role definitions that they refer to.
+    """
     for principal in restore.principals:
         record = view.get(principal_name(principal))
         if isinstance(record, PrincipalRecord):
@@ -264,7 +270,11 @@ def _retained_roles(view: View, restore: RestoreRecord) -> Iterator[RecordName]:
 
 
 def _placed(view: View, restore: RestoreRecord, staged: StagedRecord) -> Restorable:
-    """Return the record to write for a staged record, keeping the roles of the caller who restores."""
+    """Return the record that a restore writes for one staged record from the backup.
+
+    This is normally the staged record itself. However, the caller who started the restore keeps their
+    existing role assignments and custom roles.
+    """
     record = staged.record
     if isinstance(record, RoleDefinitionRecord):
         retained_role = view.get(name_of(record))

@@ -1,7 +1,8 @@
 """Pure rules for etcd space usage: when to reject writes, compact and defragment.
 
-At its quota etcd rejects every write, including lease renewals, so no partition could serve. Client writes
-are therefore rejected earlier, and recovering a full member does not require a write.
+Once etcd reaches its quota, it rejects every write. That includes the lease renewals that partitions need in
+order to serve requests. To avoid such an outage, the pool rejects client writes before the quota is reached.
+If an etcd member fills up anyway, it can be recovered without writing to it.
 """
 
 from __future__ import annotations
@@ -71,17 +72,17 @@ class StoreRoom:
 
     @property
     def full(self) -> bool:
-        """Whether usage has reached the share of the quota that client writes may use."""
+        """Whether etcd is so close to its quota that client writes that add data must be rejected."""
         return self.file_full or self.in_use_bytes >= limits.STORE_FULL_SHARE * self.quota_bytes
 
     @property
     def file_full(self) -> bool:
-        """Whether the file is so large that etcd may soon reject writes, even if much of it is free."""
+        """Whether etcd's database file is close to the quota, counting the free space inside the file."""
         return self.size_bytes >= limits.STORE_FILE_SHARE * self.quota_bytes
 
     @property
     def defragmentation_helps(self) -> bool:
-        """Whether the file is too large and reclaiming its free space would fix that."""
+        """Whether etcd's database file is close to the quota, and defragmenting would shrink it enough."""
         in_use_max = (limits.STORE_FILE_SHARE - limits.STORE_COMPACT_SHARE) * self.quota_bytes
         return self.file_full and self.in_use_bytes < in_use_max
 

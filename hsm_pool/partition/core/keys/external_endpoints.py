@@ -1,7 +1,8 @@
-"""Private endpoints: names through which the pool's connection reaches an external key manager.
+"""Manages the private endpoints through which the pool can connect to an external key manager.
 
-Source: Azure Key Vault REST API, EkmPrivateEndpoint. The simulator has no provider network, so a private link
-service is identified by the host behind it.
+Source: Azure Key Vault REST API, EkmPrivateEndpoint. In Azure, a private endpoint refers to a private link
+service. The simulator has no such services, so each endpoint refers directly to the host that the service
+would lead to.
 """
 
 from __future__ import annotations

@@ -80,7 +80,9 @@ def apply(command: ChangeExternalKeyManager, view: View) -> tuple[ExternalKeyMan
 
 
 def check_new(newest: ObjectVersion, external_key_id: str) -> None:
-    """Check that a key would not have some versions in the external key manager and others in the pool.
+    """Check that a new version's key material is kept in the same place as that of the key's other versions.
+
+    A key must be either entirely in the external key manager or entirely in the pool.
 
     Args:
         newest: The key's newest version.

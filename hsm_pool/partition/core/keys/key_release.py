@@ -1,8 +1,8 @@
 """Rules for which key versions may be released, and to whom (Azure Key Vault, secure key release).
 
-A version has a release policy from its creation if it is exportable or is a secure wrap key
-(:mod:`hsm_pool.partition.core.keys.secure_wrap`). No other version has one. The exportable flag never
-changes; the policy can be changed until it is marked immutable.
+Exportable keys and secure wrap keys (:mod:`hsm_pool.partition.core.keys.secure_wrap`) must be created with a
+release policy. Other keys cannot have one. A version's exportable flag never changes. Its release policy can
+be changed until the policy is marked immutable.
 """
 
 from __future__ import annotations

@@ -58,15 +58,15 @@ def parse(document: bytes) -> KeyTransferBlob:
     except (ValueError, RecursionError):
         raise _invalid("must be valid JSON") from None
     if not isinstance(value, dict) or not isinstance(value.get("header"), dict):
-        raise _invalid("must be an object with schema_version, header and ciphertext")
+        raise _invalid('must be an object with the fields "schema_version", "header" and "ciphertext"')
     header: dict[str, Any] = value["header"]
     if value.get("schema_version") not in _SCHEMA_VERSIONS:
         raise _invalid("schema_version must be 1.0.0")
     if header.get("alg") != _ALGORITHM or header.get("enc") != _ENCRYPTION:
-        raise _invalid(f"alg must be {_ALGORITHM} and enc must be {_ENCRYPTION}")
+        raise _invalid(f'in the header, "alg" must be "{_ALGORITHM}" and "enc" must be "{_ENCRYPTION}"')
     named = _KEY_NAME.fullmatch(header["kid"]) if isinstance(header.get("kid"), str) else None
     if named is None:
-        raise _invalid("kid must identify a key version")
+        raise _invalid('in the header, "kid" must identify a key version')
     text = value.get("ciphertext")
     if not isinstance(text, str) or not _BASE64URL.fullmatch(text) or len(text) % 4 == 1:
         raise _invalid("ciphertext must be base64url without padding")
@@ -87,10 +87,11 @@ def check_new(operations: Collection[KeyOperation], *, exportable: bool) -> None
 
 
 def check_changed(old: Collection[KeyOperation], new: Collection[KeyOperation]) -> None:
-    """Validate an update to a version's key operations.
+    """Reject an update that adds the import operation to a key version or removes it.
 
-    A caller who added decrypt to a key exchange key could read every blob encrypted to it (guarantee G3, key
-    secrecy).
+    A key exchange key allows only the import operation. If a caller could replace that with decrypt, they
+    could read every key transfer blob that was encrypted to the key. This check helps keep keys secret
+    (guarantee G3).
 
     Raises:
         InvalidField: The update adds or removes the import operation.

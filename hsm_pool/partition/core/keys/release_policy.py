@@ -6,9 +6,10 @@ Source: Azure Key Vault and Managed HSM, "secure key release policy grammar", ve
         {"claim": "a.b", "equals": "value"},
         {"anyOf": [{"claim": "c", "equals": 1}, {"claim": "d", "equals": true}]}]}]}
 
-Dots in a claim name select nested objects. A claim that is missing or inside an array does not meet its
-condition. Azure's service accepts only ``equals``, although its grammar lists more operators. The pool's own
-admission policy also uses ``greaterOrEquals``, for security versions.
+Dots in a claim name select nested objects. A condition fails if its claim is missing or is inside an array.
+Azure's service accepts only the ``equals`` operator, although its grammar lists more. The pool also uses this
+grammar for the policy that decides which partitions may join it. That policy may also use
+``greaterOrEquals``, to require a minimum firmware security version.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class PolicyNotMet(Exception):
 
 @dataclass(frozen=True, slots=True)
 class ClaimCondition:
-    """One claim compared with one value; values of different JSON types are never equal."""
+    """A condition that compares one claim with a value. Values of different JSON types are never equal."""
 
     claim: str
     operator: str
@@ -114,7 +115,8 @@ def require(policy: ReleasePolicy, authority: str, claims: Mapping[str, Any]) ->
         claims: Names and JSON values.
 
     Raises:
-        PolicyNotMet: The policy has no entry for this authority, or the claims meet none of them.
+        PolicyNotMet: The policy does not name this authority, or the claims do not meet the conditions of any
+            of its entries for the authority.
     """
     entries = [entry for entry in policy.authorities if same_authority(entry.authority, authority)]
     if not entries:
@@ -170,7 +172,7 @@ class _Parser:
 
     def policy(self, value: Any) -> ReleasePolicy:
         if not isinstance(value, dict) or set(value) != {"version", "anyOf"}:
-            raise _invalid("must be an object with exactly the fields version and anyOf", "")
+            raise _invalid('must be an object with exactly the fields "version" and "anyOf"', "")
         if value["version"] != VERSION:
             raise _invalid(f'must be "{VERSION}"', "version")
         entries = self._list(value["anyOf"], "anyOf")
@@ -178,7 +180,9 @@ class _Parser:
 
     def _authority(self, value: Any, where: str) -> Authority:
         if not isinstance(value, dict) or set(value) not in ({"authority", "allOf"}, {"authority", "anyOf"}):
-            raise _invalid("must be an object with authority and exactly one of allOf and anyOf", where)
+            raise _invalid(
+                'must be an object with an "authority" field and exactly one of "allOf" and "anyOf"', where
+            )
         name = self._text(value["authority"], f"{where}.authority")
         return Authority(name, self._group({k: v for k, v in value.items() if k != "authority"}, where, 1))
 
@@ -198,7 +202,10 @@ class _Parser:
             return self._group(value, where, depth)
         operator = next(iter(set(value) - {"claim"}), "")
         if set(value) != {"claim", operator} or operator not in self._operators:
-            raise _invalid(f"must have claim and one of {', '.join(sorted(self._operators))}", where)
+            raise _invalid(
+                f'must have a "claim" field and one of these operators: {", ".join(sorted(self._operators))}',
+                where,
+            )
         wanted = value[operator]
         if not isinstance(wanted, str | int | float | bool):
             raise _invalid("must be a string, a number, true or false", f"{where}.{operator}")
@@ -232,7 +239,7 @@ def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _reject_constant(name: str) -> Any:
-    raise ValueError(f"{name} is not JSON")
+    raise ValueError(f"{name} is not a valid JSON number")
 
 
 def _invalid(text: str, where: str) -> InvalidField:

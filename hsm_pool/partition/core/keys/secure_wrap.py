@@ -1,8 +1,9 @@
-"""Keys that wrap new keys for attested environments: secureWrapKey and secureUnwrapKey.
+"""Rules for secure wrap keys, which wrap new keys so that only an attested environment can obtain them.
 
-Source: Azure Key Vault REST API (secure wrap, secure unwrap) and its clients' samples. A secure wrap key has
-no other operations, is not exportable and has a release policy. A caller who could also unwrap or decrypt
-with it would get the wrapped keys without attestation (guarantee G3, key secrecy).
+Source: Azure Key Vault REST API (secure wrap, secure unwrap) and its clients' samples. A secure wrap key
+allows only secureWrapKey and secureUnwrapKey, is not exportable and has a release policy. If it also allowed
+an ordinary unwrap or decrypt, a caller could obtain the wrapped keys without attestation. These rules help
+keep keys secret (guarantee G3).
 """
 
 from __future__ import annotations

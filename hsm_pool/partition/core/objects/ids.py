@@ -34,12 +34,15 @@ class ObjectKind(StrEnum):
 
     @property
     def owner(self) -> ObjectKind | None:
-        """The kind of object that can manage this one: CERTIFICATE for keys and secrets, otherwise None."""
+        """The kind of object that an object of this kind can belong to.
+
+        A key or a secret can belong to a certificate. For a certificate, the result is None.
+        """
         return _KINDS.get(self._owner)
 
     @property
     def parts(self) -> tuple[ObjectKind, ...]:
-        """The kinds that this kind manages: a certificate has a key and a secret."""
+        """The kinds of object that belong to an object of this kind: a certificate has a key and a secret."""
         return _PARTS[self]
 
 

@@ -4,8 +4,9 @@ Names contain only ASCII letters, digits and hyphens, so case folding just maps 
 spelling that it was created with; its stored records, encrypted material and hashed etcd keys depend on that
 spelling.
 
-Pools created by the first release may hold keys that differ only in case. They are all kept. An exact match
-wins; otherwise a single case-insensitive match is used, and several matches are an error.
+Pools created by the first release may hold keys whose names differ only in case, and all of these keys are
+kept. A lookup prefers an exact match. Otherwise it uses the only case-insensitive match, and fails if there
+are several.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ def find(view: View, object_id: ObjectId) -> ObjectRecord | None:
 
 
 def spellings(view: View, object_id: ObjectId) -> list[ObjectRecord]:
-    """Return all keys that match a name when case is ignored, in order. Only old pools can have several."""
+    """Return all keys that match a name when case is ignored, in order.
+
+    Only a pool that was created by the first release can have more than one match.
+    """
     found = (view.get(object_name(other)) for other in view.spellings(object_id))
     return [record for record in found if isinstance(record, ObjectRecord)]
 

@@ -82,7 +82,7 @@ def apply(command: ObjectCommand, view: View) -> tuple[Reply, Changes]:
     """Validate a command against the current state, and return its reply and record changes.
 
     Raises:
-        MHSMError: The command is rejected, and nothing changes (guarantee G8, bounded input).
+        MHSMError: The command is rejected, and nothing changes. This is part of guarantee G8 (bounded input).
     """
     match command:
         case CreateKeyVersion():
@@ -291,7 +291,7 @@ def _updated_payload(command: UpdateKeyVersion, old: ObjectVersion) -> Payload:
 
 
 def _check_room(view: View, object_id: ObjectId, others: Sequence[str], changed: ObjectVersion) -> None:
-    """Check that a key and all its versions fit in one transaction, which restoring the key requires."""
+    """Check that a key with all its versions is small enough to be restored in a single transaction."""
     versions = (view.get(version_name(object_id, version_id)) for version_id in others)
     used = stored_bytes(changed) + sum(map(stored_bytes, versions))
     if used > limits.KEY_STORED_BYTES_MAX:

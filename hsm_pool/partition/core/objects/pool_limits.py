@@ -60,12 +60,13 @@ def check_bytes(view: View, changes: Changes) -> None:
     """
     if _exceeds_limit(view, changes, limits.KEYS_BYTES_MAX, "key", "version"):
         raise LimitExceeded(
-            f"a pool's objects must not exceed {limits.KEYS_BYTES_MAX >> 20} MiB in total: purge some"
+            f"a pool's objects must not exceed {limits.KEYS_BYTES_MAX >> 20} MiB in total: "
+            "delete and purge unused objects"
         )
 
 
 def check_staged_bytes(view: View, changes: Changes) -> None:
-    """Check the records that a full restore stages against the staging limit.
+    """Check that the backup records that a full restore has staged stay within their total size limit.
 
     Raises:
         LimitExceeded: The staged records would exceed STAGED_BYTES_MAX.
@@ -84,7 +85,7 @@ def check_restored(view: View, keys: int) -> None:
 
 
 def check_backup(object_id: ObjectId, records: Iterable[Record]) -> None:
-    """Check that a single-object backup fits in one transaction, which restoring it requires.
+    """Check that the backup of one object is small enough to be restored in a single transaction.
 
     Raises:
         LimitExceeded: The object is too large.

@@ -1,9 +1,11 @@
 """Pure logic for scheduled key work: rotation policies, automatic rotation and automatic purge.
 
-Source: Azure Managed HSM, key rotation and soft delete. A policy has at most one trigger: the age of the
-latest version, or a time before it expires. :func:`due_work` finds the work that is due. The transaction that
-does the work checks again with :func:`still_due`, so the work is never done twice, even if two partitions run
-housekeeping or one fails partway (guarantee G1, durability).
+Source: Azure Managed HSM, key rotation and soft delete. A rotation policy has at most one trigger: the age of
+the latest version, or a time before that version expires.
+
+:func:`due_work` finds the rotations and purges that are due. The transaction that rotates a key calls
+:func:`still_due` to check again. A key is therefore never rotated twice, even if two partitions run the
+background job at once or one of them fails partway. This supports guarantee G1 (durability).
 
 Azure does not define the length of a month. Here a year is 365 days and a month is 30.
 """
@@ -123,8 +125,9 @@ def expires_ms(policy: RotationPolicy | None, created_ms: int) -> int:
 def rotation_due(key: ObjectRecord, newest: ObjectVersion, now_ms: int, versions_max: int) -> bool:
     """Return whether a key's rotation policy requires a rotation now.
 
-    A disabled version is never rotated, because its successor would be a usable key that nobody enabled.
-    Neither is a version that is not yet valid, or a key that has reached its version limit.
+    A key is not rotated if its latest version is disabled, because the new version would be usable although
+    nobody enabled it. A key is also not rotated if its latest version is not yet valid, or if it has the
+    maximum number of versions.
     """
     policy = key.rotation_policy
     if policy is None or key.deleted or len(key.version_ids) >= versions_max:

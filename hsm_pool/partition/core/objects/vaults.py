@@ -110,7 +110,7 @@ def deleted_vault(view: View, name: str) -> VaultRecord:
 
 
 def all_vaults(view: View) -> list[VaultRecord]:
-    """Return all vaults by name, soft-deleted ones included."""
+    """Return all vaults, including soft-deleted ones, sorted by name."""
     found = [record for record in view.access_records() if isinstance(record, VaultRecord)]
     return sorted(found, key=lambda record: record.name)
 
@@ -126,7 +126,11 @@ def purge_due(found: VaultRecord, now_ms: int) -> bool:
 
 
 def due(view: View, now_ms: int) -> list[PurgeDeletedVault | AdvanceVaultPurge]:
-    """Return the commands that start purging expired vaults and continue purges in progress."""
+    """Return the commands for the vault purges that are due.
+
+    They start purging each soft-deleted vault whose retention period has ended, and continue each purge that
+    is in progress.
+    """
     found: list[PurgeDeletedVault | AdvanceVaultPurge] = []
     for record in all_vaults(view):
         if record.purging:
@@ -214,7 +218,10 @@ def _update(command: UpdateVault, view: View) -> tuple[VaultReply, Changes]:
 
 
 def _advance(command: AdvanceVaultPurge, view: View) -> tuple[VaultReply, Changes]:
-    """Delete the next batch of a vault's objects, and finally the vault. Does nothing once it is gone."""
+    """Delete the next batch of objects from a vault that is being purged, or the vault itself if it is empty.
+
+    Does nothing if the vault no longer exists.
+    """
     found = view.get(vault_name(command.name))
     if not isinstance(found, VaultRecord) or not found.purging:
         return VaultReply(None), {}

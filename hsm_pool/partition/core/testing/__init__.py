@@ -1,1 +1,1 @@
-"""Pure logic of the test controls: the clock offset, injected faults, the baseline and resets."""
+"""Pure logic of the test controls: advancing the clock, injecting faults, and resetting to a saved state."""

@@ -1,8 +1,9 @@
-"""The baseline: copies of the seeded records, to which a reset returns.
+"""Saves the baseline: the state to which a reset returns a testing pool.
 
-The state is divided into *parts*, which are saved and reset one by one: a vault's settings, an object, or a
-principal's role assignments. A seeded part has one BaselineRecord. It holds the stored records as they are,
-so key material stays encrypted, and keeps its bytes and its version id through every reset.
+The baseline is divided into *parts*, which are saved and reset one by one. A part is a vault's settings, an
+object, or a principal's role assignments. Each saved part has one BaselineRecord, which holds exact copies of
+the part's stored records. Key material therefore stays encrypted, and a key has the same material and version
+id after every reset.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def saved(view: View, part: RecordName) -> tuple[Restorable, ...]:
 
 
 def all_records(state: State) -> list[BaselineRecord]:
-    """Return the whole baseline, sorted by part."""
+    """Return the saved record of every vault, object and principal in the baseline, sorted by name."""
     found = (state.get(name) for name in sorted(name for name in state.names() if name[0] == BASELINE))
     return [record for record in found if isinstance(record, BaselineRecord)]
 
@@ -67,7 +68,8 @@ def plan(
 ) -> Iterator[Seeded]:
     """Yield the items to save in the baseline: first vaults, then objects, then role assignments.
 
-    If ``replace_all`` is true, also yield an item that removes each saved part that is not listed.
+    If ``replace_all`` is true, also yield a removal for everything that is in the baseline but not in the
+    arguments.
     """
     grants: dict[str, set[Grant]] = {}
     for principal_id, grant in assignments:
@@ -98,12 +100,14 @@ def check_restorable(state: State, items: Sequence[Seeded]) -> None:
             part = vault_name(vault)
             if not planned.get(part, bool(saved(state, part))):
                 raise InvalidField(
-                    f"vaults must include {vault}, or a reset would destroy it with its objects",
+                    f"the baseline's vaults must include {vault}: otherwise a reset would delete that vault "
+                    "and the objects saved from it",
                     field="vaults",
                 )
         if any(state.get(role_definition_name(role)) for role, _ in item.grants):
             raise InvalidField(
-                "role_assignments must have built-in roles, because a reset destroys custom roles",
+                "role assignments in the baseline must use built-in roles, because a reset deletes "
+                "custom roles",
                 field="role_assignments",
             )
 
@@ -112,7 +116,7 @@ def apply(command: SaveBaseline, view: View) -> Changes:
     """Copy the current records of the given vaults, objects and principals into the baseline.
 
     Raises:
-        MHSMError: A part does not exist, or the baseline would be too large.
+        MHSMError: One of the items does not exist, or the baseline would be too large.
     """
     changed = Overlay(view)
     for item in command.items:
@@ -154,7 +158,7 @@ def assignments_in(records: Iterable[Record | None]) -> tuple[RoleAssignment, ..
 
 
 def _newest_version(view: View, object_id: ObjectId) -> tuple[Restorable, ...]:
-    """Return an object's records with only its newest version, which limits the size of the baseline."""
+    """Return an object's records without its older versions, which are omitted to keep the baseline small."""
     vaults.retention_of(view, object_id.vault)  # raises an error if the vault is deleted
     key = lifecycle.active_key(view, object_id)
     lifecycle.refuse_managed(view, key.object_id)
@@ -180,6 +184,8 @@ def _assignments(
         item for item in assignments_in([view.get(principal_name(principal_id))]) if grant_of(item) in grants
     ]
     if len(set(map(grant_of, current))) < len(grants):
-        raise RoleAssignmentNotFound(f"{principal_id} lacks a role assignment that the baseline should have")
+        raise RoleAssignmentNotFound(
+            f"cannot save a role assignment in the baseline: {principal_id} does not have that assignment"
+        )
     both = (*current, *(item for item in earlier if grant_of(item) not in grants))
     return PrincipalRecord(principal_id, tuple(sorted(both, key=lambda item: (item.scope, item.name))))

@@ -1,6 +1,7 @@
-"""The list of injected faults, and the choice of the fault that a request gets.
+"""Stores the faults that tests inject, and chooses which one applies to a request.
 
-The list and its counters are one replicated record, so counts and seeded rates hold across partitions.
+All faults and their counters are in one record that the partitions share. A fault's count limit and its
+reproducible random sequence therefore apply to the whole pool, whichever partition receives a request.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ def matches(fault: Fault, command: DrawFault) -> bool:
 
 
 def apply(command: FaultCommand, view: View) -> tuple[FaultsReply, Changes]:
-    """Apply a command. The reply has the faults that were added, removed or drawn.
+    """Add or remove injected faults, or choose one for a request. The reply lists the affected faults.
 
     Raises:
         LimitExceeded: The list is full of active faults.
@@ -48,7 +49,11 @@ def apply(command: FaultCommand, view: View) -> tuple[FaultsReply, Changes]:
 
 
 def _add(fault: Fault, record: FaultsRecord) -> tuple[FaultsReply, Changes]:
-    """Append a fault. If the list is full, it replaces the oldest one that has reached its count."""
+    """Add an injected fault to the list.
+
+    If the list is full, first remove the oldest fault that has already been injected its maximum number of
+    times.
+    """
     faults = list(record.faults)
     if len(faults) >= limits.FAULTS_MAX:
         finished = next((other for other in faults if not other.active), None)
@@ -60,7 +65,11 @@ def _add(fault: Fault, record: FaultsRecord) -> tuple[FaultsReply, Changes]:
 
 
 def _draw(command: DrawFault, record: FaultsRecord) -> tuple[FaultsReply, Changes]:
-    """Choose the oldest matching fault for a request. A fault with a rate is sometimes passed over."""
+    """Choose the fault to inject into a request: the oldest one that matches it.
+
+    A fault that has a ``rate`` applies to only that fraction of matching requests. For the other requests,
+    the next matching fault is tried.
+    """
     faults, drawn = list(record.faults), []
     for index, fault in enumerate(faults):
         if matches(fault, command):

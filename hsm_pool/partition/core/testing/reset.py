@@ -1,9 +1,9 @@
-"""Returns a testing pool to its baseline, by committing the differences as ordinary changes.
+"""Resets a testing pool to its baseline (its saved state) by committing the differences as ordinary changes.
 
-A pool has more records than one transaction can hold, so a reset is a series of commands. It visits the parts
-(see :mod:`baseline`) in an order in which every intermediate state is valid, and compares each with the
-baseline again when it is committed. An interrupted reset therefore leaves no object half-changed, and the
-next one does what is left.
+A pool has more records than one transaction can hold, so a reset is a series of commands. Each command resets
+some vaults, objects or principals (the *parts* of :mod:`baseline`), and compares them with the baseline again
+when it commits. The commands are ordered so that every intermediate state is valid. An interrupted reset
+therefore leaves no object half-changed, and the next reset finishes the work.
 """
 
 from __future__ import annotations
@@ -50,8 +50,9 @@ _SCAN_OBJECTS: Final = 1_000
 def first_parts(seeded: Sequence[RecordName]) -> list[RecordName]:
     """Return the first steps of a reset, which must be committed before :func:`other_parts` is called.
 
-    The clock comes first, because restored keys would rotate again while it is still advanced. The saved
-    vaults follow, because objects and role assignments can be restored only into a vault that exists.
+    The clock is reset first. If it were still advanced, the restored keys would be rotated again. The saved
+    vaults are restored next, because objects and role assignments can be restored only into a vault that
+    exists.
     """
     return [_CONTROLS, *(part for part in seeded if part[0] == "vault")]
 
@@ -81,7 +82,7 @@ def other_parts(state: State, seeded: Sequence[RecordName], command: ResetParts)
 
 
 def apply(command: ResetParts, view: View) -> Changes:
-    """Return the changes that make the command's parts equal to the baseline."""
+    """Return the changes that reset the items in ``command.parts`` to their saved state, the baseline."""
     changed = Overlay(view)
     for part in command.parts:
         changed.put(changes_for(changed, part, command))
@@ -97,7 +98,10 @@ def apply(command: ResetParts, view: View) -> Changes:
 
 
 def changes_for(view: View, part: RecordName, command: ResetParts) -> Changes:
-    """Return the changes that reset one part; none if it equals the baseline."""
+    """Return the changes for one step of a reset, such as restoring one vault's settings.
+
+    The result is empty if the affected records already match the baseline (the saved state).
+    """
     wanted: Changes
     match part:
         case ("controls",):
@@ -147,7 +151,7 @@ def _objects(view: View, vault: str, name: str) -> Changes:
 
 
 def _is_seeded_vault(view: View, vault: str) -> bool:
-    """Return whether a vault is in the baseline and exists. "" is the Managed HSM, which always does."""
+    """Return whether a vault exists and is saved in the baseline. Always true for the Managed HSM ("")."""
     name = vault_name(vault)
     return not vault or bool(baseline.saved(view, name) and view.get(name))
 
@@ -165,8 +169,9 @@ def _vault(view: View, name: str) -> Record | None:
 def _principal(view: View, principal_id: str, command: ResetParts) -> Record | None:
     """Return the record of a principal's role assignments after a reset, or None if it has none.
 
-    It keeps the assignments from activation and from the baseline, Payment HSM Host assignments, and those
-    that authorize the caller's reset.
+    The principal gets the assignments that were created at pool activation and those saved in the baseline.
+    It also keeps its Payment HSM Host assignments and, if it requested the reset, the assignments that
+    authorize it to do so.
     """
     stored = view.get(principal_name(principal_id))
     current = baseline.assignments_in([stored])

@@ -65,8 +65,8 @@ class CipherKey:
     def check_value(self, digits: int = 6) -> str:
         """Return the key check value (ANSI X9.24-1) as hexadecimal digits.
 
-        For Triple DES it is the start of an encrypted block of zeros. For AES it is the start of that block's
-        CMAC.
+        For Triple DES, it is the leading digits of a block of zeros encrypted with the key. For AES, it is
+        the leading digits of the CMAC of a block of zeros.
         """
         value = self.encrypt(bytes(8)) if self.algorithm is Algorithm.TDES else self.cmac(bytes(16))
         return to_hex(value)[:digits]

@@ -1,4 +1,6 @@
-"""Key blocks of ANSI X9.143 (TR-31). Versions B and D are read and written; A and C are only read.
+"""Encodes and decodes ANSI X9.143 (TR-31) key blocks.
+
+Versions B and D can be read and written. Versions A and C can only be read.
 
 This module also implements version "1", in which hosts store keys that are encrypted under a local master key
 (LMK). Its header and 8-byte MAC have the same layout as on a payShield. The payShield's encryption method is
@@ -65,7 +67,7 @@ class Protection:
         self._decryptor_lock = threading.Lock()
 
     def wrap(self, key: Key) -> str:
-        """Encrypt a key and return its key block. As on a payShield, the key's length is not hidden.
+        """Encrypt a key and return its key block. As on a payShield, no padding hides the key's length.
 
         Raises:
             Rejected: The version is read-only, or the optional blocks are too long.

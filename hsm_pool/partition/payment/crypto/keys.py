@@ -26,7 +26,7 @@ STANDARD_USAGES: Final = {"51": "K0", "52": "K0", "71": "P0", "72": "P0"}
 class Use(StrEnum):
     """An operation that a command performs with a key.
 
-    Each letter of the value is a TR-31 mode of use that allows the operation.
+    Each member's value lists the TR-31 modes of use that allow the operation, one letter per mode.
     """
 
     ENCRYPT = "BEN"
@@ -88,7 +88,8 @@ class Attributes(NamedTuple):
         """Check that a symmetric key may have these attributes.
 
         Raises:
-            Rejected: The usage is unknown, or the mode of use or exportability does not fit it.
+            Rejected: The usage is unknown, the mode of use is not allowed for that usage, or the
+                exportability is invalid.
         """
         kinds = [kind for kind in KINDS if self.usage in kind.usages]
         if not kinds:
@@ -101,7 +102,7 @@ class Attributes(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Key(CipherKey):
-    """A clear key and what it may be used for."""
+    """An unencrypted payment key, with the attributes or key type that restrict its use."""
 
     attributes: Attributes | None = None
     """The key block attributes, or None for a key under a variant LMK, which has only a ``key_type``."""
@@ -109,7 +110,10 @@ class Key(CipherKey):
 
     @property
     def kinds(self) -> list[Kind]:
-        """The kinds of key, such as ZMK, that this key's usage or key type matches."""
+        """The kinds of key, such as zone master key (ZMK), that this key can serve as.
+
+        They are determined by its TR-31 usage or, if it has no key block attributes, by its key type code.
+        """
         if self.attributes is None:
             return [kind for kind in KINDS if self.key_type in kind.types]
         return [kind for kind in KINDS if self.attributes.usage in kind.usages]

@@ -51,7 +51,7 @@ def encrypt(key: CipherKey, block_format: Format, pin: str, account: str) -> byt
         account: The whole PAN for format 4, and otherwise its :func:`account_digits`.
 
     Raises:
-        Rejected: The key does not fit the format.
+        Rejected: The PIN block format cannot be used with this kind of key.
     """
     _check_key(key, block_format)
     alphabet, count = _FILL[block_format], 14 - len(pin)
@@ -66,7 +66,8 @@ def decrypt(key: CipherKey, block_format: Format, block: bytes, account: str) ->
     """Return the PIN in an encrypted PIN block. The arguments are as in :func:`encrypt`.
 
     Raises:
-        Rejected: The key does not fit the format, or the block is invalid for this key and account.
+        Rejected: The PIN block format cannot be used with this kind of key, or the block is invalid for this
+            key and account.
     """
     _check_key(key, block_format)
     if len(block) != key.block_bytes:

@@ -1,8 +1,9 @@
-"""Encrypts keys under Thales' variant test LMK (local master key). It is public, so it gives no security.
+"""Encrypts keys under Thales' published test LMK (local master key), which provides no security.
 
-The LMK consists of several double-length keys, called pairs. A key type such as 402 selects a pair (02) and a
-variant (4), which is a constant that is XORed into that pair. The scheme and the pairs are taken from the HSM
-guide at github.com/snowch/hsm-guide, and from open simulators that agree with it.
+This LMK uses the variant scheme. It consists of several double-length keys, called pairs. A key type such as
+402 selects a pair (02) and a variant (4), which is a constant that is XORed into that pair. The scheme and
+the pairs are taken from the HSM guide at github.com/snowch/hsm-guide, and from open simulators that agree
+with it.
 """
 
 from __future__ import annotations

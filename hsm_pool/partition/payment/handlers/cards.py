@@ -11,19 +11,22 @@ from hsm_pool.partition.payment.handlers.session import Session, text
 
 
 def generate_cvv(session: Session) -> str:
-    """CW: return a card verification value."""
+    """Handle the CW command: return a card verification value."""
     return _cvv(session, Use.GENERATE)
 
 
 def verify_cvv(session: Session) -> str:
-    """CY: verify a card verification value."""
+    """Handle the CY command: verify a card verification value."""
     if not hmac.compare_digest(_cvv(session, Use.VERIFY), session.values["cvv"]):
         raise Rejected(Code.NOT_VERIFIED)
     return ""
 
 
 def verify_arqc(session: Session) -> str:
-    """KQ: verify a card's request cryptogram, and in mode 1 return the response cryptogram."""
+    """Handle the KQ command: verify a card's EMV authorization request cryptogram (ARQC).
+
+    If the request's mode is 1, also return the issuer's response cryptogram (ARPC).
+    """
     card = key = emv.card_key(session.key("key", keys.MK_AC, Use.DERIVE), session.raw("card_data"))
     if session.values["card_scheme"] == "1":
         key = emv.session_key(card, session.raw("atc") + bytes(2) + session.raw("unpredictable_number"))

@@ -27,37 +27,45 @@ _OUTPUT_BYTES_MAX: Final = 32_000
 
 
 def encrypt(session: Session) -> str:
-    """M0: encrypt data."""
+    """Handle the M0 command: encrypt data."""
     output, next_iv = _apply(session, Use.ENCRYPT, _input(session))
     return next_iv + _output(session, output)
 
 
 def decrypt(session: Session) -> str:
-    """M2: decrypt data."""
+    """Handle the M2 command: decrypt data."""
     output, next_iv = _apply(session, Use.DECRYPT, _input(session))
     return next_iv + _output(session, output)
 
 
 def translate(session: Session) -> str:
-    """M4: decrypt data and encrypt it under another key."""
+    """Handle the M4 command: decrypt data and encrypt it under another key."""
     clear, next_iv = _apply(session, Use.DECRYPT, _input(session))
     output, next_target_iv = _apply(session, Use.ENCRYPT, clear, "target_")
     return next_iv + next_target_iv + _output(session, output)
 
 
 def generate_mac(session: Session) -> str:
-    """M6: generate a MAC. For a first or middle part of a message, return the intermediate state instead."""
+    """Handle the M6 command: generate a MAC.
+
+    A message may be sent in several parts. For every part but the last, return the intermediate MAC state
+    instead.
+    """
     return _mac(session, Use.GENERATE)
 
 
 def verify_mac(session: Session) -> str:
-    """M8: verify a MAC. For a first or middle part of a message, return the intermediate state instead."""
+    """Handle the M8 command: verify a MAC.
+
+    A message may be sent in several parts. For every part but the last, return the intermediate MAC state
+    instead.
+    """
     result = _mac(session, Use.VERIFY)
     return _compare(session, result) if "mac" in session.values else result
 
 
 def dukpt_mac(session: Session) -> str:
-    """GW: generate or verify a retail MAC under a DUKPT key."""
+    """Handle the GW command: generate or verify an ANSI X9.19 MAC with a per-transaction (DUKPT) key."""
     bdk = session.key("key", keys.BDK, Use.DERIVE)
     key = dukpt.working_key(bdk, session.decoded("ksn"), dukpt.Purpose.MAC)
     mac = to_hex(macs.retail_mac(key, macs.pad(session.raw("data"), 1)))

@@ -16,12 +16,12 @@ _HASHES: Final = {"01": "sha1", "02": "md5", "05": "sha224", "06": "sha256", "07
 
 
 def diagnostics(session: Session) -> str:
-    """NC: return the LMK's check value and the firmware number."""
+    """Handle the NC command: return the LMK's check value and the firmware number."""
     return session.lmk.check_value + FIRMWARE
 
 
 def status(session: Session) -> str:
-    """NO: return the HSM's status.
+    """Handle the NO command: return the HSM's status.
 
     Mode 00 returns the limits of the host interface. Mode 01 reports that the device is not PCI HSM
     compliant.
@@ -30,12 +30,12 @@ def status(session: Session) -> str:
 
 
 def echo(session: Session) -> str:
-    """B2: echo the request's data back to the host."""
+    """Handle the B2 command: echo the request's data back to the host."""
     return session.values["data"]
 
 
 def health(session: Session) -> str:
-    """JK: describe the partition and its LMKs."""
+    """Handle the JK command: describe the partition and its LMKs."""
     device, state = session.device, session.state
     now_ms, lmks = device.now_ms(), state.current.values()
     entries = []
@@ -52,11 +52,11 @@ def health(session: Session) -> str:
 
 
 def random_bytes(session: Session) -> str:
-    """N0: return random bytes."""
+    """Handle the N0 command: return random bytes."""
     return text(os.urandom(int(session.values["length"])))
 
 
 def hash_data(session: Session) -> str:
-    """GM: hash the request's data and return the digest."""
+    """Handle the GM command: hash the request's data and return the digest."""
     name, data = _HASHES.get(session.values["hash"]), session.raw("data")
     return text(hashlib.new(name, data).digest() if name else mdc2(data))

@@ -19,7 +19,10 @@ _EXPORTABILITIES = "NES"
 
 
 def generate(session: Session) -> str:
-    """A0: generate a key or derive a DUKPT initial key, and optionally export it."""
+    """Handle the A0 command: generate a key or derive a terminal's DUKPT initial key.
+
+    The key can also be exported in the same command.
+    """
     values = session.values
     bdk = session.key("bdk", keys.BDK, Use.DERIVE) if "bdk" in values else None
     wrapping = None
@@ -42,7 +45,10 @@ def generate(session: Session) -> str:
 
 
 def form(session: Session) -> str:
-    """A4: form a key as the XOR of components that are encrypted under the LMK."""
+    """Handle the A4 command: combine key components into a key by XOR.
+
+    The components and the result are encrypted under the local master key (LMK).
+    """
     values = session.values
     lmk = session.use_scheme(
         values["scheme"], values["component_1"][15:17] if values["scheme"] == "S" else ""
@@ -67,7 +73,10 @@ def form(session: Session) -> str:
 
 
 def import_key(session: Session) -> str:
-    """A6: translate a key from a ZMK to the LMK."""
+    """Handle the A6 command: import a key that is encrypted under a zone master key (ZMK).
+
+    The key is returned encrypted under the local master key (LMK).
+    """
     values = session.values
     wrapping = session.key("wrapping_key", keys.ZMK, Use.DECRYPT)
     lmk = session.use_scheme(values["scheme"])
@@ -87,14 +96,14 @@ def import_key(session: Session) -> str:
 
 
 def export_key(session: Session) -> str:
-    """A8: translate a key from the LMK to a ZMK."""
+    """Handle the A8 command: export a key by encrypting it under a zone master key (ZMK)."""
     wrapping = session.key("wrapping_key", keys.ZMK, Use.ENCRYPT)
     key = session.any_key("key", session.values["key_type"])
     return _export(session, key, wrapping) + key.check_value()
 
 
 def check_value(session: Session) -> str:
-    """BU: return a key's check value."""
+    """Handle the BU command: return a key's check value."""
     key = session.any_key("key", _short_type(session.values))
     if key.algorithm is Algorithm.RSA:
         raise Rejected(Code.ALGORITHM)
@@ -105,7 +114,7 @@ def check_value(session: Session) -> str:
 
 
 def translate(session: Session) -> str:
-    """BW: translate a key from the old LMK to the one that replaced it."""
+    """Handle the BW command: re-encrypt a key from the old local master key (LMK) to its replacement."""
     values = session.values
     text = values["key"]
     if text[0] == "S":
@@ -133,14 +142,20 @@ def _attributes(values: Values) -> Attributes:
 
 
 def _attributes_for_type(key: Key, attributes: Attributes) -> Attributes:
-    """Return key block attributes after checking that their usage fits a variant key's type."""
+    """Check that the TR-31 usage in ``attributes`` is allowed for the key's type code, and return them.
+
+    ``key`` is a key in the variant scheme, which has a type code instead of key block attributes.
+    """
     if not any(attributes.usage in kind.usages for kind in key.kinds):
         raise Rejected(Code.KEY_USAGE)
     return attributes
 
 
 def _typed(values: Values, algorithm: Algorithm, material: bytes) -> Key:
-    """Build a key with the key block attributes, or the variant key type, that the request specifies."""
+    """Build a key from raw material, with the usage restrictions that the request specifies.
+
+    For key scheme S (key block), these are TR-31 attributes. For other schemes, they are a key type code.
+    """
     if values["scheme"] == "S":
         return Key(algorithm, material, _attributes(values))
     if values["key_type"] == "FFF":
@@ -164,7 +179,7 @@ def _check_new(key: Key, scheme: str) -> None:
 
 
 def _from_key_block(values: Values, key: Key) -> Key:
-    """Return an imported TR-31 key in the form that the LMK stores."""
+    """Validate an imported TR-31 key, and adapt its attributes to the key scheme in the request."""
     attributes = key.attributes
     assert attributes
     attributes.check()
@@ -236,7 +251,10 @@ def _check_x917(session: Session, scheme: str, wrapping: Key) -> None:
 
 
 def _short_type(values: Values) -> str:
-    """Return the three-digit key type in a BU or BW request, expanding its two-digit short form if used."""
+    """Return the three-digit key type code in a BU (check value) or BW (translate key) request.
+
+    If the request uses the two-digit short form, it is expanded.
+    """
     code = values["type_code"].upper()
     key_type = values.get("key_type", "FFF") if code == "FF" else f"{code[0]}0{code[1]}"
     if values["key"][0] != "S" and not any(key_type in kind.types for kind in keys.KINDS):

@@ -22,7 +22,7 @@ _FORMATS: Final = {"01": Format.ISO_0, "05": Format.ISO_1, "47": Format.ISO_3, "
 
 
 def translate(kind: Kind, session: Session) -> str:
-    """CA, CC and G0: translate a PIN block to another key and format."""
+    """Handle the CA, CC and G0 commands: re-encrypt a PIN block under another key and in another format."""
     values = session.values
     source = _pin_key(session, kind, Use.DECRYPT)
     target = _pin_key(session, keys.BDK if "target_ksn" in values else keys.ZPK, Use.ENCRYPT, "target_")
@@ -36,7 +36,7 @@ def translate(kind: Kind, session: Session) -> str:
 
 
 def generate(session: Session) -> str:
-    """JA: generate a random PIN."""
+    """Handle the JA command: generate a random PIN."""
     length = int(session.values.get("pin_length", PIN_DIGITS_MIN))
     if not PIN_DIGITS_MIN <= length <= PIN_DIGITS_MAX:
         raise Rejected(Code.PIN_LENGTH)
@@ -44,13 +44,13 @@ def generate(session: Session) -> str:
 
 
 def to_lmk(kind: Kind, session: Session) -> str:
-    """JC and JE: translate a PIN block to the LMK."""
+    """Handle the JC and JE commands: re-encrypt the PIN in a PIN block under the local master key (LMK)."""
     pin = _decrypt_block(session, session.key("key", kind, Use.DECRYPT))
     return session.lmk.encrypt_pin(pin, _account(session))
 
 
 def from_lmk(session: Session) -> str:
-    """JG: translate a PIN from the LMK to a PIN block."""
+    """Handle the JG command: convert a PIN encrypted under the local master key (LMK) to a PIN block."""
     key = session.key("key", keys.ZPK, Use.ENCRYPT)
     if session.values["format"] == "05":
         raise Rejected(Code.PIN_FORMAT)
@@ -58,39 +58,51 @@ def from_lmk(session: Session) -> str:
 
 
 def compare(session: Session) -> str:
-    """BE: verify a PIN block against a PIN under the LMK."""
+    """Handle the BE command: check that a PIN block contains the PIN that the host has stored.
+
+    The stored PIN is encrypted under the local master key (LMK).
+    """
     key = session.key("key", keys.ZPK, Use.DECRYPT)
     return _verify(session, _guess(session, key), _stored_pin(session))
 
 
 def verify_offset(kind: Kind, session: Session) -> str:
-    """DA and EA: verify a PIN block against an IBM 3624 offset."""
+    """Handle the DA and EA commands: verify a PIN block against an IBM 3624 offset."""
     key, pvk = session.key("key", kind, Use.DECRYPT), _pvk(session, keys.IBM_PVK, Use.VERIFY)
     expected = _pin_of_offset(session, pvk)
     return _verify(session, _guess(session, key), expected)
 
 
 def verify_pvv(kind: Kind, session: Session) -> str:
-    """DC and EC: verify a PIN block against a Visa PVV."""
+    """Handle the DC and EC commands: verify a PIN block against a Visa PIN verification value (PVV)."""
     key, pvk = session.key("key", kind, Use.DECRYPT), _pvk(session, keys.VISA_PVK, Use.VERIFY)
     return _verify(session, _pvv(session, pvk, _guess(session, key)), session.values["pvv"])
 
 
 def generate_offset(session: Session) -> str:
-    """DE: return the IBM 3624 offset of a PIN under the LMK."""
+    """Handle the DE command: compute a PIN's IBM 3624 offset.
+
+    The PIN in the request is encrypted under the local master key (LMK).
+    """
     pvk = _pvk(session, keys.IBM_PVK, Use.GENERATE)
     pin = _stored_pin(session)
     return verification_values.ibm3624_offset(pvk, *_ibm_inputs(session, pin), pin).ljust(12, "F")
 
 
 def derive_pin(session: Session) -> str:
-    """EE: return the PIN of an IBM 3624 offset, under the LMK."""
+    """Handle the EE command: compute a PIN from its IBM 3624 offset.
+
+    The PIN is returned encrypted under the local master key (LMK).
+    """
     pin = _pin_of_offset(session, _pvk(session, keys.IBM_PVK, Use.GENERATE))
     return session.lmk.encrypt_pin(pin, _account(session))
 
 
 def generate_pvv(session: Session) -> str:
-    """DG: return the Visa PVV of a PIN under the LMK."""
+    """Handle the DG command: compute a PIN's Visa PIN verification value (PVV).
+
+    The PIN in the request is encrypted under the local master key (LMK).
+    """
     pvk = _pvk(session, keys.VISA_PVK, Use.GENERATE)
     return _pvv(session, pvk, _stored_pin(session))
 
@@ -163,7 +175,10 @@ def _pin_of_offset(session: Session, pvk: CipherKey) -> str:
 
 
 def _ibm_inputs(session: Session, digits: str) -> tuple[str, bytes]:
-    """Return the decimalization table and the validation data for a PIN or offset."""
+    """Return the request's decimalization table and validation data, the inputs of the IBM 3624 algorithm.
+
+    ``digits`` is the PIN or the offset. It must be at least as long as the request's check length.
+    """
     values = session.values
     if len(digits) < int(values["check_length"]):
         raise Rejected(Code.CHECK_LENGTH)

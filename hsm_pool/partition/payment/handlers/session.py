@@ -57,8 +57,8 @@ class Session:
     def lmk(self) -> Lmk:
         """The local master key (LMK) for this command.
 
-        It is the LMK that the request names, or under which its keys are encrypted. Otherwise it is the
-        default LMK.
+        This is the LMK that the request names, or the one under which the request's keys are encrypted. If
+        the request identifies no LMK in either way, the default LMK is used.
         """
         return self.selected or self._select(self.values.get("lmk_id") or next(iter(self.state.current), ""))
 
@@ -73,9 +73,9 @@ class Session:
     def use_scheme(self, scheme: str, lmk_id: str = "") -> Lmk:
         """Select the local master key (LMK) for this request, and check that it supports a key scheme.
 
-        A payShield can select the LMK by the TCP port of the connection, which this HSM does not do. If the
-        request has no LMK ID field, it uses the LMK named in the header of its first key block (``lmk_id``),
-        or else the first LMK that supports ``scheme``.
+        The LMK ID field of the request takes precedence. If there is none, the LMK named in the header of the
+        request's first key block (``lmk_id``) is used, or else the first LMK that supports ``scheme``. Unlike
+        on a payShield, the TCP port of the connection never selects the LMK.
 
         Raises:
             Rejected: There is no such LMK, or the request already uses another.

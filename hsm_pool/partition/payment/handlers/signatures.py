@@ -33,7 +33,7 @@ _INTEGER, _SEQUENCE = 2, 16
 
 
 def generate(session: Session) -> str:
-    """EI: generate a key pair."""
+    """Handle the EI command: generate a key pair."""
     values, lmk = session.values, session.use_scheme("S")
     bits = int(values["bits"])
     if bits not in _BITS:
@@ -50,7 +50,7 @@ def generate(session: Session) -> str:
 
 
 def import_public_key(session: Session) -> str:
-    """EO: import an RSA public key, and return it as a key block under the LMK."""
+    """Handle the EO command: import an RSA public key, and return it as a key block under the LMK."""
     values, lmk = session.values, session.use_scheme("S")
     mode, version = values.get("mode_of_use", "N"), values.get("key_version", "00")
     attributes = Attributes("02", mode, version, values.get("exportability", "N"))
@@ -61,7 +61,7 @@ def import_public_key(session: Session) -> str:
 
 
 def sign(session: Session) -> str:
-    """EW: sign data."""
+    """Handle the EW command: sign data."""
     primes = session.key("key", keys.RSA_PRIVATE, Use.SIGN).material
     p, q = int.from_bytes(primes[: len(primes) // 2]), int.from_bytes(primes[len(primes) // 2 :])
     d = rsa.rsa_recover_private_exponent(_EXPONENT, p, q)
@@ -73,7 +73,7 @@ def sign(session: Session) -> str:
 
 
 def verify(session: Session) -> str:
-    """EY: verify a signature."""
+    """Handle the EY command: verify a signature."""
     key = serialization.load_der_public_key(session.key("key", keys.RSA_PUBLIC, Use.VERIFY).material)
     assert isinstance(key, rsa.RSAPublicKey)
     try:

@@ -81,10 +81,10 @@ Layout = Sequence[Field | Group]
 
 
 def read(layout: Layout, message: str, offset: int, values: Values) -> int:
-    """Add a layout's fields to ``values``, and return the offset after them.
+    """Parse the fields of ``layout`` from a message into ``values``, and return the offset after them.
 
     Raises:
-        Malformed: A field is invalid. ``values`` then has the fields before it.
+        Malformed: A field is invalid. ``values`` then contains the fields that precede the invalid one.
     """
     for element in layout:
         offset = element.read(message, offset, values)
@@ -133,7 +133,7 @@ def choice(name: str, options: Mapping[str, str], unknown: Code = Code.MALFORMED
     Args:
         name: The field's name.
         options: The meaning of each value.
-        unknown: The result if the field has another alphanumeric value.
+        unknown: The error code to report if the field has an alphanumeric value that is not an option.
     """
     (length,) = set(map(len, options))
 

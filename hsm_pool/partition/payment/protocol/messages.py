@@ -24,7 +24,8 @@ def read_request(message: str, values: Values) -> Command:
     """Add a request's fields to ``values``, and return its command.
 
     Raises:
-        Malformed: The command is unsupported or a field is invalid. ``values`` has the fields before it.
+        Malformed: The command is unsupported or a field is invalid. ``values`` then contains the fields that
+            precede the invalid one.
     """
     code = message[:2]
     command = COMMANDS.get(code)

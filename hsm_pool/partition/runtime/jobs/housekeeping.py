@@ -1,8 +1,8 @@
 """The background tasks that every partition runs.
 
-They continue a committed or cancelled restore, fetch a newly proposed key-encryption key, and commit the
-audit log's latest checkpoint and the position of its oldest retained record to the store (guarantee G7,
-audit).
+One task continues a restore that has been committed or cancelled. Another fetches a newly proposed
+key-encryption key from a peer. A third saves the audit log's latest checkpoint, and the position of its
+oldest retained record, in the store (guarantee G7, audit). A fourth reports the firmware's security version.
 """
 
 from __future__ import annotations
@@ -43,7 +43,10 @@ class ReportFirmware(Protocol):
     """A callback that tracks the running firmware and decides what to report about it."""
 
     def __call__(self, pool: PoolRecord, *, serves: bool) -> Command | None:
-        """Return a command to submit, or None. ``serves`` is whether the partition is available."""
+        """Return a command that reports the firmware's security version, or None if none is needed.
+
+        ``serves`` is true if the partition is currently available to serve requests.
+        """
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +58,10 @@ class _RecordedLog:
 
 
 class Housekeeper(PeriodicJob):
-    """Runs a partition's periodic tasks. Only one designated partition of the pool advances a restore."""
+    """Runs a partition's periodic background tasks.
+
+    Every partition runs this job, but only one designated partition applies the batches of a restore.
+    """
 
     def __init__(
         self,
@@ -99,9 +105,9 @@ class Housekeeper(PeriodicJob):
             self._submit(HoldEpoch(pool.next_epoch, index))
 
     def _note_checkpoint(self) -> None:
-        """Commit the state of this partition's audit log to the store, at intervals and only if it changed.
+        """Periodically save this partition's latest audit log checkpoint in the store, if it has changed.
 
-        The state is the latest checkpoint and, if old records are to be removed, the first one retained.
+        If old audit records are about to be removed, also save the position of the first record that is kept.
         """
         replica = self._replica
         if boot_time() < self._note_at or replica.withdrawn:

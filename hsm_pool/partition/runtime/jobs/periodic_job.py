@@ -14,13 +14,14 @@ _log = structlog.get_logger()
 
 
 class PeriodicJob(ABC):
-    """Runs a pass at a fixed interval until it is closed or the replica stops.
+    """A background job that repeats at a fixed interval until it is closed or the replica stops.
 
     Args:
         name: The name of the thread, also used in logs.
         replica: The partition's replica.
         pause_seconds: The pause between two passes.
-        sleep_seconds: An additional pause while the pool sleeps. It ends when the pool wakes up.
+        sleep_seconds: An additional pause between passes while the pool is idle. It ends early when the pool
+            becomes active again.
     """
 
     def __init__(self, name: str, replica: Replica, pause_seconds: float, sleep_seconds: float = 0.0) -> None:
@@ -35,7 +36,7 @@ class PeriodicJob(ABC):
         self._thread.start()
 
     def close(self) -> None:
-        """Stop the job and wait for the current pass to finish. Stop the replica first."""
+        """Stop the job and wait for its current pass to finish. The caller must stop the replica first."""
         self._stopping.set()
         self._thread.join()
 

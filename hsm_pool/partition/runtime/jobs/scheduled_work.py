@@ -1,9 +1,11 @@
 """Scheduled work: purges keys whose retention period has ended and applies rotation policies.
 
-One designated partition, the housekeeper, examines a bounded number of keys in each pass. Each action is
-validated again at commit, so a rotation happens once and a recovered key is never purged (guarantee G1,
-durability). The current time is the one that a majority of the partitions agrees on. Without that agreement,
-nothing is due.
+One designated partition examines a limited number of keys in each pass. Each action is validated again when
+it commits, so a key is never rotated twice, and a key that was recovered in the meantime is never purged.
+This supports guarantee G1 (durability).
+
+Due dates are compared with the time that a majority of the partitions' clocks agree on. If there is no such
+agreement, no work is done.
 """
 
 from __future__ import annotations
@@ -83,7 +85,10 @@ def _all_due(state: State, now_ms: int) -> list[DueAction]:
 
 
 class DueWork(PeriodicJob):
-    """The background job for due purges, rotations and renewals. It acts on one designated partition only."""
+    """The background job that purges, rotates and renews objects when they are due.
+
+    Every partition runs the job, but only one designated partition does the work.
+    """
 
     def __init__(self, replica: Replica, committer: Committer, generator: KeyGenerator) -> None:
         super().__init__("due-work", replica, _PASS_SECONDS)
@@ -128,9 +133,10 @@ class DueWork(PeriodicJob):
         self._purge_vaults(now_ms)
 
     def run_all(self, now_ms: int, until: Deadline) -> int:
-        """Run everything that is due at ``now_ms`` on the calling thread, on any partition.
+        """Run all purges, rotations and renewals that are due at ``now_ms``, on the calling thread.
 
-        Use an instance that was not started. No action begins after ``until``.
+        This works on any partition. Call it on an instance whose background thread was not started. No new
+        action starts after the deadline ``until``.
 
         Returns:
             The number of actions that are still due. If it is 0, all serving partitions have the results.
@@ -242,14 +248,19 @@ class DueWork(PeriodicJob):
     def _transact(self, read: Callable[[View], T], prepare: Callable[[T], Mutation]) -> None:
         def read_unless_reset(view: View) -> T:
             if self._clock_offset_ms and pool_record(view).clock_offset_ms < self._clock_offset_ms:
-                raise KeyChanged("a reset has moved the clock back")
+                raise KeyChanged(
+                    "the scheduled action was cancelled because a reset moved the pool's clock back"
+                )
             return read(view)
 
         deadline = Deadline.after(_ROTATION_SECONDS + limits.MUTATION_SECONDS_MAX)
         transactions.transact(self._replica, self._committer, read_unless_reset, prepare, deadline)
 
     def _mutation(self, command: Command, name: str, object_id: ObjectId, version_id: str = "") -> Mutation:
-        """Return a mutation that is audited under ``name`` as an operation of this partition."""
+        """Wrap a command for commit, with an audit record that names this partition as the caller.
+
+        ``name`` is the operation name in that audit record.
+        """
         index = self._replica.index
         identity = f"spiffe://{self._replica.snapshot.keys.pool_id}/partition/{index}"
         operation = Operation(name, identity, partition=index, object_id=object_id, key_version=version_id)

@@ -1,13 +1,16 @@
 """etcd maintenance: keeps the store from filling up, and recovers it if it does.
 
-Every partition polls the store's usage and passes it to its committer. One designated partition, the
-housekeeper, compacts at intervals, and sooner after heavy writes. It defragments a member whose file
-approaches the quota, and disarms the alarm of one that reached it. None of this needs a write, so it also
-recovers a pool in which no lease can be renewed. While no partition is serving, all of them do this work: it
-is idempotent, and a partition whose next revision was compacted reloads all records.
+Every partition polls etcd's space usage, so that it can reject client writes when the store is nearly full.
+One designated partition compacts etcd at intervals, and sooner after heavy writes. That partition also
+defragments any member whose file approaches the quota, and disarms the NOSPACE alarm once there is room
+again. None of these steps needs a write, so they work even when etcd is too full for partitions to renew
+their leases.
 
-If the members' data differs, the store and its alarm are left untouched. The partition cannot tell which
-member is correct, and accepting writes again would hide what was lost.
+While no partition is serving, all partitions do this maintenance. That is safe because the steps are
+idempotent, and because a partition reloads all records if a revision that it still needs was compacted.
+
+If etcd reports that its members' data differs, the store and its alarm are left untouched. The partition
+cannot tell which member is correct, and accepting writes again would hide what was lost.
 """
 
 from __future__ import annotations
@@ -83,7 +86,7 @@ class StoreMaintenance(PeriodicJob):
         return boot_time() >= self._members_checked_at + _DEFRAGMENT_PAUSE_SECONDS
 
     def _is_corrupt(self, status: MemberStatus) -> bool:
-        """Return whether the members' data differs, and log it the first time."""
+        """Return whether etcd reports that its members hold different data. The first report is logged."""
         if status.corrupt and not self._corrupt:
             _log.error("the store is corrupt", see="mhsm help trouble")
         self._corrupt = status.corrupt
@@ -121,7 +124,10 @@ class StoreMaintenance(PeriodicJob):
             self._store.compact(revision)
 
     def _make_room(self) -> None:
-        """Defragment the members that would shrink, and disarm the alarm once no member's file is full."""
+        """Defragment the etcd members whose database files are close to the quota and would shrink.
+
+        Once no member's file is close to the quota, disarm etcd's NOSPACE alarm.
+        """
         self._members_checked_at = boot_time()
         alarm = False
         for number in self._store.common_order:
@@ -161,9 +167,10 @@ class StoreMaintenance(PeriodicJob):
     def _allows_defragmentation(self, other: int, status: MemberStatus) -> bool:
         """Return whether an etcd member may be defragmented, given the state of another member, ``other``.
 
-        It may not while ``other`` is being defragmented, even if that request has timed out, because two
-        unavailable members would block the store. If ``other`` is down, it may only while the NOSPACE alarm
-        already blocks writes.
+        A member is unavailable while it is defragmented, and two unavailable members would block the store.
+        The result is therefore false while ``other`` is being defragmented, even if the request for that has
+        timed out. If ``other`` is down, the result is true only if the NOSPACE alarm is already blocking
+        writes.
         """
         if self._store.reads(other):
             return True

@@ -1,4 +1,4 @@
-"""Long polling for node agents: a request waits until the pool approves a replacement for their partition."""
+"""Long polling that lets a node agent wait until the pool approves the replacement of its partition."""
 
 from __future__ import annotations
 
@@ -35,9 +35,10 @@ class AdmissionWaits:
         self._stopping = threading.Event()
 
     def wait(self, index: int, known_number: int, seconds: float) -> Admission | None:
-        """Wait for an admission newer than ``known_number``, and return the partition's latest admission.
+        """Wait for the pool to approve a new replacement of partition ``index``, and return the approval.
 
-        If no newer admission arrives within ``seconds``, return the current one, or None if there is none.
+        An approval (admission) is new if its number is greater than ``known_number``. If none arrives within
+        ``seconds``, return the partition's latest admission, or None if there is none.
         """
         with self._lock:
             if index in self._waiting:
@@ -55,5 +56,5 @@ class AdmissionWaits:
                 self._waiting.remove(index)
 
     def close(self) -> None:
-        """End all waits; otherwise a graceful stop of the server would wait for them."""
+        """Make all waiting requests return, so that they do not delay a graceful stop of the server."""
         self._stopping.set()
