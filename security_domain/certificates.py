@@ -46,8 +46,8 @@ def load_all(content: bytes) -> list[x509.Certificate]:
 def load_all_der(content: bytes) -> list[bytes]:
     """Return the DER of the distinct certificates in a file, in file order.
 
-    Unlike :func:`load_all`, this takes encodings that OpenSSL accepts and cryptography rejects, such as NULL
-    parameters in an ECDSA signature algorithm.
+    Unlike :func:`load_all`, this accepts encodings that OpenSSL accepts but pyca/cryptography rejects, such
+    as NULL parameters in an ECDSA signature algorithm.
 
     Raises:
         UnreadableFile: The file has no certificate, or one is damaged; the message says which.

@@ -141,9 +141,9 @@ def parse(file: bytes) -> SecurityDomainFile:
         raise InvalidFile("two officers have the same key")
     check_identity(fields["pool_id"], fields["generation"])
     if not 1 <= fields["sharing"] <= SHARING_MAX:
-        raise InvalidFile(f"field sharing must be 1 to {SHARING_MAX}")
+        raise InvalidFile(f"field 'sharing' must be from 1 to {SHARING_MAX}")
     if not _CREATED.fullmatch(fields["created"]):
-        raise InvalidFile("field created must be a timestamp in the form YYYY-MM-DDThh:mm:ssZ")
+        raise InvalidFile("field 'created' must be a timestamp in the form YYYY-MM-DDThh:mm:ssZ")
     parsed = SecurityDomainFile(
         pool_id=fields["pool_id"],
         generation=fields["generation"],

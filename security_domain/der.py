@@ -11,10 +11,11 @@ _LONG_RUN = b"\1" * 2048
 
 
 def check(data: bytes) -> bytes:
-    """Return the data if asn1crypto can parse it in linear time.
+    """Reject DER data that asn1crypto would take too long to parse. Otherwise, return it unchanged.
 
-    Tags and the arcs of object identifiers are base-128 numbers, which asn1crypto decodes in quadratic time.
-    A long one is a long run of bytes with the high bit set, which no real key or certificate contains.
+    ASN.1 tags and the components of object identifiers are encoded as base-128 numbers, and asn1crypto needs
+    quadratic time to decode one. A very long number appears as a long run of bytes with the high bit set, so
+    this function looks for such runs. No real key or certificate contains one.
 
     Raises:
         ValueError: The data contains such a run.
@@ -34,7 +35,9 @@ def first(data: bytes) -> bytes:
 
 
 def children(data: bytes) -> Iterator[bytes]:
-    """Yield the elements of a constructed value byte for byte; asn1crypto's ``dump`` may re-encode them.
+    """Yield the original bytes of each element of a constructed ASN.1 value, such as a SEQUENCE.
+
+    asn1crypto's ``dump`` is not used, because it may re-encode the elements.
 
     Raises:
         ValueError: The value is malformed or truncated.

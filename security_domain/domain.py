@@ -85,7 +85,7 @@ class Core:
 
 @dataclass(frozen=True, slots=True)
 class NewDomain:
-    """A new security domain: the file, and the public key to which the pool's keys are sealed."""
+    """A new security domain: its file, and the public key to which the pool encrypts its own keys."""
 
     file: bytes
     recovery_public_key: bytes
@@ -136,13 +136,14 @@ def split_among_officers(
 
     Args:
         core: The secrets to protect.
-        sharing: The number of times that the core has been shared, starting at 1.
+        sharing: How many times these secrets have been split among officers, including this time. It starts
+            at 1.
         officer_certificates_der: As for :func:`create`.
         required: As for :func:`create`.
 
     Raises:
         InvalidOfficers: The officers or the quorum are not acceptable.
-        InvalidFile: The sharing is out of bounds.
+        InvalidFile: ``sharing`` is out of range.
     """
     officers = check_officers(officer_certificates_der, required)
     wrapping = OneTimeKey()

@@ -108,7 +108,10 @@ def check_object(value: object, fields: Mapping[str, type]) -> dict[str, Any]:
 
 
 def bind(label: str, *parts: bytes | str | int) -> bytes:
-    """Return an unambiguous encoding of a label and parts, for hashes, HKDF info and HPKE info."""
+    """Encode a label and values as one byte string, for use as hash input or as HKDF or HPKE ``info``.
+
+    Each value is prefixed with its length, so the boundaries between the values are unambiguous.
+    """
     encoded = bytearray(label.encode() + b"\x00")
     for part in parts:
         data = (

@@ -6,9 +6,9 @@ from enum import StrEnum
 
 
 class WhyRefused(StrEnum):
-    """Reasons for rejecting an officer's share for which a retry cannot help.
+    """Reasons why an officer's share was rejected, in cases where submitting it again cannot succeed.
 
-    Callers match on these values to handle them differently from other errors.
+    Callers compare against these values to handle such rejections differently from other errors.
     """
 
     SUBMITTED_BEFORE = "this officer's share was submitted before"
@@ -38,7 +38,7 @@ class UnreadableFile(SecurityDomainError):
 
 
 class WrongPassword(UnreadableFile):
-    """The password does not decrypt the file. Damage to encrypted data looks the same."""
+    """The password does not decrypt the file. This is also raised if the encrypted data is damaged."""
 
 
 class InvalidFile(SecurityDomainError):

@@ -11,7 +11,7 @@ _BITS_PER_WORD = 10
 
 
 def words(data: bytes) -> str:
-    """Return the first 80 bits of SHA-256 as eight words of the SLIP-39 list, separated by spaces.
+    """Return the first 80 bits of the data's SHA-256 digest as eight space-separated SLIP-39 words.
 
     80 bits are enough for people to detect a mistake, and they resist second-preimage attacks. Programs
     compare the full digest instead.

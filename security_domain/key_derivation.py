@@ -43,7 +43,7 @@ class Budget:
         self._left = ITERATIONS_MAX
 
     def charge(self, iterations: int) -> None:
-        """Deduct ``iterations`` from the key derivation iterations that the file may still use.
+        """Count ``iterations`` against the limit on key derivation work for this file.
 
         Raises:
             UnreadableFile: The file needs more than the limit.
@@ -58,7 +58,7 @@ class Budget:
 
 @dataclass(frozen=True, slots=True)
 class Derivation:
-    """A key derivation whose parameters are valid, and which has not run yet."""
+    """A password-based key derivation whose parameters have been validated, ready to be run later."""
 
     cost: int
     """The cost of the derivation, in hash iterations."""
@@ -83,7 +83,8 @@ def pbkdf2(name: str, salt: bytes, iterations: int, length: int) -> Derivation:
 def scrypt(salt: bytes, n: int, r: int, p: int, length: int) -> Derivation:
     """Return an scrypt key derivation with these parameters (RFC 7914).
 
-    Its cost counts as N * r * p iterations, because one such unit takes about as long as one hash iteration.
+    For the limit on key derivation work per file, it counts as N * r * p iterations. scrypt takes about as
+    long as that many hash iterations.
     """
     _check(salt, min(n, r, p), length)
     if max(r, p) > _SCRYPT_FACTOR_MAX or 128 * n * r > SCRYPT_BYTES_MAX:

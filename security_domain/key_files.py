@@ -91,7 +91,7 @@ def _first_tags(data: bytes) -> bytes:
 def _decryption(block: pem.Block, data: bytes) -> Callable[[bytes], PrivateKeyTypes] | None:
     """Return a function that decrypts and loads the key, or None if the key is not encrypted.
 
-    The cost of the key derivation is checked against its limit first.
+    Before returning, this checks that deriving the decryption key would not exceed the iteration limit.
     """
     budget = key_derivation.Budget()
     if block.label == _OPENSSH:
@@ -110,7 +110,7 @@ def _decryption(block: pem.Block, data: bytes) -> Callable[[bytes], PrivateKeyTy
 
 
 def _bcrypt_rounds(data: bytes) -> int | None:
-    """Return the rounds in the header of an OpenSSH key; None if the key is not encrypted."""
+    """Return the number of bcrypt rounds that protect an OpenSSH key, or None if it is not encrypted."""
     fields, at = [], len(_OPENSSH_MAGIC)
     for _ in range(3):
         (length,) = struct.unpack_from(">I", data, at)

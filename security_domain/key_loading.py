@@ -1,7 +1,8 @@
 """Loads untrusted keys from DER in bounded time. Use it for every key that a caller or a file supplies.
 
-cryptography computes with a DSA or Diffie-Hellman key while loading it, and holds the GIL: a Diffie-Hellman
-public key of 1 KiB takes seconds. Neither type has a use here, so they are rejected before they are loaded.
+When pyca/cryptography loads a DSA or Diffie-Hellman key, it performs expensive arithmetic while holding the
+GIL. Loading a 1 KiB Diffie-Hellman public key takes seconds. This project needs neither key type, so both are
+rejected before they are loaded.
 """
 
 from __future__ import annotations

@@ -22,10 +22,10 @@ def paced(count: int, step: int) -> Iterator[range]:
 
 
 class Cooldown:
-    """Spaces out library calls that hold the GIL, so that they use at most half of the time.
+    """Inserts pauses between library calls that hold the GIL, so that they hold it at most half the time.
 
-    Without the pauses, a few such calls in a row would keep a partition from renewing its lease, which it
-    needs to serve requests.
+    Without the pauses, a few such calls in a row would starve the thread that renews a partition's lease. The
+    partition would then stop serving requests.
     """
 
     def __init__(self) -> None:
@@ -34,9 +34,9 @@ class Cooldown:
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Run the ``with`` block in only one thread at a time.
+        """Run the ``with`` block after a pause, and in only one thread at a time.
 
-        Before it starts, wait until as much time has passed since the previous block as that block took.
+        If the previous block took T seconds, this block starts at least T seconds after that one ended.
         """
         with self._lock:
             time.sleep(max(0.0, self._ready_at - time.monotonic()))

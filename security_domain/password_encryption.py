@@ -5,8 +5,6 @@ module instead limits the total number of iterations per file. Creating a :class
 counts its iterations against that limit; the key is derived only when the object is used.
 
 Malformed parameters raise the exceptions of asn1crypto, which callers report as a damaged file.
-
-Malformed parameters raise whatever asn1crypto raises; callers report those as a damaged file.
 """
 
 from __future__ import annotations

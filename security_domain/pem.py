@@ -66,10 +66,11 @@ class Block:
 
 
 def blocks(content: bytes) -> list[Block]:
-    """Return the PEM blocks of a file, including incomplete ones, so that no reader skips them silently.
+    """Return all PEM blocks in a file.
 
-    The text around them may be in any code page. The PEM may be escaped as in JSON, or encoded in base64 once
-    more, as in a Kubernetes secret.
+    Incomplete blocks are included, so that callers report them instead of skipping them silently. The text
+    around the blocks may be in any character encoding. The PEM text may contain JSON escapes, or may itself
+    be base64-encoded, as in a Kubernetes secret.
     """
     return _scan(_text(content)) or _scan(_text(from_base64(content)))
 

@@ -1,7 +1,7 @@
 """Reads JSON files that jq, an editor or Windows may have reformatted.
 
-Signatures, hashes and comparisons always use canonical JSON. A document is converted back to that form here,
-when the file is read. All later code accepts only the canonical form.
+Signatures, hashes and comparisons always use canonical JSON. This module converts a document back to that
+form when its file is read, so the rest of the code needs to accept only canonical JSON.
 """
 
 from __future__ import annotations

@@ -3,8 +3,9 @@
 The reference implementation (shamir-mnemonic) is documented as not hardened against side channels, so shares
 are handled only in a short-lived process.
 
-If one of exactly a quorum of shares is wrong, SLIP-39 cannot tell which one. The security-domain file
-therefore stores a hash of each share (its commitment), which identifies the wrong share.
+When only the minimum number of shares is available and one is wrong, SLIP-39 detects the error but cannot
+tell which share caused it. The security-domain file therefore stores a hash of each share (its commitment),
+which identifies the wrong share.
 """
 
 from __future__ import annotations
@@ -68,7 +69,11 @@ def parse(mnemonic: str, required: int) -> Share:
 
 
 def commitment(pool_id: str, generation: int, index: int, mnemonic: str) -> bytes:
-    """Return SHA-256 over a share's words and context. It reveals nothing about a random share."""
+    """Return the SHA-256 hash that the security-domain file stores in order to recognize a correct share.
+
+    The hash covers the share's words, its index, the pool ID and the security domain's generation. It reveals
+    nothing about the share, because the share is random.
+    """
     return hashlib.sha256(bind("mhsm-sd/commitment/v1", pool_id, generation, index, mnemonic)).digest()
 
 

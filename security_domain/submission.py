@@ -1,4 +1,7 @@
-"""An officer's submission: their share, encrypted with HPKE to the exchange key and signed."""
+"""Creates and verifies submissions: the messages in which officers send their shares to a ceremony.
+
+The share is encrypted with HPKE to the ceremony's exchange key, and the officer signs the message.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +62,10 @@ _PADDING = padding.PSS(padding.MGF1(hashes.SHA256()), hashes.SHA256.digest_size)
 
 @dataclass(frozen=True, slots=True)
 class AttemptContext:
-    """The recovery attempt and purpose that a share submission is valid for, in native or Azure format."""
+    """Identifies the ceremony run (attempt) and the purpose for which a submitted share is valid.
+
+    It is the base class for submissions in both the simulator's native format and Azure's format.
+    """
 
     attempt_id: bytes
     exchange_public_key: bytes
@@ -72,8 +78,8 @@ class AttemptContext:
         """Validate the fields.
 
         Raises:
-            SubmissionRefused: A length is wrong, the purpose is unknown, or ``detail`` is not 32 bytes for a
-                share rotation and empty for any other purpose.
+            SubmissionRefused: The attempt ID or the exchange key has the wrong length, the purpose is
+                unknown, or ``detail`` has the wrong length for the purpose.
         """
         if len(self.attempt_id) != ATTEMPT_ID_BYTES or len(self.exchange_public_key) != EXCHANGE_KEY_BYTES:
             raise SubmissionRefused(
@@ -91,7 +97,7 @@ class AttemptContext:
         return hashlib.sha256(self.exchange_public_key).digest()
 
     def hpke_info(self, label: str, *domain: str | int | bytes, officer: str) -> bytes:
-        """Return the HPKE ``info`` value that binds an officer's encrypted share to this attempt.
+        """Return the HPKE ``info`` value that binds an officer's encrypted share to this ceremony run.
 
         ``domain`` identifies the security domain: by pool ID and generation in the native format, and by the
         document's digest in Azure's format.
@@ -102,13 +108,17 @@ class AttemptContext:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context(AttemptContext):
-    """The attempt, purpose, pool and generation to which a native-format share submission is bound."""
+    """The values that a native-format share submission is bound to, so that it cannot be reused elsewhere.
+
+    They identify the run of the ceremony (the attempt), its purpose, the pool, and the version (generation)
+    of the security domain.
+    """
 
     pool_id: str
     generation: int
 
     def info(self, officer: str) -> bytes:
-        """Return the HPKE info for an officer's share."""
+        """Return the HPKE ``info`` value that binds an officer's encrypted share to this ceremony run."""
         return self.hpke_info("mhsm-sd/submission/v1", self.pool_id, self.generation, officer=officer)
 
 
@@ -162,13 +172,15 @@ def make_submission(
     purpose: str = RECOVERY,
     detail: bytes = b"",
 ) -> bytes:
-    """Decrypt the officer's share, encrypt it to the exchange key and sign it.
+    """Create the message in which an officer submits their share to a ceremony.
+
+    This decrypts the officer's share, encrypts it to the ceremony's exchange key and signs the result.
 
     Args:
         file: The security-domain file.
         officer_private_key: The officer's own key.
-        attempt_id: Identifies the attempt (16 bytes).
-        exchange_public_key: X25519, 32 bytes.
+        attempt_id: The 16-byte ID of this run of the ceremony.
+        exchange_public_key: The 32-byte X25519 public key that was generated for this run.
         purpose: What the officer approves. A ceremony rejects shares submitted for another purpose.
         detail: For a share rotation, the result of :func:`officers_digest`.
 

@@ -1,6 +1,7 @@
 """Detects files in a newer or older format version, so that errors can report the version.
 
-A format is a number, or a name with a number (``mhsm-backup/1``).
+A file identifies its format either by a version number alone, or by a name and a version number, such as
+``mhsm-backup/1``.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""JWE encryption to officers, the one-time wrapping key, and keys derived from the root secret."""
+"""Encryption primitives of the security domain.
+
+This module encrypts shares to officers as JWEs, encrypts the file's payload under a single-use key, and
+derives keys from the root secret.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,9 @@
-"""Parses YAML, JSON or a Python mapping into a tree whose scalars are strings, exactly as they were typed.
+"""Parses a seed (YAML, JSON or a Python mapping) into a tree in which every scalar is a string.
 
-Errors never quote the document. Even a field name may be part of a secret: in YAML, ``{a: one, two}`` has a
-field named ``two``.
+Each scalar keeps the text that the user typed.
+
+Error messages never quote the document, not even a field name, because a name may be part of a secret. For
+example, YAML reads the unquoted value in ``{a: one, two}`` as ``one`` followed by a field named ``two``.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ class Node:
 
     @property
     def where(self) -> str:
-        """The file, the line and the path, such as ``seed.yaml: line 4 (vaults.kv1)``."""
+        """This value's location for error messages, such as ``seed.yaml: line 4 (vaults.kv1)``."""
         return self._location(self._parent_path if self.is_null else self._path)
 
     @property
@@ -84,7 +86,7 @@ class Node:
         return InvalidSeed(f"{self.where}: {problem}", remedy)
 
     def name_error(self, problem: str, remedy: str = "") -> InvalidSeed:
-        """Return the error for a problem with this value's key.
+        """Return the error for a problem with the mapping key under which this value is stored.
 
         The message does not quote the key, because a mistyped key may be part of a secret.
         """
@@ -103,7 +105,7 @@ class Node:
             raise self.error(str(error)) from None
 
     def entries(self) -> dict[str, Node]:
-        """Return the entries of a mapping. Null is an empty mapping."""
+        """Return the entries of a mapping. A null value is treated as an empty mapping."""
         content = self._value.content
         if content is None:
             return {}
@@ -116,7 +118,7 @@ class Node:
         }
 
     def fields(self, known: Collection[str]) -> dict[str, Node]:
-        """Return the entries of a mapping that may have only the ``known`` keys."""
+        """Return the entries of a mapping. Raise InvalidSeed if it has a key that is not in ``known``."""
         found = self.entries()
         for key, node in found.items():
             if key not in known:
@@ -126,7 +128,7 @@ class Node:
         return found
 
     def items(self) -> list[Node]:
-        """Return the items of a list. Null is an empty list."""
+        """Return the items of a list. A null value is treated as an empty list."""
         content = self._value.content
         if content is None:
             return []
@@ -147,21 +149,21 @@ class Node:
         return content
 
     def flag(self) -> bool:
-        """Return a boolean."""
+        """Return this value as a boolean. It must be true or false."""
         text = self.text().lower()
         if text not in {"true", "false"}:
             raise self.error("must be true or false")
         return text == "true"
 
     def number(self, minimum: int, maximum: int) -> int:
-        """Return a decimal integer in a range."""
+        """Return this value as an integer. It must be a decimal number from ``minimum`` to ``maximum``."""
         text = self.text()
         if not _INTEGER.fullmatch(text) or not minimum <= int(text) <= maximum:
             raise self.error(f"must be an integer from {minimum} to {maximum}")
         return int(text)
 
     def choice(self, names: Iterable[str]) -> str:
-        """Return the name that the value matches, ignoring case."""
+        """Return the item of ``names`` that equals this value, ignoring case."""
         known = {name.lower(): name for name in names}
         found = known.get(self.text().lower())
         if found is None:
@@ -191,7 +193,7 @@ def parse_file(content: bytes, file_name: str) -> Node:
 
 
 def parse_mapping(mapping: Mapping[str, object]) -> Node:
-    """Convert a mapping of Python values."""
+    """Convert a seed that is given as a Python mapping into the same kind of tree as a parsed file."""
     try:
         return Node(_python_value(mapping, 0), "seed", 0)
     except UnreadableFile as error:
@@ -210,7 +212,11 @@ def _scalar(line: int, text: str | None) -> _Value:
 
 
 def _collection(line: int, depth: int, children: Iterator[_Value], *, is_mapping: bool) -> _Value:
-    """Build a list, or a mapping from alternating keys and values. ``children`` is consumed lazily."""
+    """Build a list or a mapping from ``children``, enforcing the limits on nesting depth and size.
+
+    If ``is_mapping`` is true, ``children`` yields keys and values alternately. It is read one item at a time,
+    so parsing stops as soon as a limit is exceeded.
+    """
     if depth == DEPTH_MAX:
         raise _error(line, f"values must not be nested more than {DEPTH_MAX} deep")
     items, size = [], _NODE_SIZE

@@ -1,6 +1,9 @@
-"""A validated seed, and the result of applying one.
+"""Data classes for a validated seed, and for the result of applying it.
 
-``where`` is an entry's location in the seed, such as ``seed.yaml: line 4 (vaults.kv1)``, for error messages.
+A seed is a file or mapping that declares the vaults, objects and role assignments that a pool should have.
+
+In these classes, the ``where`` field holds the entry's location in the seed for use in error messages, such
+as ``seed.yaml: line 4 (vaults.kv1)``.
 """
 
 from __future__ import annotations
@@ -81,7 +84,11 @@ Object = Secret | Key | Certificate
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """A principal in a seed, given by its id (a GUID or client/NAME) or by its name at the token issuer."""
+    """A principal that a seed refers to.
+
+    The seed gives either the principal's ID (a GUID or client/NAME) or a name. In the second case, the ID is
+    derived from that name and the pool's ID.
+    """
 
     where: str
     name: str

@@ -95,7 +95,7 @@ def secret(node: Node, vault: str, name: str, files: Files) -> Secret:
     known = ("value", "file", "content_type", *_ATTRIBUTES)
     fields = node.fields(known) if node.is_mapping else {"value": node}
     if ("value" in fields) == ("file" in fields):
-        raise node.error("a secret must have either value or file")
+        raise node.error("a secret must have either a 'value' or a 'file' field, but not both")
     if file := fields.get("file"):
         with file.checking():
             text = saved_text.decode(files.read(file, _ENCODING_OVERHEAD * limits.SECRET_BYTES_MAX))
@@ -128,7 +128,7 @@ def key(node: Node, vault: str, name: str, files: Files) -> Key:
     known = ("type", "file", "encoding", "operations", "rotation", *_ATTRIBUTES)
     fields = node.fields(known) if node.is_mapping or node.is_null else {"type": node}
     if ("type" in fields) == ("file" in fields):
-        raise node.error("a key must have either type, such as RSA or P-256, or file")
+        raise node.error("a key must have either a 'type' field, such as RSA or P-256, or a 'file' field")
     listed = fields["operations"].items() if "operations" in fields else []
     operations = tuple(_OPERATIONS[item.choice(_OPERATIONS)] for item in listed)
     material = public_key_der = b""
@@ -146,7 +146,7 @@ def key(node: Node, vault: str, name: str, files: Files) -> Key:
         key_type, curve, size_bits = imported.key_type, imported.curve, imported.size_bits
         public_key_der = imported.public_key_der
     elif "encoding" in fields:
-        raise fields["encoding"].error("is allowed only with file")
+        raise fields["encoding"].error("is allowed only with the 'file' field")
     else:
         key_type, curve, size_bits = _KEY_TYPES[fields["type"].choice(_KEY_TYPES)]
     operations = tuple(dict.fromkeys(operations)) or algorithms.default_key_operations(key_type, size_bits)
@@ -164,7 +164,9 @@ def certificate(node: Node, vault: str, name: str, files: Files) -> Certificate:
     is_imported = "file" in fields
     for other in _ISSUED if is_imported else _IMPORTED:
         if other in fields:
-            raise fields[other].error(f"is {'not allowed' if is_imported else 'allowed only'} with file")
+            raise fields[other].error(
+                f"is {'not allowed' if is_imported else 'allowed only'} with the 'file' field"
+            )
     entry = _entry(node, vault, name, fields, ObjectKind.CERTIFICATE)
     given = _policy_value(fields["policy"], "policy", _POLICY) if "policy" in fields else {}
     if is_imported:
@@ -172,7 +174,9 @@ def certificate(node: Node, vault: str, name: str, files: Files) -> Certificate:
     with node.checking():
         policy = certificate_requests.new_policy(certificate_policy.merged(given, _policy(fields, given)))
     if policy.issuer.name != certificate_policy.SELF:
-        raise fields["policy"].error("the issuer must be Self; import other certificates with file")
+        raise fields["policy"].error(
+            "the issuer must be Self; import other certificates with the 'file' field"
+        )
     return Certificate(entry, certificate_policy.as_document(policy))
 
 
@@ -191,7 +195,8 @@ def _entry(node: Node, vault: str, name: str, fields: Mapping[str, Node], kind: 
     for tag, value in tags.items():
         if not tag or max(len(tag), len(value.text())) > kind.tag_length_max:
             raise value.name_error(
-                f"a tag must have a name, and its name and value at most {kind.tag_length_max} characters"
+                f"a tag name must not be empty, and tag names and values must be at most "
+                f"{kind.tag_length_max} characters"
             )
     enabled = fields["enabled"].flag() if "enabled" in fields else True
     texts = {tag: value.text() for tag, value in tags.items()}
@@ -219,9 +224,11 @@ def _rotation(node: Node, vault: str) -> tuple[str, str, str]:
 
 
 def _policy(fields: Mapping[str, Node], given: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert a certificate entry's subject, dns_names, key_type and valid_months to Azure policy fields.
+    """Convert the shorthand fields of a certificate's seed entry to Azure's certificate policy JSON.
 
-    A default issuer and subject are added unless ``given``, the entry's own policy, sets them.
+    The shorthand fields are ``subject``, ``dns_names``, ``key_type`` and ``valid_months``. ``given`` is the
+    entry's explicit ``policy`` field. If it has no issuer, the issuer defaults to Self. If it has no subject,
+    the subject defaults to the first DNS name, provided that the name fits in a common name.
     """
     x509: dict[str, Any] = {}
     policy: dict[str, Any] = {"x509_props": x509} | (
@@ -245,7 +252,11 @@ def _policy(fields: Mapping[str, Node], given: Mapping[str, Any]) -> dict[str, A
 
 
 def _policy_value(node: Node, name: str, known: Fields | None) -> Any:
-    """Convert a part of a policy to Azure's JSON. The field's name determines the type of a scalar."""
+    """Convert one field of a seed's certificate policy, and any nested fields, to Azure's JSON.
+
+    Scalars in a seed are parsed as strings, so the field's ``name`` determines whether a scalar is converted
+    to a number or a boolean.
+    """
     if known is None:
         if name in _POLICY_NUMBERS:
             return node.number(0, 2**31 - 1)

@@ -37,7 +37,11 @@ def resource_name(item: Object) -> str:
 
 
 def converge(pool: Pool, item: Object, stored: Stored | None, *, deleted: bool) -> Action:
-    """Create an object, or update it if it differs from ``stored``. A soft-deleted one is recovered first."""
+    """Create or update a secret, key or certificate so that it matches its seed entry, ``item``.
+
+    ``stored`` is the object that the pool holds now, or None. If the object is soft-deleted, it is recovered
+    first. Return "created", "updated" or "unchanged".
+    """
     name = resource_name(item)
     steps: dict[type, tuple[Callable[[str], object], Callable[[Pool, str, Any, Any], bool]]] = {
         Secret: (pool.recover_deleted_secret, _secret),

@@ -1,4 +1,7 @@
-"""Validates a whole seed: its vaults, principals and role assignments, and that no name is used twice."""
+"""Validates a whole seed, including its vaults, principals and role assignments.
+
+It also checks that no name is used twice.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,11 @@ _ROLES: Final = {
 
 
 def load(source: Source) -> Seed:
-    """Read and validate a seed. Paths in it are relative to its file, or else to the current directory."""
+    """Read and validate a seed, given as a file path or a mapping.
+
+    Relative paths in a seed file are resolved against that file's directory. Relative paths in a mapping are
+    resolved against the current directory.
+    """
     if isinstance(source, Mapping):
         return _seed(document.parse_mapping(source), Files(Path()))
     path = Path(source)
@@ -110,9 +117,9 @@ def _vault_objects(fields: Mapping[str, Node], vault: str, files: Files) -> Iter
 
 
 def _check_names(objects: list[Object]) -> None:
-    """Check that object names are unique, and that no vault or the Managed HSM has too many objects.
+    """Check that object names are unique, and that each vault and the Managed HSM is within its limit.
 
-    A certificate also counts as a key and a secret of the same name.
+    A certificate also reserves its name for its backing key and secret.
     """
     used: dict[tuple[str, str, str], Object] = {}
     counts: Counter[str] = Counter()
@@ -124,7 +131,7 @@ def _check_names(objects: list[Object]) -> None:
             if earlier is not item:
                 raise InvalidSeed(
                     f"{entry.where}: the name is already used at {earlier.entry.where}",
-                    "names are case-insensitive, and a certificate also has a key and a secret of its name",
+                    "names are case-insensitive, and a certificate also uses its name for a key and secret",
                 )
             counts[entry.vault] += 1
         maximum = limits.VAULT_OBJECTS_MAX if entry.vault else limits.KEYS_MAX

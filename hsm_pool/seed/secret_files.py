@@ -176,11 +176,12 @@ def _dotenv_entries(text: str, shell_check: bool) -> Iterator[Entry]:
 
 
 def _shell_value(source: str) -> str | None:
-    """Return the value that a shell would assign for the dotenv line ``source``.
+    """Return the value that a shell would assign if it ran the dotenv line ``source``.
 
-    Returns None if the shell would do more than remove quotes, such as expand a variable. Spaces around the
-    equals sign and between unquoted words are accepted: a shell would not treat such a line as an assignment
-    at all, so it cannot disagree with dotenv about the value.
+    Return None if the shell would do more than remove quotes, such as expand a variable.
+
+    Spaces around the equals sign and between unquoted words are tolerated. A shell would not treat such a
+    line as an assignment at all, so there is no shell value that could differ from the dotenv value.
     """
     name, _, raw = source.partition("=")
     exported = len(name.split()) > 1
@@ -209,7 +210,10 @@ _JSON_STRING: Final = re.compile(r'"(?>(?:\\.|[^"\\])*)"?(?P<colon>\s*+:)?')
 
 
 def load_json(text: str) -> object:
-    """Parse JSON. Objects become tuples of pairs, which keep duplicates; numbers keep their spelling."""
+    """Parse JSON without losing duplicate keys or changing how numbers are written.
+
+    Each object is returned as a tuple of (key, value) pairs, and each number as its original text.
+    """
     try:
         return json.loads(text, object_pairs_hook=tuple, parse_int=str, parse_float=str)
     except json.JSONDecodeError as error:
@@ -317,9 +321,9 @@ def yaml_events(text: str) -> Iterator[tuple[int, yaml.Event]]:
 
 
 def _likely_cause(text: str, line: int) -> str:
-    """Return a suffix for a YAML syntax error that names its likely cause, or "" if none is recognized.
+    """Return a hint to append to a YAML syntax error, or "" if no likely cause is recognized.
 
-    The invalid line and the one before it are searched for mistakes that are hard to see, such as a tab.
+    This searches the invalid line and the previous line for mistakes that are hard to see, such as a tab.
     """
     nearby = "\n".join(text.split("\n")[max(0, line - 2) : line])
     return next((f": {cause}" for pattern, cause in _YAML_MISTAKES if pattern.search(nearby)), "")

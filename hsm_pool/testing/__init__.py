@@ -6,12 +6,13 @@
         secrets = SecretClient(key_vault.url, key_vault.credential)
         assert secrets.set_secret("db-password", "hunter2").value == "hunter2"
 
-Every pytest run imports this module, so it imports the others only when a fixture is used, and has no hook
-that runs for each test.
+Every pytest run imports this module, so it is kept cheap: it imports the package's other modules only when a
+fixture is used, and it has no hook that runs for each test.
 
-``managed_hsm`` starts the pool, and ``process_setup`` points the test process at it. ``vaults``, ``controls``
-and ``calls`` have the objects behind the other fixtures. ``recorder`` follows the tests, and ``findings``
-summarizes what Azure would have rejected. ``container`` is a Testcontainers class, which needs no fixture.
+In this package, the ``managed_hsm`` module starts the pool, and ``process_setup`` configures the test process
+to use that pool. ``vaults``, ``controls`` and ``calls`` define the objects that the other fixtures return.
+``recorder`` tracks which test is running, and ``findings`` summarizes the requests that Azure would have
+rejected. ``container`` defines a Testcontainers class, which is used without a fixture.
 """
 
 from __future__ import annotations
@@ -48,13 +49,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_testnodedown(node: Any) -> None:
-    """Collect the compatibility findings of a finished pytest-xdist worker. A crashed worker sends none."""
+    """Collect the compatibility findings of a pytest-xdist worker that has finished.
+
+    The findings describe requests that Azure would have rejected. A worker that crashed sends none.
+    """
     if found := getattr(node, "workeroutput", {}).get(_WORKER_FINDINGS):
         node.config.stash.setdefault(_FINDINGS, []).extend(found)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
-    """Print the compatibility findings of the run, if there are any."""
+    """Print a summary of the tests' requests that Azure would have rejected, if there were any."""
     if found := config.stash.get(_FINDINGS, None):
         from hsm_pool.testing import findings
 
@@ -101,9 +105,10 @@ def _managed_hsm(
 
 @pytest.fixture
 def _mhsm_pool(managed_hsm: ManagedHSM, request: pytest.FixtureRequest) -> Iterator[ManagedHSM]:
-    """Provide the session's pool to one test, and reset it if the test's fixtures require that.
+    """Provide the session's pool to one test, and reset the pool if the test needs that.
 
-    The other per-test fixtures depend on this one, so resets happen before their setup and after their
+    ``clean_managed_hsm`` needs a reset before and after the test, and ``mhsm_clock`` needs one after it. The
+    other per-test fixtures depend on this fixture, so resets happen before their setup and after their
     teardown.
     """
     from hsm_pool.testing.recorder import Recorder
@@ -128,7 +133,7 @@ def clean_managed_hsm(_mhsm_pool: ManagedHSM) -> ManagedHSM:
 def key_vault(_mhsm_pool: ManagedHSM) -> Iterator[KeyVault]:
     """A new, empty vault: ``SecretClient(key_vault.url, key_vault.credential)``.
 
-    ``AZURE_KEYVAULT_URL`` names it during the test, and it is purged afterwards.
+    During the test, ``AZURE_KEYVAULT_URL`` is set to the vault's URL. The vault is purged after the test.
     """
     vault = _mhsm_pool.create_vault()
     with pytest.MonkeyPatch.context() as patch:
@@ -147,7 +152,10 @@ def mhsm_seed(clean_managed_hsm: ManagedHSM) -> Callable[[Any], Applied]:
 
 @pytest.fixture
 def mhsm_clock(_mhsm_pool: ManagedHSM) -> Clock:
-    """Moves the time of objects: ``mhsm_clock.advance("31d")``. The pool is reset after the test."""
+    """Advances the clock by which keys, secrets and certificates expire: ``mhsm_clock.advance("31d")``.
+
+    The pool is reset after the test, which moves the clock back.
+    """
     from hsm_pool.testing.controls import Clock
 
     return Clock(_mhsm_pool.administrator)
@@ -173,7 +181,10 @@ def mhsm_calls(_mhsm_pool: ManagedHSM) -> Calls:
 
 @pytest.fixture
 def managed_hsm_chaos(_mhsm_pool: ManagedHSM) -> Iterator[Chaos]:
-    """Kills, pauses or cuts off partitions of the ``managed_hsm`` pool, and heals it after the test."""
+    """Lets a test kill, pause or disconnect partitions of the ``managed_hsm`` pool.
+
+    The pool is returned to a healthy state after the test.
+    """
     chaos = _mhsm_pool.chaos()
     yield chaos
     chaos.heal()

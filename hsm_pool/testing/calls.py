@@ -43,7 +43,7 @@ class AuditedCall:
 class Calls:
     """Reads the requests that the pool has audited since the test started.
 
-    The pool's internal requests and those of client/administrator are left out.
+    It omits the pool's internal requests, and requests by the administrator client that the fixtures use.
     """
 
     def __init__(self, administrator: Pool) -> None:
@@ -63,7 +63,8 @@ class Calls:
 
         Raises:
             AvailabilityError: A partition is paused, or has not restarted within a minute.
-            ValueError: A call has this operation under another spelling, so an empty result would mislead.
+            ValueError: ``operation`` is spelled differently than in the audit log, such as GetSecret for
+                SecretGet. Returning an empty list would wrongly suggest that there was no such call.
         """
         records = {}
         for partition in self._starts:
@@ -75,7 +76,9 @@ class Calls:
         calls = list(filter(None, map(_audited_call, ordered)))
         for audited in {call.operation for call in calls} - {operation}:
             if operation and _words(audited) == _words(operation):
-                raise ValueError(f"operation must be named as in the audit log: {audited}, not {operation}")
+                raise ValueError(
+                    f"operation must be spelled as in the audit log: use {audited}, not {operation}"
+                )
         return [
             call
             for call in calls
@@ -114,7 +117,11 @@ def _words(operation: str) -> frozenset[str]:
 
 
 def _audited_call(record: Mapping[str, Any]) -> AuditedCall | None:
-    """Convert an audit record; None if the caller is not a program under test."""
+    """Convert an audit record to an AuditedCall.
+
+    Return None if the request came from the pool itself or from its administrator client, rather than from
+    the program under test.
+    """
     identity = record["identity"]
     if identity.startswith("token/"):
         caller = identity.removeprefix("token/")

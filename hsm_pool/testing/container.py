@@ -37,7 +37,9 @@ _LOG_LINES: Final = 30
 
 
 class MhsmContainer(DockerContainer):
-    """An activated pool with test controls, which programs reach under Azure's production host names.
+    """A container that runs an activated pool with the test controls enabled.
+
+    Programs reach the pool under Azure's production host names, through a proxy in the container.
 
     Args:
         image: The image built from deploy/Dockerfile.
@@ -102,7 +104,7 @@ class MhsmContainer(DockerContainer):
 
     @property
     def proxy_url(self) -> str:
-        """The gateway's URL."""
+        """The URL of the HTTP proxy that routes requests for Azure's host names to the pool."""
         return f"http://{self._address(_PROXY_PORT)}"
 
     @property
@@ -120,7 +122,7 @@ class MhsmContainer(DockerContainer):
 
     @property
     def credential(self) -> ClientSecretCredential:
-        """A new credential of the development client."""
+        """A new Azure credential that signs in as the pool's built-in development client."""
         from azure.identity import ClientSecretCredential
 
         tenant_id, client_id, secret = self._credentials()

@@ -25,7 +25,7 @@ class Clock:
     def advance(self, duration: timedelta | str) -> datetime:
         """Move the clock forward by a duration such as "31d", and return the new time.
 
-        The call waits for the rotations, renewals and purges that become due.
+        This method returns after the pool has completed the rotations, renewals and purges that became due.
         """
         return self._pool.advance_clock(duration).now.ToDatetime(UTC)
 

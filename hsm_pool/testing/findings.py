@@ -19,7 +19,10 @@ _FIELDS: Final = ("rule", "message", "azure", "remedy", "count")
 
 
 def take(administrator: Pool, test: str) -> list[Finding]:
-    """Return the pool's compatibility findings, labeled with a test's name, and clear them in the pool."""
+    """Fetch and clear the pool's compatibility findings, and label each with the name ``test``.
+
+    A compatibility finding describes a request that Azure would have rejected.
+    """
     found = administrator.compat_findings()
     if found:
         administrator.clear_compat_findings()
@@ -27,7 +30,7 @@ def take(administrator: Pool, test: str) -> list[Finding]:
 
 
 def summary(findings: Iterable[Finding]) -> list[str]:
-    """Return the lines that pytest prints about the findings.
+    """Return the lines of pytest's report on the requests that Azure would have rejected (the findings).
 
     Each finding is shown with its test instead of its vault, because the tests' vault names are random.
     """

@@ -106,7 +106,10 @@ class ManagedHSM:
         )
 
     def credential_of(self, principal: str) -> ClientAssertionCredential:
-        """Return the credential of a principal, by its name in a seed file or in ``mhsm token --as``."""
+        """Return an Azure credential that signs in as the named principal.
+
+        ``principal`` is a name as used in a seed file or with ``mhsm token --as``.
+        """
         from azure.identity import ClientAssertionCredential
 
         connection, rest = self.connection, self._rest
@@ -122,7 +125,10 @@ class ManagedHSM:
         return KeyVault(self, name, azure_environment.vault_url(self._rest, name))
 
     def create_vault(self) -> KeyVault:
-        """Create an empty vault with a random name, and with the default access of ``mhsm vault create``."""
+        """Create an empty vault with a random name.
+
+        The vault gets the same default access as one created by ``mhsm vault create``.
+        """
         name = f"test-{secrets.token_hex(8)}"
         self.administrator.create_vault(name, administrators=default_administrators(self.connection))
         return self.vault(name)
@@ -144,7 +150,7 @@ class ManagedHSM:
         return self._administrator
 
     def client(self, name: str = "application", **options: Any) -> Pool:
-        """Connect over gRPC, as one of the pool's clients."""
+        """Return a new gRPC client that authenticates as the pool's client ``name``."""
         return Pool(self.connection, name, **options)
 
     def chaos(self) -> Chaos:

@@ -19,7 +19,7 @@ _DEVELOPER_SETTINGS: Final = ("AZURE_TOKEN_CREDENTIALS", "MHSM_VAULT")
 
 
 def use_pool(pool: ManagedHSM, patch: pytest.MonkeyPatch) -> None:
-    """Set the environment variables for a pool, and resolve the host names of its vaults."""
+    """Make the test process use a pool: set its environment variables, and make its vault hosts resolve."""
     for name in list(os.environ):
         if OTHER_SIGN_IN.fullmatch(name) or name in _DEVELOPER_SETTINGS:
             patch.delenv(name)

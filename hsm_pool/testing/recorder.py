@@ -15,11 +15,13 @@ from hsm_pool.testing.managed_hsm import ManagedHSM
 
 
 class Recorder:
-    """Attributes the pool's calls and compatibility findings to the running test.
+    """A pytest plugin that attributes the pool's audited calls and findings to the running test.
+
+    A finding describes a request that Azure would have rejected.
 
     Args:
         pool: The session's pool.
-        found: Receives the findings.
+        found: The collected findings are added to this argument.
     """
 
     NAME: Final = "managed-hsm-recorder"
@@ -43,7 +45,10 @@ class Recorder:
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None, None, None]:
-        """Collect a test's compatibility findings after its fixtures have undone any injected faults."""
+        """Collect the findings about this test's requests that Azure would have rejected.
+
+        This runs after the test's fixtures have removed any faults that they injected.
+        """
         self._test = item.nodeid  # the test that started the pool had no setup hook
         try:
             return (yield)
@@ -52,12 +57,12 @@ class Recorder:
                 self._collect()
 
     def reset_pool(self) -> None:
-        """Collect the compatibility findings so far, and then reset the pool, which would discard them."""
+        """Reset the pool. Collect its compatibility findings first, because a reset discards them."""
         self._collect()
         self._pool.administrator.reset()
 
     def close(self) -> None:
-        """Collect the last findings, before the pool stops."""
+        """Collect the pool's remaining compatibility findings before the pool stops."""
         self._closed = True
         self._collect()
 

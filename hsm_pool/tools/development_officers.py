@@ -1,7 +1,8 @@
-"""Security officers for development, stored with the pool so that one command can activate or unlock it.
+"""Creates and uses development officers, so that one command can activate or unlock a pool.
 
-Their keys are all in the data directory and provide no protection: anyone who can read that directory can
-decrypt the security domain.
+Security officers normally each keep their own private key. The keys of development officers are all stored in
+the pool's data directory, so they provide no protection: anyone who can read that directory can decrypt the
+security domain.
 """
 
 from __future__ import annotations
@@ -120,9 +121,10 @@ def _lock_officers(directory: Path) -> Iterator[None]:
 
 
 def _is_done(pool: Pool) -> bool:
-    """Return whether a partition is serving, which means another command activated or unlocked the pool.
+    """Return whether another command has already activated or unlocked the pool.
 
-    If so, first wait for the other partitions to serve too.
+    This is the case if any partition is serving. Before returning True, wait for the other partitions to
+    serve too.
     """
     if not any(_serves(pool, index) for index in range(3)):
         return False
@@ -146,8 +148,8 @@ def _submit(
 ) -> None:
     """Submit the shares of the first ``count`` officers to a ceremony.
 
-    ``new_keys`` holds officer keys that are already in memory. The others are loaded from their files, which
-    is slow because they are validated.
+    ``new_keys`` holds the officers' private keys that are already in memory. Any other key is loaded from its
+    file, which is slow because loading validates the RSA key.
     """
     name = security_domain_pb2.CeremonyPurpose.Name(started.purpose)
     for number in range(count):

@@ -1,4 +1,7 @@
-"""Prepares the Payment HSM for development: test LMKs, and a role for the development host."""
+"""Prepares the Payment HSM for development.
+
+It creates test local master keys (LMKs), and assigns a role to the built-in payment host clients.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +23,15 @@ _POLL_SECONDS: Final = 0.05
 
 
 def prepare(data_directory: Path) -> None:
-    """Create test local master keys (LMKs) if the pool has none, and let the development hosts use them.
+    """Create test local master keys (LMKs) if the pool has none, and give the built-in hosts access.
 
-    The test LMKs are 00 (key block) and 01 (variant).
+    The test LMKs have the IDs 00 (a key block LMK) and 01 (a variant LMK). The hosts are the client
+    identities that the pool provides for developing payment applications.
 
-    A pool with live LMKs is left unchanged, so the development host never gets access to them.
+    If the pool has live (non-test) LMKs, nothing is changed, so these hosts never get access to live keys.
 
     Raises:
-        MHSMError: The pool rejected a change, or does not accept hosts.
+        MHSMError: The pool rejected a change, or does not accept connections from payment hosts.
     """
     with Pool.connect(data_directory, "administrator") as pool:
         admin = PaymentAdmin(pool)

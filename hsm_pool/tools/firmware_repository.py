@@ -1,8 +1,11 @@
 """Publishes firmware images to an offline repository with TUF metadata.
 
-Root and targets are signed by two of three offline keys. Snapshot and timestamp each have one online key, so
-that the timestamp can be renewed often and a freeze attack is detected. The timestamp expires after a week
-and the other roles after a year. Source: The Update Framework specification 1.0, through python-tuf.
+The root and targets metadata are signed by two of three offline keys. The snapshot and timestamp metadata
+each have one online key, so that the timestamp can be renewed often. The timestamp expires after a week,
+which lets partitions detect an attacker who keeps serving old metadata (a freeze attack). The other metadata
+expires after a year.
+
+Source: The Update Framework (TUF) specification 1.0, through python-tuf.
 """
 
 from __future__ import annotations
@@ -75,8 +78,9 @@ def load_key(path: Path) -> CryptoSigner:
 class Repository:
     """A firmware repository in a directory. Every change becomes visible atomically.
 
-    ``metadata/`` holds the signed metadata and ``targets/`` holds the images, named by digest. The timestamp
-    is replaced last, and files that it references are never overwritten.
+    ``metadata/`` holds the signed TUF metadata, and ``targets/`` holds the images, named by digest. Changes
+    are atomic because readers start from the timestamp metadata: that file is replaced last, and the files
+    that it references are never overwritten.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -154,7 +158,8 @@ class Repository:
     def renew(self, timestamp: Path, snapshot: Path | None, offline: Sequence[Path]) -> list[str]:
         """Re-sign the timestamp metadata, and the snapshot and targets metadata if they expire soon.
 
-        Partitions treat an expired timestamp as a freeze attack and reject the repository.
+        Partitions reject a repository whose timestamp has expired, because an attacker might be withholding
+        newer metadata (a freeze attack).
 
         Args:
             timestamp: The timestamp key.
@@ -185,7 +190,10 @@ class Repository:
         return ["timestamp", "snapshot"]
 
     def renew_root(self, offline: Sequence[Path]) -> None:
-        """Sign a new root version with the same keys. Partitions update to it from their initial root.
+        """Sign a new version of the TUF root metadata, with the same keys and a later expiry date.
+
+        Partitions need no new configuration: they verify the new version starting from the root that they
+        already trust.
 
         Args:
             offline: Two of the offline keys.
@@ -246,7 +254,10 @@ class Repository:
 
     @staticmethod
     def _write_file(path: Path, content: bytes) -> None:
-        """Write a file that no timestamp references yet, replacing any left by an interrupted publish."""
+        """Write a repository file that the timestamp metadata does not reference yet.
+
+        If the file exists, it was left by an interrupted publication, and is replaced.
+        """
         path.unlink(missing_ok=True)
         write_new_file(path, content, 0o644)
 
@@ -263,7 +274,10 @@ class Repository:
             ) from None
 
     def _newest(self, role: str) -> Metadata[Any]:
-        """Return a role's published metadata, ignoring newer files that the timestamp does not reference."""
+        """Return the currently published metadata of a TUF role, such as "targets".
+
+        Newer snapshot and targets files are ignored until the timestamp metadata references them.
+        """
         try:
             if role == "root":
                 roots = [int(path.name.partition(".")[0]) for path in self._metadata.glob("*.root.json")]

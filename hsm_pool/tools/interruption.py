@@ -1,6 +1,7 @@
 """Treats Ctrl-C, SIGTERM and SIGHUP alike, for commands that must clean up what they start.
 
-Main thread only. A signal that this process ignores, as under nohup, stays ignored.
+Use this module only from the main thread. A signal that the process already ignores, such as SIGHUP under
+nohup, stays ignored.
 """
 
 from __future__ import annotations
@@ -16,8 +17,9 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM, *([signal.SIGHUP] if hasattr(signal, 
 class _Interrupted(KeyboardInterrupt):
     """Raised instead of KeyboardInterrupt, so that an interrupted command can choose its exit code.
 
-    If KeyboardInterrupt itself passes through ``exec``, as when an import defines a dataclass, CPython
-    treats it as unhandled and ends the process with SIGINT.
+    A plain KeyboardInterrupt is not suitable. If one propagates through ``exec``, for example while an
+    imported module defines a dataclass, CPython marks it as unhandled. The process then ends with SIGINT even
+    if the exception is caught later.
     """
 
 

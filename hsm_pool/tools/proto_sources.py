@@ -30,10 +30,9 @@ def proto_sources() -> dict[str, bytes]:
 def _source(file: FileDescriptor) -> bytes:
     """Return the source of a .proto file.
 
-    It is read from beside its generated module or from the checkout. Otherwise it is rebuilt from its
-    descriptor.
-
-    The protobuf runtime and grpcio-health-checking ship descriptors but no sources.
+    The file is read from the directory of its generated Python module, or from the project's source checkout.
+    If it is in neither place, it is reconstructed from its descriptor. That is needed for the files of the
+    protobuf runtime and grpcio-health-checking, which ship descriptors but no sources.
     """
     spec = importlib.util.find_spec(file.name.removesuffix(".proto").replace("/", ".") + "_pb2")
     if spec and spec.origin and (installed := Path(spec.origin).with_name(Path(file.name).name)).is_file():
@@ -44,7 +43,10 @@ def _source(file: FileDescriptor) -> bytes:
 
 
 def _file_lines(file: FileDescriptorProto) -> Iterator[str]:
-    """Yield a file's declarations. Only the syntax that the imported files use is supported."""
+    """Yield the lines of a .proto file, reconstructed from its descriptor.
+
+    This supports only the syntax that is used by the third-party files that the pool's API imports.
+    """
     yield "// Generated from the descriptor in the installed Python package, which has no comments."
     yield 'syntax = "proto3";\n'
     yield f"package {file.package};\n"

@@ -47,7 +47,8 @@ class WrappedShare:
         """Check that a share is well formed and the one that this officer was given.
 
         Raises:
-            InvalidShare: The share is malformed or does not match the commitment, if there is one.
+            InvalidShare: The share is malformed, or does not match the hash (commitment) that the document
+                may store for it.
         """
         sharing.parse_share(share)
         if self.commitment and not hmac.compare_digest(self.commitment, commitment(self.thumbprint, share)):
@@ -81,8 +82,9 @@ def commitment(thumbprint: str, share: Secret) -> str:
 
     The result is a version 8 UUID (RFC 9562) that holds 122 bits of the SHA-256 digest.
 
-    It is stored as the ``kid`` of the share's JWE, which Azure's clients ignore, and lets a reader identify
-    the officer whose share is wrong. It reveals nothing about the share, whose values are random.
+    It is stored in the ``kid`` header of the share's JWE, which Azure's clients ignore. During a recovery,
+    comparing each submitted share with its commitment identifies an officer whose share is wrong. The hash
+    reveals nothing about the share, because the share's values are random.
     """
     digest = hashlib.sha256(bind("mhsm-sd/azure-commitment/v1", thumbprint, share.reveal())).digest()
     number = int.from_bytes(digest[:16], "big")

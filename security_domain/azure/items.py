@@ -105,4 +105,4 @@ def _check_tags(tags: Sequence[str]) -> None:
     if not 1 <= len(tags) <= ITEMS_MAX:
         raise InvalidFile(f"the number of items must be 1 to {ITEMS_MAX}, got {len(tags)}")
     if len(set(tags)) != len(tags) or not all(_TAG.fullmatch(tag) for tag in tags):
-        raise InvalidFile("item tags must be unique, and 1 to 64 letters, digits, '_', '.' or '-'")
+        raise InvalidFile("item tags must be unique and consist of 1 to 64 letters, digits, '_', '.' or '-'")

@@ -31,5 +31,5 @@ def derive(key: bytes, label: bytes, context: bytes, length: int) -> bytes:
 
 
 def item_key(master: Secret, tag: str) -> Secret:
-    """Return the key that encrypts the item with this tag."""
+    """Derive the key for one data entry (item) of a document, from the master key and the entry's tag."""
     return Secret(derive(master.reveal(), tag.encode(), b"", ITEM_KEY_BYTES))

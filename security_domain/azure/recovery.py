@@ -15,12 +15,12 @@ from security_domain.submission import RECOVERY
 
 
 class AzureRecovery:
-    """One recovery attempt. It accepts submissions until it has a quorum of the document's shares.
+    """Collects officers' shares of an Azure-format security domain until it has a quorum.
 
     Args:
         document: The security-domain document.
-        attempt_id: 16 bytes.
-        exchange_key: The attempt's private exchange key.
+        attempt_id: The 16-byte ID of this run of the ceremony.
+        exchange_key: The private key, generated for this run, to which officers encrypt their shares.
         purpose: What the shares are for. Shares submitted for another purpose are rejected.
         detail: For a share rotation, the digest of the new officers and quorum; otherwise b"".
 

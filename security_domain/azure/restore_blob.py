@@ -29,12 +29,16 @@ def make_restore_blob(
     officers: Sequence[tuple[rsa.RSAPrivateKey, bytes]],
     exchange_certificate_der: bytes,
 ) -> bytes:
-    """Decrypt a document and encrypt its items to an exchange certificate, under a new master key.
+    """Create a restore blob, which transfers a security domain to the pool that is being recovered.
+
+    This decrypts the document with the officers' keys, re-encrypts its contents under a new master key, and
+    encrypts that key to the target pool's exchange certificate.
 
     Args:
         document: The document.
         officers: Each officer's private key and DER certificate. Those beyond the quorum are not used.
-        exchange_certificate_der: From the transfer key. The caller must have verified its origin.
+        exchange_certificate_der: The certificate in the target pool's transfer key. The caller must have
+            verified that it comes from that pool.
 
     Returns:
         The restore blob.

@@ -83,8 +83,10 @@ def parse_share(share: Secret) -> tuple[int, list[int]]:
 def combine(shares: Sequence[Secret], required: int) -> Secret:
     """Combine exactly the required number of shares (Lagrange interpolation at 0).
 
-    Wrong shares produce a wrong key rather than an error, even if a value is 256 and so not a byte. An error
-    that depended on the values would let an attacker who forges one share learn the sum of the others.
+    Wrong shares produce a wrong key, never an error. If interpolation gives the value 256, which is not a
+    byte and so cannot be correct, a random key is returned. Raising an error instead would leak information:
+    an attacker who forges one share could learn a weighted sum of the other shares by observing when it
+    occurs.
 
     Raises:
         QuorumMissing: There are too few shares.

@@ -1,9 +1,10 @@
 """The signed, encrypted message in which an officer submits a share of an Azure-format security domain.
 
-It is like the message of :mod:`security_domain.submission`, but is bound to the digest of the Azure document.
+The message resembles that of :mod:`security_domain.submission`, but it identifies the security domain by the
+digest of the Azure document.
 
-Azure has no equivalent; its clients need a quorum of private keys on one workstation. Here, officers decrypt
-their shares on their own machines.
+Azure has no such message: its clients need the private keys of a quorum of officers on one workstation. This
+message instead lets each officer decrypt their share on their own machine.
 """
 
 from __future__ import annotations
@@ -53,12 +54,15 @@ _FIELDS: dict[str, type] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Context(AttemptContext):
-    """The recovery attempt, purpose and document to which an Azure-format share submission is bound."""
+    """The values that an Azure-format share submission is bound to, so that it cannot be reused elsewhere.
+
+    They identify the run of the ceremony (the attempt), its purpose and the security-domain document.
+    """
 
     document_digest: bytes
 
     def info(self, officer: str) -> bytes:
-        """Return the HPKE info for an officer's share."""
+        """Return the HPKE ``info`` value that binds an officer's encrypted share to this ceremony run."""
         return self.hpke_info("mhsm-sd/azure-submission/v1", self.document_digest, officer=officer)
 
 
@@ -71,14 +75,16 @@ def make_submission(
     purpose: str = RECOVERY,
     detail: bytes = b"",
 ) -> bytes:
-    """Decrypt the officer's share of a document, encrypt it to the exchange key and sign it.
+    """Create the message in which an officer submits their share of an Azure document to a ceremony.
+
+    This decrypts the officer's share, encrypts it to the ceremony's exchange key and signs the result.
 
     Args:
         document: The security-domain document.
         officer_private_key: The officer's own key.
         officer_certificate_der: The officer's certificate; the document contains only its thumbprint.
-        attempt_id: Identifies the attempt (16 bytes).
-        exchange_public_key: X25519, 32 bytes.
+        attempt_id: The 16-byte ID of this run of the ceremony.
+        exchange_public_key: The 32-byte X25519 public key that was generated for this run.
         purpose: What the officer agrees to.
         detail: For a share rotation, the result of security_domain.submission.officers_digest.
 

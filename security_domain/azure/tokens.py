@@ -1,7 +1,8 @@
 """The two kinds of compact JWE (RFC 7516) that Azure's format uses. All others are rejected.
 
-Keys use RSA-OAEP-256 with A256CBC-HS512, and items use dir with A256CBC-HS512 (RFC 7518). Every decryption
-failure raises the same error, so an attacker cannot distinguish the causes.
+Shares and keys are encrypted with the JWE algorithm RSA-OAEP-256. The document's data entries (items) are
+encrypted directly under a symmetric key, with the algorithm "dir". Both use A256CBC-HS512 for the content
+(RFC 7518). Every decryption failure raises the same error, so an attacker cannot distinguish the causes.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def wrap(public_key: rsa.RSAPublicKey, plaintext: Secret, key_id: str) -> str:
 
 
 def unwrap(private_key: rsa.RSAPrivateKey, token: str) -> Secret:
-    """Decrypt a share or a key. Its ``kid`` may be any string.
+    """Decrypt a JWE that holds a share or a key. The JWE's ``kid`` header may be any string.
 
     Raises:
         InvalidFile: Decryption failed, for any reason.
@@ -56,7 +57,7 @@ def unwrap(private_key: rsa.RSAPrivateKey, token: str) -> Secret:
 
 
 def seal(key: Secret, plaintext: Secret, tag: str) -> str:
-    """Encrypt an item under its 64-byte key.
+    """Encrypt one data entry (item) of a security-domain document as a JWE, under a 64-byte key.
 
     Raises:
         InvalidFile: The item is too large.
@@ -68,7 +69,7 @@ def seal(key: Secret, plaintext: Secret, tag: str) -> str:
 
 
 def unseal(key: Secret, token: str, tag: str) -> Secret:
-    """Decrypt an item. Its ``kid`` must equal its tag.
+    """Decrypt the JWE of one data entry (item) of a document. Its ``kid`` header must equal ``tag``.
 
     Raises:
         InvalidFile: Decryption failed, for any reason.

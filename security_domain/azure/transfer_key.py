@@ -1,4 +1,8 @@
-"""The transfer key: the exchange certificate to which a restore blob is encrypted, as a JWK (RFC 7517)."""
+"""Creates and parses Azure's security-domain transfer key.
+
+The transfer key is a JWK (RFC 7517) that contains the target pool's exchange certificate. A client encrypts
+the security domain to this certificate before uploading it.
+"""
 
 from __future__ import annotations
 
@@ -117,7 +121,7 @@ def parse_transfer_key(text: str) -> bytes:
         data = text.encode("ascii")
     fields = parse_json(data, _FIELDS)
     if len(fields["x5c"]) != 1 or not isinstance(fields["x5c"][0], str):
-        raise InvalidFile("x5c of a transfer key must contain exactly one certificate")
+        raise InvalidFile("the 'x5c' field of a transfer key must contain exactly one certificate")
     certificate_der = b""
     with contextlib.suppress(ValueError):
         certificate_der = base64.b64decode(fields["x5c"][0], validate=True)

@@ -112,7 +112,11 @@ class _Relay:
         return True
 
     def _pass_on(self, descriptor: int, *, standard_output: bool) -> None:
-        """Relay the available output, at most one pipe buffer at a time, because the display may be slow."""
+        """Copy the child's available output from ``descriptor`` to the display, and record it.
+
+        Each call copies a limited amount, so that it returns even if the child writes faster than the display
+        can show the output.
+        """
         for _ in range(16):
             try:
                 data = os.read(descriptor, OUTPUT_TEXT_BYTES_MAX)

@@ -17,13 +17,16 @@ def show(console: Console, *lines: str) -> None:
 
 
 def show_plan(console: Console, plan: Plan) -> None:
-    """Show the plan's title, purpose and digest, with the fingerprint words that participants compare."""
+    """Show the plan's title, purpose and digest.
+
+    The digest is also shown as words, which participants read aloud to confirm that they have the same plan.
+    """
     lines = (plan.title, plan.purpose, f"plan: SHA-256 {plan.digest}", f"      words   {plan.words}")
     show(console, *lines)
 
 
 def show_parameters(console: Console, plan: Plan, values: Mapping[str, str]) -> None:
-    """Show the plan's parameters under the names used in an answers file."""
+    """Show the plan's parameter values, labeled with the names that an answers file uses for them."""
     lines = [f"  {entry.name}: {values.get(entry.name, '?')}  ({entry.prompt})" for entry in plan.parameters]
     show(console, "\nParameters", *lines)
 

@@ -44,8 +44,8 @@ class TerminalInteraction:
     def line(self, prompt: str) -> str | None:
         """Read one line without its line ending, or return None at the end of input (Ctrl-D).
 
-        Earlier input is discarded, so a step cannot be confirmed before it is shown. The read is unbuffered,
-        so later input is left for the command.
+        Anything typed before the prompt is discarded, so that a step cannot be confirmed before it is shown.
+        The read is unbuffered, so anything typed after the line remains available to the step's command.
         """
         with suppress(termios.error):
             termios.tcflush(0, termios.TCIFLUSH)
@@ -88,7 +88,7 @@ class AnswersInteraction:
         self._confirm = confirm
 
     def change_actor(self, actor: str) -> None:
-        """Do nothing, since an unattended run has no handover at the keyboard."""
+        """Do nothing. When the answers come from a file, no participant needs to take over the keyboard."""
 
     def confirm(self, number: int) -> str:
         """Return the next confirmation from the file, or "abort" if there are no more."""

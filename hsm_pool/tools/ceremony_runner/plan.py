@@ -7,18 +7,19 @@ A plan has this schema. Its texts may be written in any language::
     title: What is done
     purpose: Why, and who must be in the room
     parameters:                        # asked for before step 1
-      - {name: required, prompt: How many officers open it, kind: integer, default: 2}
+      - {name: required, prompt: How many officers are needed, kind: integer, default: 2}
     steps:                             # numbered from 1
       - actor: officer 1               # who acts; a change of actor clears the screen
         action: What this person does, in words
-        command: [mhsm, security-domain, status, --data-dir, "{data_directory}"]   # left out: a manual check
+        command: [mhsm, security-domain, status, --data-dir, "{data_directory}"]   # omit for a manual check
         expected: What must be seen afterwards
         exit_code: 0                   # the command's expected exit code
         expected_output: text          # text that its standard output must contain
         inputs: ["{file}"]             # hashed before the step, as evidence
-        outputs: ["{file}"]            # hashed after it
+        outputs: ["{file}"]            # hashed after the step
 
-``{name}`` stands for a parameter, in every text of a step. ``{data_directory}`` is always there.
+In any text of a step, ``{name}`` is replaced with the value of that parameter. ``{data_directory}`` is always
+available and does not need to be declared.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ class PlanRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Parameter:
-    """A value requested before the first step. ``kind`` is path, integer or text."""
+    """A value that the user is asked for before the first step. ``kind`` is "path", "integer" or "text"."""
 
     name: str
     prompt: str
@@ -130,8 +131,9 @@ class Plan:
         """Return the steps with the parameters' values in place of the placeholders.
 
         Args:
-            values: All parameters and data_directory, as returned by check_value(). A missing value
-                leaves its placeholder, which is suitable only for display.
+            values: The value of each parameter and of ``data_directory``, as returned by check_value(). If a
+                value is missing, its placeholder stays in the text, and the steps may be displayed but not
+                run.
 
         Raises:
             PlanRefused: The result is longer than FILLED_LENGTH_MAX characters.

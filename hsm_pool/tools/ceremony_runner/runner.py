@@ -76,7 +76,11 @@ class _Interrupts:
 
     @contextmanager
     def guard(self) -> Iterator[None]:
-        """Raise KeyboardInterrupt on the first signal during this block, or at once if one is pending."""
+        """Allow signals to interrupt the ``with`` block by raising KeyboardInterrupt.
+
+        The first signal that arrives during the block raises it. If a signal was deferred before the block,
+        it is raised on entry.
+        """
         self._guarded = True
         try:
             if self._arrived:
@@ -153,7 +157,8 @@ class Runner:
     def _confirm_retry(self, step: Step, reason: str) -> bool:
         """Show why a step failed, and ask whether to retry it.
 
-        Return False without asking if another attempt would exceed the transcript's size limits.
+        Return False without asking if recording another run of the step would exceed the transcript's size
+        limits.
         """
         show(self._console, f"\n  failed: {reason}")
         length = sum(len(text) for text in step.texts())

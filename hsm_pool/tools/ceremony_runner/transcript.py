@@ -1,10 +1,14 @@
 """Ceremony transcripts: a hash chain of entries, signed by the pool's administrator.
 
-A transcript is one canonical JSON object. Its entries form a chain: each holds the SHA-256 of the one
-before (the first that of the header, which is everything but entries, end time and signature), and
-the last says how the ceremony ended. The signature is ECDSA with P-256 and SHA-256 (DER, base64url)
-over the canonical object without the field ``signature``. While a ceremony runs, its journal holds
-header and entries line by line, so that a crash leaves a record, though an unsigned one.
+A transcript is one canonical JSON object. Each entry holds the SHA-256 digest of the previous entry. The
+first entry holds the digest of the header, which consists of all fields except the entries, the end time and
+the signature. The last entry records how the ceremony ended.
+
+The signature is ECDSA with P-256 and SHA-256 (DER, base64url). It covers the canonical object without its
+``signature`` field.
+
+While a ceremony runs, the header and the entries are written line by line to a journal file. A crash
+therefore leaves a record, although an unsigned one.
 """
 
 from __future__ import annotations
@@ -93,7 +97,7 @@ def load_identity(certificate_pem: bytes, key_pem: bytes, pool_id: str) -> Ident
 
 
 def evidence(path: str) -> dict[str, str]:
-    """Return a file's path, hexadecimal SHA-256 digest and fingerprint words.
+    """Return the transcript's record of a file: its path, and its SHA-256 digest in hex and as words.
 
     Raises:
         OSError: The file cannot be read, is not a regular file, or exceeds EVIDENCE_BYTES_MAX.
@@ -140,7 +144,9 @@ def make_header(
 
 
 class Journal:
-    """The log of a ceremony in progress. It is created exclusively, and each event is synced as one line.
+    """A file that records a ceremony while it runs, so that a crash leaves a record.
+
+    The file must not exist yet. Each event is appended as one line and synced to disk.
 
     Args:
         output: The transcript's path. The journal is created next to it.
@@ -163,7 +169,7 @@ class Journal:
         self._write({"under_way": index})
 
     def append(self, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Append an entry that contains the hash of the previous entry to the journal, and return it."""
+        """Append an entry to the journal and return it. The entry includes the previous entry's hash."""
         previous = self.entries[-1] if self.entries else self.header
         entry = {
             "index": len(self.entries) + 1,
@@ -177,7 +183,7 @@ class Journal:
     def sign_transcript(
         self, identity: Identity, result: str, reason: str, audit_checkpoints: Sequence[str] = ()
     ) -> bytes:
-        """Add the end entry and return the signed transcript.
+        """Add the final entry, which records how the ceremony ended, and return the signed transcript.
 
         Args:
             identity: The identity that signs the transcript.

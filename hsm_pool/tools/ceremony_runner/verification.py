@@ -96,9 +96,10 @@ class Verified:
     certificate_checked: bool
 
     def evidence(self) -> list[tuple[str, dict[str, str]]]:
-        """List the files whose digests the transcript records, as pairs of a label and {path, sha256, words}.
+        """List the files whose digests the transcript records, as (label, record) pairs.
 
-        A label is "plan" or, for example, "step 2, input". The plan's path is "".
+        The label is "plan" or names a step, such as "step 2, input". The record is a mapping with the file's
+        ``path``, its ``sha256`` digest, and that digest as ``words``. For the plan, the path is "".
         """
         plan = self.document["plan"]
         found = [("plan", {"path": "", "sha256": plan["digest"], "words": plan["words"]})]
@@ -127,7 +128,7 @@ def _parse(data: bytes, fields: Mapping[str, type], form: str | None = None) -> 
 
 
 def read_journal(data: bytes) -> Unfinished:
-    """Summarize a journal, ignoring a torn last line.
+    """Summarize the journal of an unfinished ceremony. An incompletely written last line is ignored.
 
     Raises:
         TranscriptRefused: The data is not a journal, or its hash chain is broken.
@@ -185,7 +186,9 @@ def verify(data: bytes, ca_pem: bytes | None = None) -> Verified:
     except InvalidSignature:
         raise TranscriptRefused("the signature does not match the transcript and its certificate") from None
     if signer != administrator_uri(document["pool_id"]):
-        raise TranscriptRefused(f"signed by {signer!r:.200}, not by the administrator of the pool it names")
+        raise TranscriptRefused(
+            f"the transcript was signed by {signer!r:.200}, not by the administrator of its pool"
+        )
     if ca_pem is not None:
         _check_certificate(certificate, ca_pem, (document["started"], document["ended"]))
     plan = _plan_of(document)
@@ -209,7 +212,9 @@ def _check_certificate(certificate: x509.Certificate, ca_pem: bytes, times: Sequ
     if not authority_is_ca or is_ca:
         raise TranscriptRefused("the certificate must be an end-entity certificate issued by a CA")
     if not authority_usage.key_cert_sign or not usage.digital_signature:
-        raise TranscriptRefused("a certificate's key usage does not allow the signature it made")
+        raise TranscriptRefused(
+            "the signer's or the CA's certificate is unsuitable: its key usage does not allow signing"
+        )
     for text in times:  # check validity at ceremony time: transcripts are read years later
         for checked in (certificate, authority):
             if not checked.not_valid_before_utc <= _time(text) <= checked.not_valid_after_utc:
@@ -228,7 +233,7 @@ def _constraints(certificate: x509.Certificate) -> tuple[bool, x509.KeyUsage]:
 
 
 def _plan_of(header: Mapping[str, Any]) -> Plan:
-    """Return the plan in a header after checking it against the recorded digest."""
+    """Return the plan embedded in a transcript's header, after checking it against its recorded digest."""
     recorded = _fields(header["plan"], _PLAN, "plan")
     try:
         plan = parse_plan(recorded["text"].encode())
@@ -252,7 +257,7 @@ def _check_entries(document: Mapping[str, Any], plan: Plan) -> dict[str, Any]:
     for text in (document["started"], document["ended"]):
         _time(text)
     if not 2 <= len(entries) <= len(plan.steps) + REPEATS_MAX + 1:
-        raise TranscriptRefused("entries are missing, or there are more than the plan has steps")
+        raise TranscriptRefused("the transcript has too few entries, or too many for its plan")
     previous: Mapping[str, Any] = {name: document[name] for name in _HEADER}
     try:
         steps = plan.fill_steps(parameters)
@@ -336,7 +341,7 @@ def _check_files(entry: Mapping[str, Any], seen: dict[str, str]) -> None:
 
 
 def _is_evidence(item: Mapping[str, Any]) -> bool:
-    """Return whether the fingerprint words recorded for a file match its recorded SHA-256 digest."""
+    """Return whether a file's record is consistent: its ``words`` must encode its ``sha256`` digest."""
     digest = item["sha256"]
     return bool(_DIGEST.fullmatch(digest)) and item["words"] == words_of_digest(bytes.fromhex(digest))
 

@@ -36,12 +36,12 @@ class Gate:
                     self._changed.notify_all()
 
     def close(self) -> None:
-        """Make further calls of :meth:`admit` block. Threads that were already admitted continue."""
+        """Close the gate, so that new calls of :meth:`admit` block. Threads that have passed it continue."""
         with self._changed:
             self._is_open = False
 
     def wait_until_empty(self, seconds: float) -> bool:
-        """Wait until all admitted threads have finished their steps. Return False on timeout.
+        """Wait until no thread is inside an :meth:`admit` block. Return False on timeout.
 
         Call this only after :meth:`close`.
         """
@@ -49,7 +49,7 @@ class Gate:
             return self._changed.wait_for(lambda: not self._admitted, seconds)
 
     def open(self) -> None:
-        """Admit threads again."""
+        """Open the gate, so that threads blocked in :meth:`admit` continue."""
         with self._changed:
             self._is_open = True
             self._changed.notify_all()

@@ -1,8 +1,9 @@
 """Simulates three hosts on one machine, each with its own network stack, joined by a bridge.
 
-A host is a set of Linux network, PID and mount namespaces (namespaces(7)). The bridge has its own set, so the
-machine's network is never modified. Each set is held by a process that reads a pipe from this one. When this
-process exits for any reason, the kernel kills everything in the namespaces and removes their networks.
+Each host is a set of Linux network, PID and mount namespaces (namespaces(7)). The bridge also has its own
+namespaces, so the real machine's network is never modified. Each set of namespaces is kept alive by a helper
+process, which exits when its pipe from the creating process closes. So when the creating process exits for
+any reason, the kernel kills everything in the namespaces and removes their networks.
 
 Clients reach the hosts from the bridge's namespace::
 
@@ -100,7 +101,9 @@ class Hosts:
     def __enter__(self) -> Self:
         _find_programs()
         if os.geteuid() != 0:
-            raise NoHosts(f"simulated hosts need root, or {' '.join(_AS_ROOT)} before the command")
+            raise NoHosts(
+                f"simulated hosts need root: run the command as root, or prefix it with {' '.join(_AS_ROOT)}"
+            )
         try:
             self._namespaces[BRIDGE] = _create_namespaces()
             self._ip(BRIDGE, f"link add bridge address {_hardware_address(BRIDGE)} type bridge")
@@ -125,7 +128,8 @@ class Hosts:
     def command(self, host: int, arguments: Sequence[str]) -> list[str]:
         """Return the command line that runs a program on a simulated host or in the bridge's namespaces.
 
-        It sees the machine's files, and the host's processes and network only.
+        The program sees all files of the real machine, but only the processes and network of the simulated
+        host.
         """
         return self._namespaces[host].command(arguments)
 
@@ -199,7 +203,10 @@ class Hosts:
         _run(self.command(host, ["ip", *words.split()]))
 
     def _ip_outside(self, host: int, words: str) -> None:
-        """Run ip in only the host's network namespace, so that it can use this machine's PIDs."""
+        """Run the ``ip`` command in a simulated host's network namespace, without entering its PID namespace.
+
+        This lets the command's arguments refer to processes by their PIDs on the real machine.
+        """
         target = f"--target={self._namespaces[host].process_id}"
         _run(["nsenter", target, "--net", "--", "ip", *words.split()])
 

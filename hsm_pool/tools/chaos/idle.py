@@ -1,6 +1,6 @@
-"""Idle periods of a chaos run, in which the load pauses until the pool goes to sleep.
+"""Idle periods of a chaos run, in which the load pauses so that the pool enters its idle mode (sleep).
 
-Each period has one fault, which begins just before the pause, during it, or at its end.
+One fault is injected per period: just before the pause, during the pause, or at its end.
 """
 
 from __future__ import annotations
@@ -45,13 +45,14 @@ class LoadNotPaused(Exception):
 class IdlePeriods:
     """Pauses the load of a chaos run so that the pool goes to sleep, then wakes the pool with requests.
 
-    Successive periods inject their fault at the end of the pause, during it, and just before it, in turn.
+    The time at which the fault is injected rotates from one period to the next: at the end of the pause,
+    during the pause, and just before the pause.
 
     Args:
         plan: Provides the minimum length of a pause and the random seed.
-        gate: Every thread that sends requests passes it.
-        observations: Is told about each pause, which is not an outage.
-        stop: Ends a period early.
+        gate: Closed to pause the load. Every thread that sends requests must pass through it.
+        observations: Records each pause, so that it is not counted as an outage.
+        stop: An event that ends the current period early when it is set.
         is_asleep: Returns whether all partitions sleep, or None if that is unknown. It must not wake them.
         first_requests: Sends and checks the first requests after a pause, before the workers continue.
     """
@@ -73,9 +74,10 @@ class IdlePeriods:
         self.records: list[IdleRecord] = []
 
     def run(self, injector: FaultInjector | None) -> IdleRecord:
-        """Run one idle period, with the injector's next fault if there is an injector.
+        """Pause the load for one idle period. If ``injector`` is given, also inject its next fault.
 
-        Recovery is checked only after the load has resumed, because status requests wake the pool.
+        The pool's recovery from the fault is checked only after the load has resumed, because that check
+        sends status requests, which would wake the sleeping pool.
 
         Raises:
             LoadNotPaused: A worker did not finish its step.
@@ -125,9 +127,10 @@ class IdlePeriods:
         self._observations.pause()
 
     def _wait_for_sleep(self, record: IdleRecord) -> None:
-        """Wait for the workers to pause, and then for a random time.
+        """Wait for the workers to pause, and then keep the pool idle for a random time.
 
-        If the pool has not slept by then, extend the wait until it does, for a limited time.
+        If the partitions have not gone to sleep by the end of that time, keep waiting until they do, up to a
+        limit.
         """
         if not self._gate.wait_until_empty(_DRAIN_SECONDS):
             raise LoadNotPaused(f"the load did not pause within {_DRAIN_SECONDS:.0f} s")

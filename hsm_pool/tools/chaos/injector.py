@@ -24,8 +24,8 @@ class FaultInjector:
         pool: The target pool. It must recover after each fault.
         faults: The faults to choose from. Injecting requires at least one.
         seed: The random seed for the order, targets and timing.
-        stop: Ends the current fault early.
-        healing: Set between the end of a fault and the pool's recovery.
+        stop: An event that ends the current fault early when it is set.
+        healing: An event that the injector keeps set from the end of a fault until the pool has recovered.
         now: The clock for the recorded times.
     """
 
@@ -49,7 +49,10 @@ class FaultInjector:
         return self._stop.wait(seconds * self._rng.uniform(0.5, 1.5))
 
     def _next(self) -> Fault:
-        """Return the next fault, skipping those that cannot be injected now unless none can."""
+        """Return the next fault in a random order, skipping faults whose prerequisites are not met now.
+
+        If every fault that was tried has an unmet prerequisite, return the last one anyway.
+        """
         for _ in self._faults:
             if not self._order:
                 self._order = self._rng.sample(self._faults, len(self._faults))

@@ -1,7 +1,7 @@
 """Invariants checked after a chaos run.
 
-All partitions have the same transaction history, the audit logs are complete, and no file contains key
-material.
+They require that all partitions have the same transaction history, that the audit logs are complete, and that
+no file contains key material.
 """
 
 from __future__ import annotations
@@ -53,7 +53,8 @@ class Invariants:
     def _check_heads(self) -> None:
         """Wait until all partitions report the same latest transaction (guarantee G2, linearizability).
 
-        One comparison is not enough, because an idle pool may still commit transactions of its own.
+        The comparison is repeated, because even an idle pool commits transactions of its own, so the
+        partitions may differ briefly.
         """
         until = time.monotonic() + _CONVERGENCE_SECONDS
         while wrong := differing_heads(self._pool.statuses()):

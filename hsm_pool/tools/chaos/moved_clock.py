@@ -1,8 +1,9 @@
 """Shifts the wall clock of a whole pool or of one partition, for tests and chaos runs.
 
-Production code has no such option. Instead, a copy of this file is put on the pool's PYTHONPATH as
-``sitecustomize``, which Python loads at startup. It adds an offset read from a file to ``time.time_ns``, the
-source of pool time. Certificates, attestation evidence and leases keep using real time.
+The production code has no option to shift its clock. Instead, a copy of this file is put on the pool's
+PYTHONPATH as ``sitecustomize``, which Python loads at startup. It patches ``time.time_ns``, from which the
+pool gets its time, to add an offset that it reads from a file. Certificates, attestation evidence and leases
+are not affected and keep using real time.
 """
 
 from __future__ import annotations
@@ -33,7 +34,11 @@ class MovedClock:
         self._directory = directory
 
     def move(self, milliseconds: int, partition: int | None = None) -> None:
-        """Set the offset from real time for all processes, or an additional offset for one partition."""
+        """Set how far the wall clock of all of the pool's processes is shifted from real time.
+
+        If ``partition`` is given, set an offset for only that partition instead. It is added to the shared
+        one.
+        """
         name = "all" if partition is None else f"partition-{partition}"
         new = self._directory / f".{name}.new"
         new.write_text(str(milliseconds))
@@ -48,7 +53,7 @@ def clock_of(data_directory: Path) -> MovedClock | None:
 
 @contextlib.contextmanager
 def moved_clock(directory: Path) -> Iterator[MovedClock]:
-    """Yield a clock that controls every pool started inside the block."""
+    """Yield a MovedClock, which shifts the wall clock of every pool started inside the ``with`` block."""
     directory.mkdir(mode=0o700)
     shutil.copy(__file__, directory / _MODULE)
     before = os.environ.get("PYTHONPATH")

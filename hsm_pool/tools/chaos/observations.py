@@ -33,7 +33,8 @@ class Findings:
     """The violations that the checkers found. Thread-safe.
 
     Args:
-        found: An event that is set at the first violation, to stop the load before it obscures the problem.
+        found: An event that is set at the first violation. It stops the load, so that further requests do not
+            obscure the problem.
     """
 
     def __init__(self, found: threading.Event) -> None:
@@ -53,7 +54,7 @@ class Findings:
 
 @dataclass(slots=True)
 class Second:
-    """Statistics for one kind of operation in one second: success latencies and the failure count."""
+    """The latencies of successful operations, and the number of failures, for one kind in one second."""
 
     milliseconds: array[float] = field(default_factory=lambda: array("f"))
     failed: int = 0
@@ -132,17 +133,22 @@ class Observations:
         return self._succeeded.total()
 
     def longest_gap_ms(self, kind: Kind, since: float = 0.0, until: float = math.inf) -> int:
-        """Return the longest gap between successes that overlaps an interval, ignoring very short gaps."""
+        """Return the longest time between two successful operations of this kind, in milliseconds.
+
+        Only gaps that overlap the interval from ``since`` to ``until`` are considered. Gaps of 0.1 seconds or
+        less are ignored.
+        """
         with self._lock:
             gaps = list(self._gaps[kind])
         return round(1000 * max((b - a for a, b in gaps if b > since and a < until), default=0.0))
 
     def availability(self, kind: Kind) -> dict[int, bool]:
-        """Map each second of the load to whether an operation of this kind succeeded in that second.
+        """Return, for each second of the run, whether an operation of this kind succeeded in that second.
 
-        The map starts at the first success, and omits pauses of the load.
+        Seconds before the first success, and seconds in which the load was paused, are omitted.
 
-        The result is empty for a user's program, since one run of it can take any length of time.
+        For the kind "program" (runs of a user's program), the result is empty. One run can take any length of
+        time, so a second without a success does not indicate an outage.
         """
         if kind == "program":
             return {}

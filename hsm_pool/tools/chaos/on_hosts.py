@@ -25,7 +25,9 @@ _CLONE_NEWNET: Final = 0x40000000
 
 
 class PoolOnHosts(PoolUnderTest):
-    """A pool with one partition per simulated host. This process runs in the bridge's network.
+    """A pool with one partition on each of three simulated hosts.
+
+    The calling process must run in the network namespace of the bridge that connects the hosts.
 
     Args:
         hosts: The three hosts.
@@ -38,7 +40,7 @@ class PoolOnHosts(PoolUnderTest):
 
     @property
     def connection(self) -> Connection:
-        """The operator's connection details, merged with each machine's process IDs and directories."""
+        """The pool's connection details, including the process IDs and directories on each simulated host."""
         machines = [load_connection(self._machine(index)) for index in PARTITIONS]
         return replace(
             load_connection(self.directory),
@@ -98,16 +100,17 @@ class PoolOnHosts(PoolUnderTest):
         """
 
     def processes(self) -> list[int]:
-        """Return an empty list, because the PIDs are valid only on their hosts."""
+        """Return an empty list, because the pool's PIDs are valid only inside the simulated hosts."""
         return []
 
 
 @contextmanager
 def pool_on_hosts(root: Path, say: Callable[[str], None]) -> Iterator[PoolOnHosts]:
-    """Create hosts and a pool on them, and move this thread into the bridge's network for the block.
+    """Create three simulated hosts and yield a pool that runs on them.
 
-    New threads and child processes inherit that network but existing threads do not, so call this before the
-    process uses gRPC.
+    During the ``with`` block, the calling thread is in the network namespace of the bridge that connects the
+    hosts. New threads and child processes inherit that namespace, but existing threads do not. Call this
+    before the process uses gRPC, so that gRPC's threads can reach the pool.
 
     Raises:
         NoHosts: This machine cannot simulate hosts.

@@ -1,4 +1,4 @@
-"""A dedicated loop-mounted file system for one pool, which can safely be filled or lose power."""
+"""A loop-mounted file system for one pool, on which a full disk or a power cut can be simulated safely."""
 
 from __future__ import annotations
 
@@ -53,8 +53,8 @@ class OwnDisk:
     def mount_again(self) -> None:
         """Remount the disk as after a reboot.
 
-        The image is copied first, because the shut-down file system stays active while any process still
-        references it, for example from another mount namespace.
+        This mounts a copy of the disk image. The original file system, although shut down, stays active as
+        long as any process references it, for example from another mount namespace.
         """
         self.unmount()
         (old,) = self._parent.glob(f"{_IMAGE}-*")
@@ -81,7 +81,7 @@ class OwnDisk:
 
 
 def missing() -> str:
-    """Return the prerequisite for a dedicated disk that this machine lacks, or "" if there is none."""
+    """Return what this machine lacks to create a loop-mounted disk, or "" if nothing is missing."""
     if os.geteuid() != 0:
         return "only root may mount a disk"
     return missing_programs("mkfs.ext4", "mount", "umount")

@@ -53,7 +53,8 @@ class Plan:
         program: The command line that the ``program`` workload runs.
         hosts: Whether a new pool runs on three simulated hosts. Requires root (a user namespace is enough)
             and a process that has not used gRPC yet.
-        idle_seconds: If not 0, idle periods of 1 to 3 times this length alternate with faults under load.
+        idle_seconds: If not 0, the run alternates between injecting faults under load and pausing the load.
+            Each pause lasts 1 to 3 times this many seconds.
 
     Raises:
         PlanRefused: A name is unknown or a number is out of range.

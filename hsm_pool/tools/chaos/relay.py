@@ -4,8 +4,9 @@ This standalone program runs in the bridge namespace of :mod:`hsm_pool.tools.cha
 sent to its own MAC address and forwards them in order to the receiver. When its standard input closes, it
 forwards any queued frames and exits.
 
-The kernel offloads checksums and segmentation to the network device, and the virtual devices do neither. Each
-frame is therefore relayed with its offload header (PACKET_VNET_HDR, packet(7)).
+The kernel leaves checksums and segmentation to the network device, but virtual devices skip that work, so a
+captured frame may be oversized or lack its checksum. Each frame is therefore relayed with the header that
+tells the kernel which work is still pending (PACKET_VNET_HDR, packet(7)).
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _TCP: Final = 6
 
 
 def relay(own: bytes, receiver: bytes, late_seconds: float, one_in: int) -> None:
-    """Relay until the standard input ends.
+    """Forward Ethernet frames to ``receiver`` until standard input is closed.
 
     Args:
         own: The relay's MAC address.

@@ -137,7 +137,7 @@ def _figures(document: dict[str, Any]) -> str:
 
 
 def _table(headings: list[str], rows: list[list[str]], text_columns: int) -> str:
-    """Return a table whose columns after the first ``text_columns`` are numbers."""
+    """Return an HTML table. The first ``text_columns`` columns hold text, and the others hold numbers."""
 
     def cells(tag: str, values: list[str]) -> str:
         return "".join(

@@ -88,12 +88,12 @@ class Result:
 
     @property
     def periods_asleep(self) -> int:
-        """The number of idle periods in which all partitions were seen asleep."""
+        """The number of pauses in the load during which all partitions were seen in idle mode (asleep)."""
         return sum(period.asleep is True for period in self.idle_periods)
 
     @property
     def counted(self) -> str:
-        """A summary of the operation and fault counts."""
+        """A short text that says how many operations ran and how many faults were injected."""
         what = "runs of the program" if self.plan.workloads == ("program",) else "operations"
         idle = f", {len(self.idle_periods)} idle periods ({self.periods_asleep} asleep)"
         return f"{self.operations:,} {what}, {len(self.faults)} faults{idle if self.idle_periods else ''}"

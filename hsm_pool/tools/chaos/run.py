@@ -278,7 +278,10 @@ class _Run:
             workload.after_idle(rng)
 
     def _wait_for_load(self, enough: int) -> None:
-        """Wait until ``enough`` operations have succeeded. Skipped if only a user's program provides load."""
+        """Wait until at least ``enough`` operations have succeeded.
+
+        Return immediately if the only workload is the one that runs a user's program.
+        """
         if self._plan.workloads == ("program",):
             return
         until = time.monotonic() + _LOAD_SECONDS

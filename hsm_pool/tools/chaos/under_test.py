@@ -110,7 +110,9 @@ class PoolUnderTest:
         return self.directory
 
     def kill_supervisor(self, connection: Connection | None = None) -> None:
-        """Kill the supervisor, which makes the kernel kill all of the pool's processes on this machine.
+        """Kill the pool's top-level process (the supervisor).
+
+        The kernel then kills all of the pool's other processes on this machine.
 
         Args:
             connection: Connection details read earlier, for when the file is no longer readable.
@@ -167,9 +169,10 @@ class PoolUnderTest:
             return [status_of(client, index) for index, client in enumerate(clients)]
 
     def is_asleep(self) -> bool | None:
-        """Return whether all partitions sleep, or None if the pool runs on other machines.
+        """Return whether all partitions are in their idle mode (asleep).
 
-        This reads the metrics, which does not wake a partition.
+        This reads the partitions' metrics, because that does not wake them. Return None if the pool runs on
+        other machines.
         """
         try:
             entries = self.connection.partitions
@@ -199,7 +202,8 @@ class PoolUnderTest:
     def retry_while_unavailable(self, call: Callable[[], T]) -> T:
         """Call a function on a pool with no active faults, retrying if a partition is unavailable.
 
-        On a busy machine, a partition can briefly lose its lease or time out during a handshake.
+        Retries are needed even without faults, because on a busy machine a partition can briefly stop serving
+        when its lease expires, or time out during a handshake.
 
         Args:
             call: The function to call. It must be idempotent.
@@ -241,7 +245,10 @@ def status_of(client: Pool, index: int) -> pool_pb2.GetPartitionStatusResponse |
 
 
 def serves(status: pool_pb2.GetPartitionStatusResponse | None) -> bool:
-    """Return whether a partition is in the SERVING state and holds the lease that lets it serve reads."""
+    """Return whether a partition can serve requests: it is in the SERVING state and has a valid lease.
+
+    The lease shows that the partition has recently proved that its copy of the data is up to date.
+    """
     return bool(status and status.fresh and status.state == enclave_pb2.PARTITION_STATE_SERVING)
 
 

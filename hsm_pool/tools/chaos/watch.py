@@ -23,9 +23,10 @@ _MIB: Final = 1024 * 1024
 
 
 class Watch:
-    """Polls each partition from its own thread, so that an unresponsive one does not delay the others.
+    """Polls the status of each partition during a chaos run.
 
-    Status requests wake a pool, so they pause while ``gate`` is closed.
+    Each partition has its own thread, so that an unresponsive partition does not delay the others. Polling
+    stops while the load is paused (``gate`` is closed), because status requests would wake the idle pool.
     """
 
     def __init__(

@@ -46,7 +46,7 @@ def build_wheel(directory: Path) -> Path:
 
 
 def create_large_file(path: Path) -> None:
-    """Create a 10 MiB file from a truncated archive of an installed library."""
+    """Create a 10 MiB sample file, by archiving the installed cryptography package and truncating it."""
     archive = path.with_suffix(".tar")
     with tarfile.open(archive, "w") as tar:
         tar.add(Path(cryptography.__file__).parent, arcname="cryptography")

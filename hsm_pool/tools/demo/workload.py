@@ -1,8 +1,8 @@
 """A workload of sign, create and delete calls that records which were acknowledged.
 
-Every operation ends as acknowledged, refused (a definite error: nothing changed) or
-unknown (an indefinite error). The ledger of acknowledged writes is compared with the
-pool afterwards: a write that is missing was lost (guarantee G1, durability).
+Every operation has one of three outcomes: it was acknowledged, it was rejected and changed nothing, or its
+outcome is unknown. Afterwards, the record of acknowledged writes is compared with the pool's contents. A
+missing write violates the durability guarantee (G1).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""An external key manager: it holds keys that a pool uses without ever seeing their material.
+"""An external key manager (EKM) server. A pool uses its keys without ever seeing the key material.
 
 Source: EKM Proxy API reference of Azure Managed HSM, version 0.1-preview.
 """

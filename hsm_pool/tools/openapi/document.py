@@ -112,8 +112,9 @@ def _operation(route: Route, exchange: Exchange, first_path: str) -> dict[str, A
 def _operation_id(route: Route, first_path: str) -> str:
     """Return a unique OpenAPI operationId for a route.
 
-    Several routes can share an operation, so the ID is the operation's name plus the segments of this route's
-    path that are not in ``first_path``, the path of the operation's first route.
+    Several routes can share one operation, so the operation's name alone is not unique. ``first_path`` is the
+    path of the operation's first route. The ID is the operation's name, followed by the segments of this
+    route's path that do not appear in ``first_path``.
     """
     more = [part for part in route.path.split("/") if part not in first_path.split("/")]
     words = re.findall("[A-Za-z]+", " ".join(more))
@@ -134,7 +135,11 @@ def _response(exchange: Exchange) -> dict[str, Any]:
 
 
 def _error_statuses(rule: Rule, *, named: bool) -> list[HTTPStatus]:
-    """Return an operation's error statuses, adding 404 for named resources and 409 for mutations."""
+    """Return the HTTP error statuses to document for an operation.
+
+    These are the statuses common to all operations, plus 404 if the operation addresses a resource that may
+    not exist (``named``), and 409 if it changes state.
+    """
     found = [*_COMMON_ERRORS]
     if named:
         found.append(HTTPStatus.NOT_FOUND)

@@ -1,6 +1,6 @@
-"""The request and response schemas of each REST route, keyed by the route's first path.
+"""The request and response schemas of each REST route, for the OpenAPI document.
 
-Examples are complete request bodies.
+A route that has several paths is listed under its first path. Each example is a complete request body.
 """
 
 from __future__ import annotations

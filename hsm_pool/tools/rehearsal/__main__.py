@@ -49,7 +49,7 @@ class Rehearsal:
 
     @contextmanager
     def step(self, name: str, what: str) -> Iterator[None]:
-        """Time the ``with`` block. Store the duration under ``name``, and print it after ``what``."""
+        """Time the ``with`` block. Store the duration under ``name``, and print it labeled ``what``."""
         began = time.monotonic()
         yield
         self.seconds[name] = round(time.monotonic() - began, 3)

@@ -134,7 +134,11 @@ def mismatches(before: list[Recorded], pool: Pool, progress: Callable[[int], Non
 
 
 def _check_use(entry: Recorded, pool: Pool) -> None:
-    """Check that old signatures verify, new ones match the old public key, and old ciphertext decrypts."""
+    """Check that a restored key works exactly as the original key did.
+
+    A signature made before the disaster must still verify, a new signature must verify with the old public
+    key, and a ciphertext made before the disaster must still decrypt.
+    """
     name = f"keys/{entry.key_id}"
     if entry.signature:
         public_key = serialization.load_der_public_key(entry.public_keys_der[-1])

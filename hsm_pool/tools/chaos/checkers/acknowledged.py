@@ -33,7 +33,9 @@ def as_expected(key: keys_pb2.Key) -> Expected:
 
 
 def differences(pool: PoolUnderTest, expected: Mapping[str, Expected], prefix: str) -> list[str]:
-    """Compare each partition's keys with the acknowledged writes, and sign with every usable key.
+    """Return the differences between each partition's keys and the writes that the pool acknowledged.
+
+    This also signs with every usable key, to check that it still works.
 
     Args:
         pool: A healthy pool with no writes to these keys in progress.

@@ -33,7 +33,8 @@ def missing(
         recorded: The (operation, key) pairs in the log.
         created: Keys whose creation any partition acknowledged.
         refused: Key reads that this partition denied.
-        power_cuts: The times at which its disk lost unsynced data.
+        power_cuts: The times at which the partition's disk lost unsynced data. A denied read is allowed to be
+            missing if it happened just before one of these times.
     """
     wanted = {("KeyCreate", name) for name in created}
     wanted |= {

@@ -2,8 +2,9 @@
 
 It checks guarantees G1 (durability) and G2 (linearizability).
 
-``key`` is the fingerprint of a public key. ``a`` and ``b`` are two independent fields of the certificate's
-policy or of the issuer. A partial update sets one of them, and must leave the other unchanged.
+In the table below, ``key`` is the fingerprint of a public key. ``a`` and ``b`` are two independent fields of
+the certificate's policy or of the issuer. A partial update sets one of these fields, and must leave the other
+unchanged. The last column gives each state in which the operation fails, and the error reason.
 
 ===========================  ===================  ====================================================
 operation                    result of success    ("error", reason)
@@ -19,8 +20,9 @@ operation                    result of success    ("error", reason)
 ("get-issuer",)              ("ok", a, b)
 ===========================  ===================  ====================================================
 
-Except for create and set-issuer, every operation on a missing object fails with CERTIFICATE_NOT_FOUND.
-With ``external``, the certificate is pending until it is merged or cancelled. Otherwise it is self-signed.
+Except for "create" and "set-issuer", every operation on a missing object fails with CERTIFICATE_NOT_FOUND. If
+``external`` is true, a new certificate is pending until it is merged or cancelled. Otherwise it is
+self-signed.
 """
 
 from __future__ import annotations
@@ -42,8 +44,8 @@ _RESULT_LENGTHS: Final = {"create": 2, "merge": 1, "cancel": 1, "get": 4}
 class CertificateState(NamedTuple):
     """The state of a certificate or an issuer in the reference model.
 
-    The key fields hold public key fingerprints. One is None if the key exists but no response has shown it
-    yet.
+    The key fields hold public key fingerprints. Such a field is None if the key exists but no response has
+    included it yet.
     """
 
     status: Literal["", "pending", "completed", "cancelled"] = ""
@@ -87,7 +89,10 @@ def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None
 def step(
     state: CertificateState, operation: tuple[Any, ...], result: tuple[Any, ...] | None
 ) -> list[CertificateState]:
-    """Return the possible next states if ``operation`` returns ``result``. None matches any result."""
+    """Return the model's possible next states, given that ``operation`` returned ``result``.
+
+    A ``result`` of None means that the outcome is unknown, so any outcome is allowed.
+    """
     succeeded = result if result and result[0] == "ok" else None
     if operation[0] == "create":
         expected, after = _create(state, operation, succeeded[1] if succeeded else None)
@@ -110,9 +115,9 @@ def _create(state: CertificateState, operation: tuple[Any, ...], key: str | None
 def _reveal_keys(
     state: CertificateState, operation: tuple[Any, ...], result: tuple[Any, ...] | None
 ) -> CertificateState:
-    """Return the state with an unknown public key filled in, if this result shows the key.
+    """If ``result`` includes a public key that the model did not know yet, return the state with it added.
 
-    A certificate's key is unknown if the response to the request that created it was lost.
+    The model does not know a certificate's key if the response to the create request was lost.
     """
     match operation, result:
         case ("get",), (_, key, _, _) if key and state.issued_key is None:
@@ -144,7 +149,7 @@ def _apply(state: CertificateState, operation: tuple[Any, ...]) -> Outcome:
             fields[index] = value
             outcome = ("ok", *fields), state._replace(fields=tuple(fields))
         case _:
-            raise ValueError(f"not an operation of the model: {operation}")
+            raise ValueError(f"the reference model has no such operation: {operation}")
     return outcome
 
 

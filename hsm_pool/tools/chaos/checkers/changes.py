@@ -1,13 +1,14 @@
-"""Checks that no operation ran under a state that an acknowledged change had already replaced.
+"""Checks that no request sees a resource's old state after a change to it was acknowledged.
 
 This is part of guarantee G2 (linearizability).
 
-One client changes a resource sequentially while others use it. The success or denial of each use reveals the
-state that it ran under, and that state must have been in effect at some time during the use. A change takes
-effect at an unknown time between its request and its response.
+One client repeatedly makes a resource usable or unusable, for example by enabling and disabling a key, while
+other clients try to use it. Whether a request succeeds or is denied shows which state it saw. That state must
+have been in effect at some time while the request ran. A change may take effect at any time between its own
+request and response.
 
-The cost does not grow with the length of the run. In exchange, each use is checked in isolation, whereas the
-linearizability checker also compares uses with each other.
+The cost of this check does not grow with the length of the run, because it checks each request on its own. It
+is therefore weaker than the linearizability checker, which also compares requests with each other.
 """
 
 from __future__ import annotations
@@ -62,7 +63,7 @@ class ChangeLog:
         """Return whether a request's outcome matches a state that the resource may have had while it ran.
 
         Args:
-            used: True if the use succeeded, False if it was denied because of the state.
+            used: True if the request succeeded, False if it was denied because the resource was unusable.
             invoked_at: Monotonic time in seconds before the call.
             returned_at: Monotonic time in seconds after the call.
         """

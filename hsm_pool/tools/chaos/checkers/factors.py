@@ -1,6 +1,7 @@
-"""Searches data for the prime factors of RSA moduli, even for keys that were never exported.
+"""Searches data for leaked RSA private keys, by looking for the prime factors of their moduli.
 
-This checks guarantees G3 (key secrecy) and G5 (the fabric controller cannot see keys).
+Only the public modulus is needed, so this also works for keys that were never exported. It checks that keys
+stay secret (guarantee G3) and that the fabric controller cannot see them (G5).
 """
 
 from __future__ import annotations
@@ -42,11 +43,12 @@ def form(order: Literal["little", "big"]) -> str:
 
 
 class Factors:
-    """Finds factors stored as little-endian or big-endian byte strings at any alignment.
+    """Searches binary data for the prime factors of RSA moduli, in either byte order and at any offset.
 
-    A factor-sized window is tested by division only if it is odd, is large enough to be a factor, and looks
-    random, both overall and in each aligned 64-byte block. Real key generators produce no other factors.
-    Partial factors are not detected.
+    Every byte range as long as a factor is a candidate. To save time, a candidate is tested by division only
+    if it is odd, is large enough to be a factor, and looks random, both as a whole and in each aligned
+    64-byte block. Every factor from a real key generator meets these conditions. A fragment of a factor is
+    not detected.
 
     Args:
         moduli: Moduli by name. Each has an even number of bytes and two factors of equal length.
@@ -62,7 +64,10 @@ class Factors:
             self._products[size] = self._products.get(size, 1) * modulus
 
     def scan(self, data: bytes) -> Counter[str]:
-        """Return how often a factor of each modulus occurs, as "name (divides n, ... endian)"."""
+        """Count the occurrences of each modulus's factors in ``data``.
+
+        The result's keys give the modulus's name and the byte order, such as "name (divides n, big endian)".
+        """
         found: Counter[str] = Counter()
         if not self._products:
             return found

@@ -1,4 +1,4 @@
-"""Recording of histories while a pool is under test, and their replay from a file.
+"""Records the calls made to a pool under test and their results (a history), and reads them back.
 
 ``mhsm chaos --judge FILE`` checks a recorded history again.
 """
@@ -162,7 +162,8 @@ def load(path: Path) -> RecordedHistory:
             return read(file)
         except InvalidHistory as error:
             raise InvalidHistory(
-                f"{path.name} is not a history (the history-N.jsonl of an invalid run): {error}"
+                f"{path.name} is not a history file (expected a history-N.jsonl file "
+                f"that a failed chaos run wrote): {error}"
             ) from None
 
 

@@ -1,8 +1,9 @@
 """Reference model of a key's life cycle, for checking guarantee G2 (linearizability).
 
-Every operation addresses the key by name, so get, sign and update apply to its newest version. ``KeyState``
-is the state: ``absent``, ``active`` or ``deleted`` (soft-deleted), with the versions of the key, oldest
-first. An operation and its result are tuples of plain values:
+Every operation addresses the key by name, so "get", "sign" and "update" apply to its newest version.
+``KeyState`` holds the key's phase, which is ``absent``, ``active`` or ``deleted`` (soft-deleted), and its
+versions, oldest first. Operations and results are tuples of plain values. The last column gives each state in
+which the operation fails, and the error reason:
 
 =============================  =======================  ==================================================
 operation                      result of success        refused with ("error", reason)
@@ -17,17 +18,20 @@ operation                      result of success        refused with ("error", r
                                enabled), ("absent",)
 =============================  =======================  ==================================================
 
-A create of an active key adds a version, enabled. Deleting and recovering keep the versions and
-whether each is enabled; purging leaves nothing.
+Creating a key that is already active adds a new, enabled version. Deleting and recovering a key preserve its
+versions and their enabled flags. Purging removes all versions.
 
-Versions are names that the pool chooses. A create whose reply was lost adds a version whose name is
-not known (None); the first response that shows a new name supplies it.
+The pool chooses version IDs. If the response to a create request was lost, the model adds a version whose ID
+is unknown (None). It takes the ID from the first later response that contains a new one.
 
-A result from the table is recorded in the history unchanged. Any other error that is certain to have changed
-nothing (NOT_FRESH, PARTITION_DRAINED, OVERLOADED, ...) is discarded. Everything else (COMMIT_UNKNOWN,
-INTERNAL, deadline, lost connection) is recorded as an unknown outcome. A retry with the same request_id
-belongs to the first call: one operation from the first invocation to the last return. Retention and the limit
-on versions are outside the model: histories stay below both.
+A result that is listed in the table is recorded in the history unchanged. A call that fails with another
+error is discarded if the error guarantees that nothing changed (such as NOT_FRESH, PARTITION_DRAINED or
+OVERLOADED). All other failures (COMMIT_UNKNOWN, INTERNAL, an expired deadline or a lost connection) are
+recorded with an unknown outcome.
+
+A call and its retries with the same ``request_id`` count as one operation, which lasts from the first
+invocation to the last return. The model ignores the retention period of deleted keys and the limit on the
+number of versions, because a history never reaches either.
 """
 
 from __future__ import annotations
@@ -108,17 +112,19 @@ def refusal(state: KeyState, operation: tuple[Any, ...]) -> str | None:
 
 
 def step(state: KeyState, operation: tuple[Any, ...], result: tuple[Hashable, ...] | None) -> list[KeyState]:
-    """Return the possible next states if ``operation`` returns ``result``. None matches any result.
+    """Return the model's possible next states, given that ``operation`` returned ``result``.
+
+    A ``result`` of None means that the outcome is unknown, so any outcome is allowed.
 
     Raises:
         ValueError: The operation or the error reason is not part of the model.
     """
     if operation[0] not in VERBS:
-        raise ValueError(f"not an operation of the model: {operation}")
+        raise ValueError(f"the reference model has no such operation: {operation}")
     if operation == ("list",):
         return _listed(state, result)
     if result is not None and result[0] == "error" and result[1] not in REASONS:
-        raise ValueError(f"not a result of the model: {result}")
+        raise ValueError(f"the reference model has no such result: {result}")
     reason = refusal(state, operation)
     if reason is not None:
         return [state] if result is None or result == ("error", reason) else []

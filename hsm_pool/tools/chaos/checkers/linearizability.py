@@ -1,9 +1,9 @@
 """Checks whether a history of concurrent operations is linearizable (guarantee G2).
 
-Uses the search of Wing and Gong (Testing and Verifying Concurrent Objects, 1993) with Lowe's memoization of
-configurations (Testing for Linearizability, 2017). Each key is checked separately, since a history is
-linearizable exactly when each key's subhistory is (Herlihy and Wing, 1990). A timeout gives the verdict
-UNKNOWN, never a pass.
+It uses the search algorithm of Wing and Gong (Testing and Verifying Concurrent Objects, 1993), with Lowe's
+cache of states that were already explored (Testing for Linearizability, 2017). Each key is checked
+separately, because a history is linearizable if and only if the operations on each key are (Herlihy and Wing,
+1990). If the search times out, the verdict is UNKNOWN, never VALID.
 """
 
 from __future__ import annotations
@@ -103,7 +103,11 @@ class Report:
 
 
 def check(history: Iterable[Operation], model: Model, limit_seconds: float = 10.0) -> Report:
-    """Return INVALID if any key's subhistory is invalid, else UNKNOWN if any is unknown, else VALID."""
+    """Check whether a history is linearizable, by checking the operations on each key separately.
+
+    The verdict is INVALID if any key's operations are not linearizable. Otherwise it is UNKNOWN if the check
+    timed out for any key, and VALID if it did not.
+    """
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for operation in history:
         by_key[operation.key].append(operation)
@@ -168,7 +172,8 @@ def _order(path: Any) -> tuple[Operation, ...]:
 def _candidates(operations: Sequence[Operation], done: int, twins: Sequence[int]) -> list[int]:
     """Return the indexes of the operations that may be linearized next.
 
-    They are sorted by descending return time, because the search tries the last entry first.
+    The search tries the last candidate first, so the list is sorted to end with the operation that returned
+    earliest.
     """
     earliest_return = math.inf
     found = []
@@ -191,9 +196,10 @@ def _candidates(operations: Sequence[Operation], done: int, twins: Sequence[int]
 
 
 def _twins(operations: Sequence[Operation]) -> list[int]:
-    """Map each operation with an unknown outcome to the index of the previous identical one, or to -1.
+    """For each operation with an unknown outcome, find the previous identical one with an unknown outcome.
 
-    Identical operations with unknown outcomes are interchangeable, so only one order is tried.
+    Return a list with one index per operation, or -1 where there is no such operation. Identical operations
+    with unknown outcomes are interchangeable, so the search uses this list to try them in only one order.
     """
     last: dict[Hashable, int] = {}
     twins = [-1] * len(operations)
@@ -207,7 +213,8 @@ def _twins(operations: Sequence[Operation]) -> list[int]:
 def _shortest(operations: Sequence[Operation], model: Model, deadline: float, report: Report) -> Report:
     """Return the report for the shortest prefix of an invalid history that is still invalid.
 
-    If ``deadline`` passes during the binary search, return the shortest one found so far.
+    The prefix is found by binary search. If ``deadline`` passes first, use the shortest invalid prefix found
+    so far.
     """
     returns = sorted({operation.returned_at for operation in operations if operation.returned_at is not None})
     low, high = 0, len(returns) - 1

@@ -1,4 +1,4 @@
-"""The reference models that a recorded history can name."""
+"""The reference models against which recorded histories of operations are checked, by name."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from hsm_pool.tools.chaos.checkers.linearizability import Model
 
 
 class Specification(NamedTuple):
-    """A reference model, and what a history must look like to be checked against it."""
+    """A reference model, and the operations and results that a history checked against it may contain."""
 
     model: Model
     validate: Callable[[tuple[Any, ...], tuple[Any, ...] | None], None]

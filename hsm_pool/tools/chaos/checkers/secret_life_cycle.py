@@ -2,7 +2,9 @@
 
 It checks guarantees G1 (durability) and G2 (linearizability).
 
-Every set writes a unique value. A history identifies the value by a label and never contains the value.
+Every "set" operation writes a unique value. The recorded history identifies that value by a label and never
+contains the value itself. In the table below, the last column gives each state in which the operation fails,
+and the error reason.
 
 ======================  =================  ==========================================================
 operation               result of success  ("error", reason)
@@ -17,7 +19,8 @@ operation               result of success  ("error", reason)
 ("purge",)              ("ok",)            as for recover
 ======================  =================  ==========================================================
 
-Get and update address the newest version. Get-version reads the version that an earlier set created.
+The "get" and "update" operations apply to the newest version. "get-version" reads the version that was
+created by the "set" operation with the same label.
 """
 
 from __future__ import annotations
@@ -63,7 +66,10 @@ def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None
 
 
 def step(state: SecretState, operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> list[SecretState]:
-    """Return the possible next states if ``operation`` returns ``result``. None matches any result."""
+    """Return the model's possible next states, given that ``operation`` returned ``result``.
+
+    A ``result`` of None means that the outcome is unknown, so any outcome is allowed.
+    """
     reason = _error_reason(state, operation)
     expected, after = (("error", reason), state) if reason else _apply(state, operation)
     return [after] if result is None or result == expected else []
@@ -102,7 +108,7 @@ def _apply(state: SecretState, operation: tuple[Any, ...]) -> tuple[tuple[str, .
         case ("purge",):
             state = SecretState()
         case _:
-            raise ValueError(f"not an operation of the model: {operation}")
+            raise ValueError(f"the reference model has no such operation: {operation}")
     return ("ok",), state
 
 

@@ -1,9 +1,11 @@
 """Searches files and other data for secrets (guarantee G3, key secrecy).
 
-Each secret is matched raw, reversed (as OpenSSL stores big numbers), in hexadecimal, in base64 at all three
-alignments, and as mnemonic words. Partial matches count, because a freed buffer is often overwritten only at
-its start. For RSA keys the public modulus is enough: any divisor is a match, so keys that were never exported
-are covered too.
+Each secret is searched for in several forms: as raw bytes, in reverse byte order (as OpenSSL stores big
+numbers), in hexadecimal, in base64 at all three alignments, and as mnemonic words. A partial match also
+counts as a leak, because often only the start of a freed buffer is overwritten.
+
+To find an RSA private key, only its public modulus is needed: any number in the data that divides the modulus
+is a leaked factor. This also covers keys that were never exported.
 """
 
 from __future__ import annotations
@@ -58,7 +60,10 @@ def encodings(secret: bytes, run: int = RUN_BYTES) -> Iterator[tuple[str, bytes,
 
 
 def mnemonic_encodings(mnemonic: str) -> Iterator[tuple[str, bytes, int]]:
-    """Yield tuples like :func:`encodings` for a mnemonic, with various separators and encodings."""
+    """Yield (encoding name, encoded bytes, minimum match length) for each way to write a share's words.
+
+    The forms differ in the separator between the words and in the text encoding.
+    """
     words = mnemonic.split()
     for separator in _SEPARATORS:
         yield f"words {separator!r}", separator.join(words).encode(), WORD_RUN_CHARACTERS
@@ -70,12 +75,14 @@ def mnemonic_encodings(mnemonic: str) -> Iterator[tuple[str, bytes, int]]:
 class Scanner:
     """Finds secrets in binary data.
 
-    Every occurrence of 15 bytes or more covers at least one aligned word of 8 bytes, so one pass over the
-    aligned words finds all matches, however many secrets there are.
+    The scanner reads the data once, in aligned 8-byte chunks, and looks each chunk up in an index of all the
+    secrets. This finds every match of 15 bytes or more, because such a match always contains a whole aligned
+    chunk.
 
     Args:
         secrets: Secret values by name, each at least 16 bytes long.
-        mnemonics: Share mnemonics by name; the share's value is looked for as well.
+        mnemonics: Officers' shares as SLIP-39 mnemonics, by name. The binary value of each share is searched
+            for as well.
         moduli: RSA moduli by name, whose factors are looked for (:class:`Factors`).
     """
 

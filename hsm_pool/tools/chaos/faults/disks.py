@@ -88,7 +88,7 @@ def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 
 
 def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
-    """Corrupt a store member's database while it is down, then replace the partition.
+    """Kill an etcd member and corrupt its database file. Reverting the fault replaces its partition.
 
     The first pages are corrupted because the member reads them at startup. Damage elsewhere could go
     unnoticed for a long time.
@@ -128,7 +128,8 @@ def _empty(directory: Path) -> None:
 def _replace(pool: PoolUnderTest, index: int) -> None:
     """Replace a partition as an operator would, retrying while other processes are still starting.
 
-    The partition may still be serving through the other store members, so it is drained first.
+    The partition is first drained (taken out of service), because it may still be serving requests through
+    the other etcd members even though its own member is down.
     """
     resets_at = max(pool.replacement_limit_resets.get(index, 0.0), time.monotonic())
     pool.replacement_limit_resets[index] = resets_at + _ADMISSION_SECONDS

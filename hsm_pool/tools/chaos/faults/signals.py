@@ -18,7 +18,7 @@ Choose = Callable[[PoolUnderTest, random.Random], Victims]
 
 
 def _on_one_node(*parts: str) -> Choose:
-    """Return a selector that picks the named processes on one random node."""
+    """Return a function that picks a random node and selects its processes named in ``parts`` as targets."""
 
     def choose(_: PoolUnderTest, rng: random.Random) -> Victims:
         index = rng.choice(PARTITIONS)
@@ -78,9 +78,9 @@ def _kill_pool(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
 
 
 def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
-    """Kill all partitions at once, so that none is left to give the keys to the others.
+    """Kill all partitions at once, which locks the pool because no partition is left with its keys.
 
-    When the fault ends, the development officers unlock the pool if it does not unlock itself.
+    If the pool does not unlock itself, reverting the fault unlocks it with the development officers' shares.
     """
     for index in PARTITIONS:
         pool.send_signal(index, "partition", signal.SIGKILL)

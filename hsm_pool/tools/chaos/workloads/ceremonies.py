@@ -11,7 +11,10 @@ from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 
 class Ceremonies(Workload):
-    """Runs one ceremony at a time. A ceremony that a fault interrupts is started again."""
+    """Workload that runs key rotation and share verification ceremonies, one at a time.
+
+    If a fault interrupts a ceremony, the ceremony is started again.
+    """
 
     name = "ceremonies"
     description = "rotate the key-encryption key and verify the officers' shares"

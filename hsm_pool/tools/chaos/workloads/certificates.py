@@ -57,9 +57,10 @@ def policy_fields(policy: Mapping[str, Any]) -> tuple[str, str]:
 
 
 def choose_operation(verb: str, keys: Sequence[str], rng: random.Random) -> tuple[Any, ...]:
-    """Return an operation for ``verb`` with random arguments.
+    """Return a reference model operation of the type ``verb``, such as "create", with random arguments.
 
-    ``keys`` holds the public key fingerprints of the certificate's CSRs, oldest first.
+    ``keys`` holds the public key fingerprints of the certificate's CSRs, oldest first. A "merge" operation
+    picks one of them, usually the newest.
     """
     values = f"CN=chaos-{rng.randrange(10)}", str(rng.randint(12, 21))
     if verb == "create":
@@ -84,7 +85,10 @@ class Certificates(VaultWorkload):
         self._private_keys: set[bytes] = set()
 
     def object_names(self, round_number: int) -> list[str]:
-        """Return the resource names of the issuer and the two certificates that a round of calls uses."""
+        """Return the resource names of the issuer and the two certificates to test in the given round.
+
+        A round is a batch of calls that is checked for linearizability as a unit.
+        """
         kinds = enumerate(("issuers", "certificates", "certificates"))
         return [f"vaults/{self.vault}/{kind}/round-{round_number}-{number}" for number, kind in kinds]
 
@@ -167,7 +171,10 @@ class Certificates(VaultWorkload):
         return partial(client.delete_certificate, name), partial(client.purge_deleted_certificate, name)
 
     def write_durable(self, name: str) -> Verify | None:
-        """Create a self-signed certificate, which must remain unchanged and match its key and secret."""
+        """Create a self-signed certificate that is kept until the end of the run, to test durability.
+
+        The final check verifies that the certificate is unchanged and still matches its key and secret.
+        """
         path = f"vaults/{self.vault}/certificates/{name}"
         policy = new_policy(external=False, subject=f"CN={name}", months="120")
         created = self.retry_until_resolved(
@@ -185,7 +192,7 @@ class Certificates(VaultWorkload):
         return verify
 
     def canaries(self) -> Mapping[str, bytes]:
-        """Return the private keys of the first few certificates, which must not appear in any file."""
+        """Return the private keys of the first few certificates, so that files can be searched for leaks."""
         return {f"certificate key {number}": key for number, key in enumerate(self._private_keys, 1)}
 
 

@@ -14,7 +14,10 @@ _BATCH: tuple[int, ...] = (1, 1, 1, 1, 1, 8)
 
 
 class Cryptography(Workload):
-    """Uses the client as an application would, with round-robin balancing and retries."""
+    """Workload that runs cryptographic operations as an application would.
+
+    Its client spreads requests over the partitions in round-robin order, and retries failed requests.
+    """
 
     name = "cryptography"
     description = "sign, encrypt and wrap through the client that fails over; every result is checked"
@@ -34,7 +37,7 @@ class Cryptography(Workload):
         client.create_key(self._sealer, key_type="oct", size_bits=256)
 
     def step(self, worker: int, rng: random.Random) -> None:
-        """Sign a batch of digests, or encrypt or wrap random data and reverse it. Check each result."""
+        """Sign a batch of digests, or encrypt and decrypt (or wrap and unwrap) data. Check the result."""
         client, data = self._clients[worker], rng.randbytes(32)
         observe, wrong = self.context.observations.observe, self.context.findings.add
         choice = rng.random()

@@ -31,7 +31,10 @@ class Keys(RecordedWorkload):
     workers = 6
 
     def object_names(self, round_number: int) -> list[str]:
-        """Return the IDs of the keys that a round of calls uses."""
+        """Return the IDs of the keys to test in the given round.
+
+        A round is a batch of calls that is checked for linearizability as a unit.
+        """
         return [f"chaos-life-{self.context.seed}-{round_number}-{key}" for key in range(_KEYS)]
 
     def call(self, worker: int, client: Pool, current: Round, rng: random.Random) -> None:

@@ -85,7 +85,10 @@ class RecordedWorkload(Workload):
         """The histories that are not linearizable."""
 
     def object_names(self, round_number: int) -> list[str]:
-        """Return the names of the objects that a new round of calls will use. They must not exist yet."""
+        """Return the names of the objects to test in the given round. The objects must not exist yet.
+
+        A round is a batch of calls that is checked for linearizability as a unit.
+        """
         raise NotImplementedError
 
     def call(self, worker: int, client: Pool, current: Round, rng: random.Random) -> None:
@@ -109,7 +112,11 @@ class RecordedWorkload(Workload):
         return Round(names, history, learned={name: [] for name in names})
 
     def prepare(self) -> None:
-        """Create a client for each combination of partition and call timeout, and one that fails over."""
+        """Create the workload's clients.
+
+        There is one client for each combination of partition and call timeout, and one more client that fails
+        over between partitions.
+        """
         self._pinned = [
             [self.connect(partition=index, timeout_seconds=seconds) for seconds in _CALL_SECONDS]
             for index in PARTITIONS
@@ -176,7 +183,10 @@ class RecordedWorkload(Workload):
             history.complete(token, results[name])
 
     def is_expected(self, error: MHSMError) -> bool:
-        """Return whether a correct pool may return this error, which the reference model does not list."""
+        """Return whether an error that the reference model does not cover is still acceptable.
+
+        For example, a correct pool may be unavailable during a fault.
+        """
         return not is_rejection(error)
 
     def _end(self, ended: Round) -> None:

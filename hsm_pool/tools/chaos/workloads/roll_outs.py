@@ -1,6 +1,6 @@
 """Workload in which the fabric controller repeatedly drains, restarts and resumes each partition.
 
-The controller must do so without access to keys (guarantee G5, blind controller).
+The controller must be able to do this without access to the pool's keys (guarantee G5).
 """
 
 from __future__ import annotations
@@ -11,7 +11,10 @@ from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 
 class RollOuts(Workload):
-    """Runs rolling restarts back to back. A fault may delay one, but the controller continues it."""
+    """Workload that runs one rolling restart of the partitions after another.
+
+    A fault may delay a rolling restart, but the fabric controller then continues it.
+    """
 
     name = "roll-outs"
     description = "the fabric controller restarts all partitions, one after the other"

@@ -51,7 +51,7 @@ class VaultWorkload(RecordedWorkload):
     def step(self, worker: int, rng: random.Random) -> None:
         """Send a request for the linearizability check, or create an object for the final durability check.
 
-        Creations become rarer as the run goes on.
+        Objects for the durability check are created less often as the run goes on.
         """
         count = len(self._durable)
         if rng.random() * (count + 1) >= 1 or count >= _DURABLE_MAX:
@@ -62,14 +62,18 @@ class VaultWorkload(RecordedWorkload):
             self._durable.append((name, verify))
 
     def is_expected(self, error: MHSMError) -> bool:
-        """Return whether a correct pool may return this error, which the reference model does not list.
+        """Return whether an error that the reference model does not cover is still acceptable.
 
-        This includes KeyChanged: the write gave up after repeated conflicts and changed nothing.
+        In addition to availability errors, this accepts KeyChanged, which means that the pool gave up on a
+        write after repeated conflicts and changed nothing.
         """
         return isinstance(error, KeyChanged) or super().is_expected(error)
 
     def finish(self) -> None:
-        """Check the last history, then verify on every partition each object written to test durability."""
+        """Finish the linearizability check, then verify that every partition has the objects that were kept.
+
+        These are the objects that :meth:`write_durable` created to detect lost writes.
+        """
         super().finish()
         pool = self.context.pool
         for index in PARTITIONS:

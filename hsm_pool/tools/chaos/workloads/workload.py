@@ -40,9 +40,9 @@ class WorkloadContext:
 class Workload:
     """A group of worker threads that use the pool.
 
-    Each worker calls ``step`` in a loop. ``step`` may raise pool errors: availability errors were already
-    counted when observed, and an unexpected rejection is reported as a violation. Any other exception is a
-    bug in the harness and ends the run.
+    Each worker calls ``step`` in a loop. ``step`` may let errors from the pool propagate. An availability
+    error is ignored, because the failure was already counted when the call was made. An unexpected rejection
+    of a request is reported as a violation. Any other exception is a bug in the chaos tool and ends the run.
     """
 
     name: ClassVar[str]
@@ -75,13 +75,14 @@ class Workload:
     def retry_until_resolved(self, send: Callable[[str], T]) -> T | None:
         """Retry a change with the same request ID until its outcome is known.
 
-        A rejection is reported as a failure of the run.
+        If the pool rejects the change, that is recorded as a violation, which fails the run.
 
         Args:
             send: Performs the change, given the request ID.
 
         Returns:
-            The response, or None if the change was rejected or still failed RESOLVE_SECONDS after the load.
+            The response. None if the change was rejected, or if it was still failing RESOLVE_SECONDS after
+            the workers were told to stop.
         """
         request_id, given_up_at = str(uuid.uuid4()), 0.0
         while not given_up_at or time.monotonic() < given_up_at:
@@ -100,7 +101,10 @@ class Workload:
         """Run the final checks, after the workers have stopped and the pool has recovered."""
 
     def canaries(self) -> Mapping[str, bytes]:
-        """Return secrets that the workload stored in the pool, by description. No file may contain them."""
+        """Return secret values that the workload stored in the pool, keyed by a description of each.
+
+        After the run, the pool's files are searched for these values. Finding one means that it leaked.
+        """
         return {}
 
     def close(self) -> None:
@@ -114,5 +118,8 @@ class Workload:
 
 
 def is_rejection(error: MHSMError) -> bool:
-    """Return whether an error is due to a resource's state or an invalid request, not to availability."""
+    """Return whether the pool rejected a request as invalid or because of a resource's state.
+
+    Return False for errors that only mean that the pool is unavailable, including a locked pool.
+    """
     return isinstance(error, StateError | RequestError) and not isinstance(error, PoolLocked | NotActivated)

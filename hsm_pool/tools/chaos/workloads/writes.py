@@ -1,6 +1,6 @@
 """Workload that checks that no acknowledged write is lost (guarantee G1, durability).
 
-Each key has one writer, so each acknowledgement determines the key's exact state.
+Only one worker writes to each key, so the last acknowledged write determines the key's exact state.
 """
 
 from __future__ import annotations
@@ -107,7 +107,10 @@ class Writer:
 
 
 class Writes(Workload):
-    """Sends each write to one partition. A write with an unknown outcome is retried until it is resolved."""
+    """Workload that writes keys and checks that no acknowledged write is lost.
+
+    Each write is sent to one partition. If its outcome is unknown, it is retried until the outcome is known.
+    """
 
     name = "writes"
     description = (
@@ -148,7 +151,10 @@ class Writes(Workload):
         self._write(writer, writer.next(rng, self._prefix), client)
 
     def after_idle(self, rng: random.Random) -> None:
-        """Write through one partition while the others sleep, then read the key from those others."""
+        """Check that partitions that were idle (asleep) during a write do not return stale data.
+
+        Write a key through one partition, then read the key from each of the other partitions.
+        """
         writer = self._writers[0]
         clients = rng.sample(self._clients, len(self._clients))
         for client in clients:  # a fault may have affected the first
@@ -203,7 +209,10 @@ class Writes(Workload):
             self._acknowledge(writer, write, public_key)
 
     def _check_key(self, writer: Writer, key_id: str, client: Pool) -> None:
-        """Read a key with no pending writes from any partition, and compare it with its expected state."""
+        """Read a key through ``client`` and report a violation if it is not in its expected state.
+
+        The key must have no write with an unknown outcome.
+        """
         expected, name = writer.keys[key_id], f"keys/{key_id}"
 
         def read() -> keys_pb2.Key:

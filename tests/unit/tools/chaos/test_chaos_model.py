@@ -87,7 +87,7 @@ def test_the_version_of_an_indefinite_create_is_resolved_once() -> None:
 def test_operations_and_results_outside_the_model_are_rejected(
     operation: tuple[Any, ...], result: Any
 ) -> None:
-    with pytest.raises(ValueError, match="of the model"):
+    with pytest.raises(ValueError, match="the reference model has no such"):
         step(ACTIVE, operation, result)
 
 
