@@ -123,9 +123,9 @@ class Application:
         self._remove_login(token.slot)
 
     def _remove_login(self, slot: int) -> None:
-        """Log out of a slot, and invalidate its private objects' handles.
+        """Log out of a slot, and invalidate the handles of its private objects.
 
-        The next user of the slot may be a different one, who must not be able to use them.
+        A different user may log in to the slot next, and must not be able to use those handles.
         """
         self._users.pop(slot, None)
         objects = list(self._objects.items())
@@ -165,7 +165,8 @@ class Application:
         """Return the object for a handle in a session's token.
 
         Raises:
-            Refused: The handle is invalid; the return value is ``wrong``.
+            Refused: The handle is invalid. The exception carries the PKCS #11 return value given in
+                ``wrong``.
         """
         slot, found = self._objects.get(handle, (None, None))
         if found is None or slot != session.token.slot:
@@ -200,7 +201,11 @@ class Application:
         return {handle: self._objects[handle][1] for handle in handles if handle in self._objects}
 
     def is_visible(self, key: TokenObject) -> bool:
-        """Return whether a key is visible to this application: a token object, or its own session key."""
+        """Return whether this application may see a key.
+
+        Token objects are visible to all applications. A session key is visible only to the one that created
+        it.
+        """
         return not key.is_session_object or key.identity in self._handles
 
     def forget(self, handles: Collection[int]) -> list[TokenObject]:

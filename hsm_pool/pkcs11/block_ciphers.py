@@ -42,7 +42,10 @@ class Blocks:
         self._rest = b""
 
     def size(self, added: int, *, last: bool) -> int:
-        """Return the maximum output size: all whole blocks, plus one if padding is added."""
+        """Return the maximum output size in bytes after ``added`` more bytes of input.
+
+        This is the size of all complete input blocks, plus one block if the final step adds padding.
+        """
         length = len(self._rest) + added
         whole = length - length % _BLOCK
         if self._pads and self._encrypts:
@@ -52,7 +55,10 @@ class Blocks:
         return whole
 
     def update(self, part: bytes) -> bytes:
-        """Process all whole blocks. Padded decryption holds back the last one, which may be padding."""
+        """Encrypt or decrypt all complete blocks received so far.
+
+        When decrypting in padded mode, keep the last block for later, because it may contain the padding.
+        """
         text = self._rest + part
         held_back = len(text) % _BLOCK
         if self._pads and not self._encrypts and text and not held_back:

@@ -166,7 +166,7 @@ class Reader:
         return int(value)
 
     def length(self) -> int:
-        """Read an unsigned 32-bit integer: ``fy``, ``fu``, a length or an attribute type."""
+        """Read an unsigned 32-bit integer: a buffer size (``fy``, ``fu``), length or attribute type."""
         (value,) = _LENGTH.unpack_from(self._data, self._at)
         self._at += 4
         return int(value)
@@ -178,7 +178,10 @@ class Reader:
         return int(value)
 
     def text(self) -> bytes:
-        """Read length-prefixed bytes (``z``, attribute values and parameters); NULL reads as empty."""
+        """Read length-prefixed bytes: a string (code ``z``), an attribute value or a parameter.
+
+        A NULL pointer is read as empty bytes.
+        """
         length = self.length()
         return b"" if length == _NULL else self._take(length)
 
@@ -245,10 +248,12 @@ class Reader:
         return space > 0
 
     def _nests_if_counted(self, space: int) -> bool:
-        """Return whether a nested list follows a template attribute's buffer of size ``space``.
+        """Return whether the request has a nested attribute list after a buffer size of ``space``.
 
-        A non-empty buffer always has one. An empty buffer has one if a zero count comes next: p11-kit 0.25.4
-        and 0.25.5 always send that count, and later versions send it unless the buffer is NULL.
+        This applies to attributes whose value is itself a template. If the size is nonzero, a nested list
+        always follows. If it is zero, that depends on the client: p11-kit 0.25.4 and 0.25.5 always send an
+        empty list, and later versions omit it for a NULL buffer. So this method checks whether the next value
+        is a zero item count.
         """
         return space > 0 or self._data.startswith(bytes(_LENGTH.size), self._at)
 

@@ -1,7 +1,8 @@
-"""Stores certificates and public keys that applications write to a token and the pool cannot hold.
+"""File storage for the certificates and public keys that applications write to a token.
 
-Each is a JSON file in the pool's data directory, with a format version and the attributes keyed by type
-number. Values are booleans, integers, lists of integers or hex-encoded bytes. None of it is secret.
+The pool cannot hold these objects, so each is a JSON file in the pool's data directory. The file contains a
+format version and the object's attributes, keyed by type number. Values are booleans, integers, lists of
+integers or hex-encoded bytes. The files contain nothing secret.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ class StoredObjects:
                 continue
 
     def add(self, attributes: Template, identity: str = "") -> TokenObject:
-        """Store an object, by default under a new identity.
+        """Store an object under the unique id ``identity``, or under a new random id if that is empty.
 
         Raises:
             Refused: The token has too many stored objects, or this one is too large.

@@ -34,7 +34,10 @@ class HalfTags:
     flags: Mapping[str, tuple[Attribute, bool]]
 
     def updated(self, tags: Mapping[str, str], template: Template) -> dict[str, str]:
-        """Return the tags with a template's attributes stored in them. Flags are only ever added.
+        """Return a copy of a key's tags that also stores the attributes in ``template``.
+
+        Boolean attributes are stored as words in the "flags" tag. This method adds such words, but never
+        removes any.
 
         Raises:
             Refused: The subject or the list of mechanisms is too long.

@@ -1,7 +1,8 @@
 """The mechanisms that the token supports.
 
-A mechanism is listed if the pool implements it or if it needs no secret. HMAC is not supported, because the
-pool's HS256 authenticates a digest, not a message. Raw RSA and key agreement are not supported either.
+The token supports the mechanisms that the pool implements, and those that can run locally because they need
+no secret. HMAC is not supported, because the pool's HS256 takes a digest as input instead of a whole message.
+Raw RSA and key agreement are not supported either.
 """
 
 from __future__ import annotations

@@ -54,7 +54,10 @@ def _check_size(template: Template) -> None:
 
 
 def _encrypts(template: Template) -> bool:
-    """Return whether a template is an AES key for encryption, which must be imported into the pool."""
+    """Return whether a template describes an AES key that may encrypt or decrypt.
+
+    Such a key must be imported into the pool.
+    """
     uses = template.get(Attribute.ENCRYPT) or template.get(Attribute.DECRYPT)
     return bool(uses) and template.get(Attribute.KEY_TYPE) == KeyType.AES
 
@@ -283,7 +286,7 @@ def _check_writable(session: Session, template: Template) -> None:
 
 
 def _is_value_hidden(template: Template) -> bool:
-    """Return whether the value of a secret key or a data object is never revealed."""
+    """Return whether a template describes a secret key or data object whose value must not be revealed."""
     sensitive, extractable = template.get(Attribute.SENSITIVE), template.get(Attribute.EXTRACTABLE, True)
     return class_of(template) in _WITH_VALUE and (bool(sensitive) or not extractable)
 

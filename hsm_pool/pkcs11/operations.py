@@ -186,7 +186,10 @@ def start_sign(signatures: Signatures, key: TokenObject, mechanism: AskedMechani
 
 
 def start_verify(key: TokenObject, mechanism: AskedMechanism, signature: Callable[[], bytes]) -> Operation:
-    """Return an operation that verifies with a public key; ``signature`` is called when it finishes."""
+    """Return an operation that verifies a signature with a public key.
+
+    When the operation finishes, it calls ``signature`` to get the signature to verify.
+    """
     _check_key_usage(key, Attribute.VERIFY, ObjectClass.PUBLIC_KEY)
 
     def check(signed: bytes, pss: Pss | None, hashed: hashes.HashAlgorithm | None) -> bytes:
@@ -203,7 +206,10 @@ def _over_digest(
     mechanism: AskedMechanism,
     apply: Callable[[bytes, Pss | None, hashes.HashAlgorithm | None], bytes],
 ) -> Operation:
-    """Return a sign or verify operation that calls ``apply``, hashing first if the mechanism has a hash."""
+    """Return a sign or verify operation that passes its input to ``apply`` when it finishes.
+
+    If the mechanism includes a hash algorithm, ``apply`` receives the digest of the input instead.
+    """
     signing_info = SIGNATURES[mechanism.number]
     if (signing_info.scheme is Mechanism.ECDSA) != (key.get(Attribute.KEY_TYPE) == KeyType.EC):
         raise Refused(ReturnValue.KEY_TYPE_INCONSISTENT)

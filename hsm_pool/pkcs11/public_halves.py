@@ -1,7 +1,8 @@
-"""The public half of a key pair, which applications write and destroy separately from the private half.
+"""The public key object of a key pair, which applications can write and destroy separately.
 
-The pool stores one key for both, and the token derives the public half from it. A public key that an
-application has stored for the same pair replaces the derived one, so that searches find only one.
+The pool stores a key pair as one key, and the token derives a public key object from it. If an application
+stores its own public key object for the same pair, that object hides the derived one, so that searches find
+only one public key.
 """
 
 from __future__ import annotations
@@ -13,7 +14,10 @@ from hsm_pool.pkcs11.objects import TokenObject
 
 
 class Replacements:
-    """Determines which public keys derived from pool keys are hidden by a copy that an application stored."""
+    """Decides whether a public key object derived from a pool key is hidden from searches.
+
+    It is hidden if an application has stored its own copy of that public key on the token.
+    """
 
     def __init__(self, stored: Iterable[TokenObject]) -> None:
         self._names = {name for item in stored for name in _names(item)}
@@ -21,8 +25,8 @@ class Replacements:
     def hides(self, derived: TokenObject) -> bool:
         """Return whether a stored public key hides ``derived``, the public key object of a pool key.
 
-        It does if it has the same identity, or the same key material and either the same label or the same
-        CKA_ID.
+        A stored key hides it if both objects have the same internal id (``identity``). It also does so if
+        both have the same key material, and their labels or their CKA_IDs are equal.
         """
         return not self._names.isdisjoint(_names(derived))
 

@@ -103,10 +103,11 @@ def signature_bytes(key: TokenObject) -> int:
 
 
 def fit_digest(key: TokenObject, digest: bytes) -> tuple[bytes, hashes.HashAlgorithm]:
-    """Pad or truncate a digest to the hash size for an EC key's curve; return it with that hash.
+    """Pad or truncate a digest to the size of the hash algorithm that matches an EC key's curve.
 
-    ECDSA treats the digest as an integer and uses only as many leading bits as the curve has. Leading zeros
-    and any further bits therefore do not change the result (FIPS 186-5, 6.4.1).
+    Return the adjusted digest and that algorithm. The adjustment does not affect the signature. ECDSA treats
+    the digest as an integer, so leading zeros do not matter, and it ignores any bits beyond the size of the
+    curve (FIPS 186-5, 6.4.1).
     """
     size = key.size_bits
     kind = hashes.SHA256() if size == 256 else hashes.SHA384() if size == 384 else hashes.SHA512()

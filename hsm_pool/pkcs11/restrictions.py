@@ -28,7 +28,9 @@ def check_template(template: Template) -> None:
 
 
 def validity(*templates: Template) -> tuple[datetime | None, datetime | None]:
-    """Return the first and the last second that all templates allow, in UTC; None where there is no limit.
+    """Return the start and end, in UTC, of the validity period that all the templates allow.
+
+    The period comes from CKA_START_DATE and CKA_END_DATE. A bound that no template sets is None.
 
     Raises:
         Refused: A date is invalid.
@@ -49,7 +51,10 @@ def check_mechanism(key: TokenObject, mechanism: int) -> None:
 
 
 def check_dates(key: TokenObject) -> None:
-    """Enforce the dates of a public key that encrypts or wraps. The pool enforces those of other keys."""
+    """Reject the use of a public key for encryption or wrapping outside its start and end dates.
+
+    Other keys are not checked here, because the pool enforces their dates.
+    """
     if key.get(Attribute.CLASS) != ObjectClass.PUBLIC_KEY:
         return
     try:

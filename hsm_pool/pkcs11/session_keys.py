@@ -1,9 +1,10 @@
 """Cleans up the session keys that a killed PKCS #11 server left in the pool.
 
-A server that creates session keys holds a lock on a file in the data directory until it exits. The file's
-name is stored in the keys' tags, and each of its lines names a client and a vault that have such keys. The
-next server that finds the file unlocked deletes those keys. Servers that use another data directory keep
-their files there, so their keys are not touched.
+A server that creates session keys creates a file in the data directory, and keeps it locked until it exits.
+The server tags each session key with the file's name. Each line of the file names a client and a vault in
+which that client has session keys. If another server later finds the file unlocked, it knows that the owner
+has exited, and deletes the tagged keys. It never deletes the keys of servers that use another data directory,
+because it does not see their files.
 """
 
 from __future__ import annotations

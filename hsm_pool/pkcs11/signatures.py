@@ -1,4 +1,4 @@
-"""Batches concurrent signing requests, because an RPC costs more than most signatures."""
+"""Batches concurrent signing requests, because an RPC usually costs more than computing a signature."""
 
 from __future__ import annotations
 
@@ -80,7 +80,10 @@ class Signatures:
             request.turn.set()
 
     def _next(self, queue_key: tuple[str, str], queue: _Queue) -> None:
-        """Take the next batch of queued requests and wake the thread of its first request to send it."""
+        """Take the next batch of signing requests from the queue.
+
+        Then wake the thread that is waiting for the batch's first request. That thread sends the whole batch.
+        """
         with self._lock:
             batch_max = limits.BATCH_ITEMS_MAX if _is_cheap(queue_key[1]) else limits.BATCH_ITEMS_RSA_MAX
             batch, queue.waiting = queue.waiting[:batch_max], queue.waiting[batch_max:]

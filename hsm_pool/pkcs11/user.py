@@ -107,9 +107,9 @@ class User:
     def find_public(self, template: Template) -> list[TokenObject]:
         """Return the token objects that an application may see before login.
 
-        Each object class is read from the pool, which authorizes and audits the read. A class for which
-        permission is denied is omitted instead of failing the search, because programs search every token and
-        give up at the first error.
+        Each object class is requested from the pool, which authorizes and audits the request. If the pool
+        denies access to a class, its objects are omitted and the search still succeeds. An error would be
+        harmful, because programs search all tokens in turn and give up at the first error.
         """
         found: list[TokenObject] = []
         for kind in _PUBLIC_CLASSES:
@@ -124,8 +124,9 @@ class User:
     def _keys(self, template: Template) -> Iterator[keys_pb2.Key]:
         """Yield the pool keys that may match a search template.
 
-        If a key's name equals the template's CKA_LABEL, only that key is read. If there is no such key, or it
-        has a label tag (which means that other keys may have the label), all keys are listed.
+        If the template's CKA_LABEL is the name of a key, normally only that key is read. However, other keys
+        can have the same label, stored in a tag. In that case the named key has a label tag too, and all keys
+        are listed. All keys are also listed if no key has that name.
         """
         label = key_templates.bytes_attribute(template, Attribute.LABEL).decode(errors="replace")
         if _NAME.fullmatch(label):
@@ -252,8 +253,9 @@ class User:
     def _tags(self, template: Template, name: str, before: dict[str, str] | None = None) -> dict[str, str]:
         """Return the tags that store a template's attributes on the key ``name``.
 
-        If another key's name equals this key's label, that key gets a label tag too. A search by label would
-        otherwise stop at that key and miss this one.
+        A search by label first reads the key whose name equals the label, and stops there unless that key has
+        a label tag. So if this key's label is the name of another key, this method adds a label tag to that
+        other key. Otherwise a search for the label would miss this key.
         """
         tags = key_templates.tags_for(template, name, before)
         if before is None and SESSION_TAG in tags:
@@ -298,9 +300,11 @@ class User:
         raise Refused(ReturnValue.OBJECT_HANDLE_INVALID)  # another application has destroyed this half
 
     def delete(self, found: TokenObject) -> TokenObject | None:
-        """Delete an object. For a private key, return its public key object if that remains on the token.
+        """Delete an object from the token.
 
-        A deleted key is soft-deleted and can be recovered like any other key.
+        If the object is a private key and its public key stays on the token, return that public key object.
+        Otherwise return None. A key in the pool is only soft-deleted, and can be recovered like any other
+        key.
         """
         if found.is_key:
             return self._keep_public_half(self.pool.delete_key(_without_version(found.key_name)).key)
@@ -326,9 +330,11 @@ class User:
         self.pool.update_key(key.name, tags={**key.tags, PUBLIC_TAG: PUBLIC_DESTROYED})
 
     def _hide_replaced_by(self, stored: TokenObject) -> None:
-        """Before a stored public key is deleted, mark the pool key's public object that it hid as destroyed.
+        """Keep a pool key's public key object hidden after the application's own copy of it is deleted.
 
-        Otherwise that object would reappear in searches once ``stored`` is gone.
+        ``stored`` is the copy that is about to be deleted. While it exists, it hides the public key object
+        that the token derives from the pool key. This method marks the derived object as destroyed, so that
+        it does not reappear in searches.
         """
         material, replacements = stored.get_bytes(Attribute.PUBLIC_KEY_INFO), Replacements([stored])
         with contextlib.suppress(PermissionDenied, ManagedByCertificate):
@@ -345,7 +351,7 @@ class User:
             self.pool.purge_deleted_key(_without_version(key.key_name))
 
     def delete_orphaned_keys(self, tag: str) -> None:
-        """Delete and purge the session keys of an exited server, which ``tag`` identifies."""
+        """Delete and purge the session keys that a server left behind. ``tag`` identifies that server."""
         with contextlib.suppress(PermissionDenied, PurgeProtected, VaultNotFound):
             for key in list(self.pool.list_keys(**self._vault_argument)):
                 if key.tags.get(SESSION_TAG) == tag:

@@ -48,8 +48,9 @@ def apply(
     Args:
         pool: A data directory, a Connection, or an object with a ``connection``, such as a Pool.
         source: A YAML or JSON file, a mapping with the same structure, or the result of :func:`load`.
-        baseline: On a pool created with --testing, how the state that a reset returns to changes: "extend"
-            adds this seed to it, "replace" makes it this seed alone, and "keep" leaves it unchanged.
+        baseline: Applies only to a pool created with --testing, whose baseline is the state that a reset
+            restores. "extend" adds this seed to the baseline, "replace" makes this seed the whole baseline,
+            and "keep" leaves the baseline unchanged.
         progress: Called with the number of objects done, and their total.
 
     Raises:

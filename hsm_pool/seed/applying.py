@@ -191,7 +191,7 @@ def _vault(pool: Pool, wanted: Vault, stored: vaults_pb2.Vault | None) -> Action
 
 
 def _contents(pool: Pool, seed: Seed, existing: set[str]) -> _Contents:
-    """List the active and soft-deleted objects of each vault that the seed has objects for.
+    """List the active and soft-deleted objects in each vault for which the seed declares objects.
 
     Only the vaults in ``existing`` are listed. The name "" stands for the Managed HSM.
     """

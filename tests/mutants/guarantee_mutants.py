@@ -394,7 +394,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "G7",
         "hsm_pool/partition/store/chain.py",
         "    if not entry.sealed_audit:\n"
-        '        raise Tampered(f"the log entry of sequence {entry.sequence} has no audit records")\n',
+        '        raise Tampered(f"the log entry of transaction {entry.sequence} has no audit records")\n',
         "    if not entry.sealed_audit:\n        return []\n",
         (f"{_REVOKED}::test_a_transaction_without_its_audit_records_is_refused[missing]",),
     ),

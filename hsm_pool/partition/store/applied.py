@@ -44,17 +44,17 @@ class Applied(Leases):
             self._snapshot = replace(self._snapshot, keys=self.keys.merged(keys))
 
     def load(self, revision: int, values: Mapping[str, bytes], known: tuple[int, bytes] | None) -> None:
-        """Replace the state with all of the pool's records (the table), read from etcd at one revision.
+        """Replace the in-memory state with a full copy of the pool's records, read at one etcd revision.
 
         Args:
-            revision: Revision of the table.
+            revision: The etcd revision at which ``values`` was read.
             values: All of the pool's etcd keys and values.
             known: (sequence number, digest) of the last transaction that this partition applied, if any. The
                 store must contain it.
 
         Raises:
-            Tampered: The table does not match the hash chain, or lacks the ``known`` transaction.
-            MissingEpoch: The table uses a key-encryption key that this partition does not have.
+            Tampered: The records do not match the hash chain, or the chain lacks the ``known`` transaction.
+            MissingEpoch: The records use a key-encryption key that this partition does not have.
         """
         loaded = loading.read_table(self.keys, values, known)
         head, state = loaded.head, loaded.state
@@ -102,9 +102,9 @@ class Applied(Leases):
     def _check_first_start(self, values: Mapping[str, bytes], pool: PoolRecord) -> None:
         """Reject a start without a local state file, unless the partition is new or an approved replacement.
 
-        A partition saves its position in the hash chain to that file before its first lease renewal. If etcd
-        has a renewal from it but no position is saved, its disk was lost or replaced, and it can no longer
-        detect a rollback of the store (guarantee G6, tamper detection).
+        A partition saves its position in the hash chain to that file before it first renews its lease. So if
+        etcd holds a lease renewal from this partition but the file has no position, the disk was lost or
+        replaced. Without the position, the partition cannot detect that etcd was rolled back (guarantee G6).
         """
         value = values.get(f"{chain.FRESH_PREFIX}{self.index}")
         if value is None:
@@ -113,7 +113,7 @@ class Applied(Leases):
         admission = pool.admissions.get(self.index)
         if admission is None or not admission.ready or last.incarnation >= admission.incarnation:
             raise Tampered(
-                "the state file of this partition is missing and no new incarnation was admitted: replace "
+                "the state file of this partition is missing and no replacement was approved: replace "
                 "the partition"
             )
 
@@ -154,7 +154,9 @@ class Applied(Leases):
         head = chain.read_head(self.keys, head_value)
         log_value = values.get(chain.log_key(head.sequence))
         if log_value is None or chain.value_digest(log_value) != head.digest:
-            raise Tampered(f"the head of sequence {head.sequence} has no matching log entry")
+            raise Tampered(
+                f"the hash chain ends at transaction {head.sequence}, which has no matching log entry"
+            )
         entry = chain.read_log_entry(self.keys, log_value)
         chain.check_link(self.head, entry)
         epochs = range(entry.epoch, entry.epoch + 1)
@@ -167,7 +169,8 @@ class Applied(Leases):
             expected.add(key)
             if change.old_digest != self._snapshot.table.get(change.opaque_id):
                 raise Tampered(
-                    f"transaction {head.sequence} replaces a record that differs from the applied one"
+                    f"transaction {head.sequence} changes a record, but the old value that it expects "
+                    "differs from this partition's copy"
                 )
             digests.append((change.opaque_id, change.new_digest))
             if not change.new_digest:
@@ -175,20 +178,24 @@ class Applied(Leases):
                 continue
             value = values.get(key)
             if value is None or chain.value_digest(value) != change.new_digest:
-                raise Tampered(f"a record of sequence {head.sequence} does not match its log entry")
+                raise Tampered(
+                    f"a record written by transaction {head.sequence} does not match its log entry"
+                )
             _, name, record = open_as_record(self.keys, change.opaque_id, value, epochs)
             changes[name] = record
             new_names[change.opaque_id] = name
         expected |= self._check_header(values.get(chain.HEADER_KEY), changes.get(POOL))
         if set(values) - expected:
-            raise Tampered(f"sequence {head.sequence} changes records that its log entry does not list")
+            raise Tampered(f"transaction {head.sequence} changes records that its log entry does not list")
         table = self._snapshot.table.after(digests)
         if table.root() != entry.table_digest:
-            raise Tampered(f"the table digest after sequence {head.sequence} does not match its log entry")
+            raise Tampered(
+                f"the digest of all records after transaction {head.sequence} does not match its log entry"
+            )
         pool = changes.get(POOL)
         active_epoch = pool.epoch if isinstance(pool, PoolRecord) else self.keys.epoch
         if not head.epoch == entry.epoch == active_epoch:
-            raise Tampered(f"the epoch of sequence {head.sequence} does not match the pool's active epoch")
+            raise Tampered(f"transaction {head.sequence} does not use the pool's active key version (epoch)")
         self.mutation_log.append_mutations(head.sequence, chain.read_audit(self.keys, entry))
         self._snapshot = Snapshot(head, self.state.apply(changes), self.keys.at_epoch(active_epoch), table)
         self._names.update(new_names)
@@ -208,7 +215,10 @@ class Applied(Leases):
         return lazy.name_of(opaque_id) if lazy and opaque_id not in self._names else self._names[opaque_id]
 
     def _check_header(self, header: bytes | None, pool: Record | None) -> set[str]:
-        """Check that the pool header changes exactly when its digest in the pool record changes."""
+        """Check that a transaction which changes the header digest in the pool record writes that header.
+
+        Return a set with the header's etcd key if the digest changed, and otherwise an empty set.
+        """
         old = self.state.pool().header_digest
         new = pool.header_digest if isinstance(pool, PoolRecord) else old
         if new == old:
@@ -218,7 +228,10 @@ class Applied(Leases):
         return {chain.HEADER_KEY}
 
     def wait_applied(self, sequence: int, timeout_seconds: float) -> bool:
-        """Wait until transaction number ``sequence`` is applied or the replica stops; False on timeout."""
+        """Wait until transaction number ``sequence`` is applied or the replica stops.
+
+        Return False if the wait timed out.
+        """
         return self.wait_until(lambda: self._stopped or self.head.sequence >= sequence, timeout_seconds)
 
     def transaction_at(self, sequence: int) -> bytes | None:

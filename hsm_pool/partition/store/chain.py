@@ -1,15 +1,15 @@
-"""The pool's hash chain: one log entry per transaction, with a digest of all records (the table).
+"""The pool's hash chain, which makes tampering with etcd detectable (guarantee G6).
 
-Each log entry contains the digest of the previous entry, the old and new digest of each changed record, and
-the digest of the resulting table. A partition applies transactions only in sequence order, and only if these
-digests match. At startup, the loaded table must match the digest in the newest entry, the head (guarantee G6,
-tamper detection).
+Each transaction adds one log entry to the chain. The entry contains the digest of the previous entry, the old
+and new digest of each changed record, and a digest of all records after the change (the "table"). A partition
+applies transactions only in sequence order, and only if these digests match. At startup, the loaded records
+must match the table digest in the newest entry (the "head").
 
 **Epochs.** An epoch is a version of the pool's key-encryption key. A transaction belongs to the epoch that is
-active after it is applied, so the transaction that activates an epoch is the first of that epoch. The head,
-log entry, changed records and audit records use that epoch's keys. Epochs never decrease along the chain, so
-an attacker with only old epoch keys cannot extend a chain that has reached a newer epoch (guarantee G4,
-quorum).
+active after it is applied, so the transaction that activates an epoch is the first of that epoch. The keys of
+that epoch protect the transaction's head, log entry, changed records and audit records. Epochs never decrease
+along the chain. Once the chain has reached a newer epoch, an attacker who has only older keys therefore
+cannot add transactions to it (guarantee G4).
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Head:
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
-    """An encrypted etcd transaction that may commit only if the hash chain's head has not changed."""
+    """An etcd transaction with encrypted values. It commits only if no other has extended the hash chain."""
 
     transaction_id: bytes
     sequence: int
@@ -85,7 +85,7 @@ class TableDigest:
         return found[len(opaque_id) :] if found.startswith(opaque_id) else b""
 
     def after(self, changes: Iterable[tuple[bytes, bytes]]) -> TableDigest:
-        """Return a copy of the table with the changes applied. An empty digest deletes a record."""
+        """Return a copy with the (record id, digest) changes applied. An empty digest removes the id."""
         copy = TableDigest()
         copy._buckets, copy._digests = self._buckets.copy(), self._digests.copy()
         copy._changed = self._changed.copy()
@@ -93,7 +93,7 @@ class TableDigest:
         return copy
 
     def update(self, changes: Iterable[tuple[bytes, bytes]]) -> None:
-        """Apply the changes in place. An empty digest deletes a record."""
+        """Apply the given (record id, digest) changes in place. An empty digest removes the id."""
         shared = self._buckets.copy()
         for opaque_id, digest in changes:
             index = opaque_id[0]
@@ -146,11 +146,13 @@ def build_transaction(
     audit: Sequence[bytes],
     header: bytes = b"",
 ) -> Transaction:
-    """Encrypt the changes and build the transaction that follows ``head``. The changes may be empty.
+    """Encrypt record changes, and build the etcd transaction that appends them to the hash chain.
 
-    If a new pool header is given, the changes must include a pool record with that header's digest. The
-    transaction includes the audit records of its mutations, so every partition audits each committed mutation
-    (guarantee G7, audit).
+    ``head`` is the current end of the chain. ``changes`` may be empty. If a new pool header is given,
+    ``changes`` must include a pool record that holds the header's digest.
+
+    The transaction also carries the ``audit`` records of its writes, so that every partition can add each
+    committed write to its own audit log (guarantee G7).
     """
     sequence = head.sequence + 1
     pool = changes.get(POOL)
@@ -204,7 +206,7 @@ def _head_content(head: record_pb2.Head) -> bytes:
 
 
 def read_head(keys: PoolKeys, value: bytes) -> Head:
-    """Parse the stored head of the hash chain and verify its MAC.
+    """Parse the stored pointer to the hash chain's newest entry (the head), and verify its MAC.
 
     Raises:
         Tampered: The head is malformed or its MAC is invalid.
@@ -240,11 +242,13 @@ def read_audit(keys: PoolKeys, entry: record_pb2.LogEntry) -> list[bytes]:
         Tampered: The records are missing, cannot be decrypted, or belong to another sequence.
     """
     if not entry.sealed_audit:
-        raise Tampered(f"the log entry of sequence {entry.sequence} has no audit records")
+        raise Tampered(f"the log entry of transaction {entry.sequence} has no audit records")
     epochs = range(entry.epoch, entry.epoch + 1)
     kind, sequence, body = open_record(keys, keys.opaque_id(_AUDIT), entry.sealed_audit, epochs)
     if kind != record_pb2.RECORD_TYPE_AUDIT or sequence != entry.sequence:
-        raise Tampered(f"the audit records of sequence {entry.sequence} have the wrong type or sequence")
+        raise Tampered(
+            f"the audit records of transaction {entry.sequence} have the wrong type or sequence number"
+        )
     return zlib.decompress(body).split(b"\n")
 
 
@@ -255,10 +259,13 @@ def check_link(head: Head, entry: record_pb2.LogEntry) -> None:
         Tampered: The sequence or previous digest does not match, or the epoch decreases.
     """
     if entry.sequence != head.sequence + 1:
-        raise Tampered(f"sequence {entry.sequence} does not follow sequence {head.sequence}")
+        raise Tampered(
+            f"transaction {entry.sequence} does not follow transaction {head.sequence} in the hash chain"
+        )
     if entry.previous_digest != head.digest:
-        raise Tampered(f"sequence {entry.sequence} does not contain the digest of the previous log entry")
+        raise Tampered(f"transaction {entry.sequence} does not contain the digest of the previous log entry")
     if entry.epoch < head.epoch:
         raise Tampered(
-            f"sequence {entry.sequence} uses epoch {entry.epoch}, which epoch {head.epoch} has replaced"
+            f"transaction {entry.sequence} uses an outdated key version: epoch {head.epoch} has replaced "
+            f"epoch {entry.epoch}"
         )

@@ -1,8 +1,8 @@
 """Converts core records to and from their stored protobuf form.
 
-The stored format predates secrets and certificates, so every object is stored as a key. The object's kind is
-encoded in its id. A secret is stored with the fields of a zero-bit OCT key. A pending certificate version is
-recognized by having no expiry.
+The stored format was designed before secrets and certificates were supported, so every object is stored as a
+key, and its id says which kind it really is. A secret is stored as a symmetric (OCT) key of size 0. A
+certificate version that is still pending is stored without an expiry time.
 """
 
 from __future__ import annotations
@@ -365,9 +365,10 @@ def _decode_staged(message: record_pb2.StagedRecord) -> StagedRecord:
 def encode_principal(record: PrincipalRecord) -> record_pb2.PrincipalRecord:
     """Convert a principal's role assignments to protobuf.
 
-    A condition is stored with the role's id, as "GUID if CONDITION". A release without conditions would
-    ignore a separate field and grant the whole role. This way it finds no such role and grants nothing. It
-    also preserves the condition when it rewrites, backs up or restores the record.
+    An assignment's condition is stored in the role id field, as "GUID if CONDITION". If it had its own field,
+    an older release that does not support conditions would ignore it and grant the role unconditionally. With
+    this encoding, the older release sees an unknown role id and grants nothing. It also keeps the condition
+    intact when it rewrites, backs up or restores the record.
     """
     message = record_pb2.PrincipalRecord(principal_id=record.principal_id)
     for assignment in record.assignments:

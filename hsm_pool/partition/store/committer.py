@@ -1,14 +1,16 @@
 """Group commit: one thread that batches mutations into etcd transactions (guarantee G1, durability).
 
-Each transaction costs four etcd writes: its own, and one lease renewal from each partition to confirm it. To
-share that cost among more mutations, the next transaction waits until the other partitions have applied the
-last one, and briefly for the callers of the last one to submit again. Mutations that arrive meanwhile are
-batched, and each caller is woken once, when its response can be sent.
+Each transaction costs four etcd writes: the transaction itself, and one lease renewal from each of the three
+partitions to confirm that it was applied. To spread that cost over more mutations, the thread does not start
+the next transaction at once. It waits until the other partitions have applied the previous one, and then
+waits briefly for that transaction's callers to submit new mutations. All mutations that arrive meanwhile form
+the next batch. Each caller is woken only once, when its response can be sent.
 
-Each transaction is a compare-and-swap on the head of the hash chain, so only one can take each sequence
-number. If etcd's response is ambiguous, the watch shows the outcome: the transaction committed if the next
-log entry has its id. If no entry appears, an empty transaction competes for the same sequence number, which
-settles the outcome. Nothing is retried blindly.
+Each transaction is a compare-and-swap on the newest entry of the pool's hash chain, so only one transaction
+can take each sequence number. If etcd's response does not say whether a transaction committed, the thread
+does not simply resend it. Instead it watches for the log entry with that sequence number: the transaction
+committed if the entry contains its id. If no entry appears, the thread sends an empty transaction for the
+same sequence number. At most one of the two can commit, which decides the outcome.
 """
 
 from __future__ import annotations
@@ -62,7 +64,7 @@ _GATHER_SECONDS_MAX = 0.05
 
 @dataclass(frozen=True, slots=True)
 class Requester:
-    """The authorization requirement and audit details of the caller that requests a mutation."""
+    """The RBAC permission that a write request needs, and the request's audit record."""
 
     access: Access
     """The access that the caller's roles must grant."""
@@ -233,10 +235,12 @@ class Committer:
         self._arrived.wait_for(lambda: len(self._queue) >= count or self._stopping.is_set(), seconds)
 
     def _expect_callers(self, count: int, commit_seconds: float) -> None:
-        """Make the next batch wait for this batch's ``count`` callers, who often submit again at once.
+        """Make the next batch wait briefly for new mutations from the ``count`` callers of this batch.
 
-        Otherwise concurrent callers split into two groups that commit alternately, and need twice as many
-        transactions. Waiting for longer than a commit takes would cost more than that second transaction.
+        Callers often submit again as soon as they get a response. Without the wait, they would just miss the
+        next batch, so concurrent callers would form two groups that take turns and need twice as many
+        transactions. The wait is limited to ``commit_seconds``, the duration of the last commit, because a
+        longer wait would cost more time than the extra transaction.
         """
         with self._arrived:
             self._expected = min(count + len(self._queue), limits.COMMANDS_PER_TRANSACTION_MAX)
@@ -312,7 +316,8 @@ class Committer:
     ) -> tuple[list[tuple[_Submission, bytes]], list[_Submission], dict[RecordName, Record | None]]:
         """Evaluate each mutation of a batch against a snapshot, and encode its response.
 
-        ``leased`` is whether this partition had a lease just before the snapshot was taken.
+        ``leased`` must be true only if this partition held its lease just before the snapshot was taken. The
+        lease shows that the snapshot is current.
         """
         overlay = Overlay(snapshot.state)
         accepted: list[tuple[_Submission, bytes]] = []
@@ -327,7 +332,8 @@ class Committer:
         ) -> None:
             """Respond to a mutation that was rejected, or that is a retry with a stored response.
 
-            If it read a record that this batch changes, defer it to the next batch instead.
+            If the mutation read a record that the current batch changes, its result may be out of date. In
+            that case, do not respond, and evaluate it again in the next batch.
             """
             counted = isinstance(error, LimitExceeded) and overlay.changes
             if counted or reads & overlay.changes.keys():
@@ -427,8 +433,8 @@ class Committer:
     def _await_others(self, sequence: int) -> None:
         """Wait briefly until the other partitions have applied a transaction.
 
-        After a timeout the commit thread moves on, but the transaction's callers still wait for their
-        responses.
+        If the wait times out, this thread continues with the next batch. The transaction's callers keep
+        waiting for the other partitions, each until its own deadline.
         """
         try:
             self._replica.wait_stable(sequence, Deadline.after(_APPLIED_SECONDS))

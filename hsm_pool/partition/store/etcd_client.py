@@ -1,8 +1,8 @@
-"""A thin etcd client: transactions that are never retried, one ordered watch, bulk reads.
+"""A thin etcd client that sends transactions without retries, watches for changes and reads in bulk.
 
-It trusts etcd for two things only: a committed transaction stays committed, and one
-watch delivers every revision in order. It never uses etcd leases, progress
-notifications or reads to decide anything (see docs/store.md).
+The pool relies on only two properties of etcd: a committed transaction stays committed, and a single watch
+delivers every revision in order. Its correctness never depends on etcd's leases, progress notifications or
+the freshness of reads (see docs/store.md).
 """
 
 from __future__ import annotations
@@ -79,7 +79,11 @@ class Compacted(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """A transaction committed at a revision. ``read`` is the value of ``read_key``, if requested."""
+    """The result of a successful etcd transaction.
+
+    ``revision`` is the revision at which it committed. If the transaction was asked to read a key, ``read``
+    is that key's value.
+    """
 
     revision: int
     read: bytes | None = None
@@ -181,8 +185,10 @@ class EtcdClient:
         """Send one transaction, without retries.
 
         Args:
-            compare_key: Key that must hold compare_value (None: must not exist); None compares nothing.
-            compare_value: See compare_key.
+            compare_key: The transaction commits only if this key has ``compare_value``. If None, it commits
+                unconditionally.
+            compare_value: The required value of ``compare_key``, or None to require that the key does not
+                exist.
             puts: Values by key.
             deletes: Keys to delete.
             read_key: A key to read in the same transaction.
@@ -392,10 +398,10 @@ class EtcdClient:
                 raise Ambiguous("defragmentation of the etcd member failed") from None
 
     def disarm(self) -> None:
-        """Clear the NOSPACE alarm. The next write raises it again if a member is still over its quota.
+        """Clear etcd's NOSPACE alarm. The next write raises it again if a member is still over its quota.
 
-        Other alarms are left alone: a write does not raise the CORRUPT alarm again, so clearing it would lose
-        data.
+        Other alarms are not cleared. Unlike NOSPACE, the CORRUPT alarm is not raised again by the next write,
+        so clearing it would let the pool use a corrupt database and lose data.
 
         Raises:
             Ambiguous: The outcome is unknown.
@@ -550,7 +556,10 @@ def _member_status(response: rpc_pb2.StatusResponse) -> MemberStatus:
 
 
 def _text(key: bytes) -> str:
-    """Decode a key leniently, so that a foreign key with invalid UTF-8 cannot crash the reader thread."""
+    """Decode an etcd key, replacing any invalid UTF-8.
+
+    A key that another program wrote therefore cannot crash the thread that reads it.
+    """
     return key.decode(errors="replace")
 
 

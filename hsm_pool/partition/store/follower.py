@@ -1,7 +1,8 @@
 """The threads that keep a replica in sync with the store: one watches, and one renews the lease.
 
-Only this module decides that the store was tampered with. If a revision does not match the hash chain, all
-records are reloaded once. If they do not match either, the partition is quarantined: it stops serving.
+Only this module decides that etcd's data was tampered with. If a revision does not match the pool's hash
+chain, all records are reloaded once. If the reloaded records do not match the chain either, the partition is
+quarantined: it stops serving.
 """
 
 from __future__ import annotations
@@ -82,9 +83,10 @@ class Follower:
         self._loaded.set()
 
     def _confirm_applied(self) -> None:
-        """Send a lease renewal at once after a transaction was applied.
+        """Renew this partition's lease immediately, because it has just applied a transaction.
 
-        The renewal acknowledges the transaction, and the partition that committed it is waiting for that.
+        The renewal tells the other partitions that the transaction was applied here. The partition that
+        committed the transaction waits for this confirmation before it responds to its client.
         """
         self._replica.keep_awake()
         self._renew_now.set()
@@ -128,7 +130,7 @@ class Follower:
                 self._stopping.wait(_RECONNECT_SECONDS)
 
     def _await_audit_log(self) -> None:
-        """Wait until the audit log is writable again. Meanwhile the partition gives up its lease to serve."""
+        """Wait until the audit log is writable again. The partition serves no requests in the meantime."""
         self._renew_now.set()
         while self._replica.mutation_log.refuses and not self._stopping.is_set():
             self._stopping.wait(_UNRECORDED_SECONDS)
@@ -207,7 +209,11 @@ class Follower:
             self._renew_now.wait(_WAKING_SECONDS if waking else limits.RENEWAL_SECONDS)
 
     def _renew_once(self, counter: int) -> bool:
-        """Write one lease renewal to etcd; return whether it gave up the lease instead of extending it."""
+        """Write one lease renewal to etcd.
+
+        A partition that must stop serving uses the same message to give up its lease. Return True if the
+        lease was given up in this way.
+        """
         replica = self._replica
         renewal = replica.new_renewal(counter)
         if not self._save_head(renewal.applied_sequence, renewal.head_digest):

@@ -1,7 +1,8 @@
 """Lazy decryption of the records that a partition loads from etcd.
 
-Most records are cached responses and key versions, and most of those are never read. The hash chain already
-authenticates each stored value, so a starting partition can serve before it decrypts them.
+Most records are key versions or responses stored for retries, and most of those are never read. Each
+encrypted value is already authenticated by the pool's hash chain, so a starting partition can serve requests
+before it has decrypted them.
 """
 
 from __future__ import annotations
@@ -121,12 +122,12 @@ class SealedRecords:
         return [name for name, opaque_id in self._opaque_ids.copy().items() if self._entries.get(opaque_id)]
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
-        """Return up to ``count`` cached responses, oldest first."""
+        """Return up to ``count`` of the responses that are stored for retried requests, oldest first."""
         found = map(self._decrypt, itertools.islice(self._requests.values(), count))
         return [record for record in found if isinstance(record, RequestRecord)]
 
     def request_count(self) -> int:
-        """Return the number of cached responses in this set."""
+        """Return how many records in this set are responses stored for retried requests."""
         return len(self._requests)
 
     def bytes_held(self, kind: str) -> int:

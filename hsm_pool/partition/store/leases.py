@@ -3,10 +3,10 @@
 Partitions renew their leases by writing to etcd, and all of them see the renewals in the same order
 (guarantee G2, linearizability).
 
-A lease starts just before its renewal is sent. It becomes valid when the watch has delivered the renewal and
-this partition has applied every transaction that committed before the renewal. The rules are in
-:mod:`hsm_pool.partition.core.cluster.freshness`. An unused pool sleeps, and renews its leases on demand
-(:mod:`hsm_pool.partition.core.cluster.idleness`).
+The duration of a lease is measured from just before its renewal is sent. The partition may use the lease only
+after the etcd watch has delivered that renewal, and after it has applied every transaction that committed
+earlier. The rules are in :mod:`hsm_pool.partition.core.cluster.freshness`. An idle pool stops renewing its
+leases until the next request arrives (:mod:`hsm_pool.partition.core.cluster.idleness`).
 """
 
 from __future__ import annotations
@@ -45,7 +45,11 @@ def system_time_ms() -> int:
 
 
 class MutationLog(Protocol):
-    """Receives the audit records of mutations before they are reported as applied (guarantee G7, audit)."""
+    """The audit log, as seen by the replica.
+
+    A partition writes the audit records of a transaction to it before reporting that transaction as applied
+    (guarantee G7, audit).
+    """
 
     sequence: int
     """The sequence number of the newest transaction whose audit records are in the log."""
@@ -63,7 +67,7 @@ class MutationLog(Protocol):
 
 
 def _lease_seconds(renewal: record_pb2.Renewal) -> float:
-    """Return the lease time that the sender of a renewal had left when it wrote the renewal."""
+    """Return how many seconds of its lease a partition had left when it wrote this lease renewal."""
     if not renewal.HasField("lease_remaining_ms"):
         return limits.LEASE_SECONDS  # older firmware omits the field; a rollout must not stall
     return min(limits.LEASE_SECONDS, renewal.lease_remaining_ms / 1000)
@@ -149,11 +153,12 @@ class Leases:
 
     @contextmanager
     def deferred_drain(self) -> Iterator[None]:
-        """Keep this partition's lease until the ``with`` block ends, even if it is drained meanwhile.
+        """Keep serving until the ``with`` block ends, even if this partition is drained meanwhile.
 
-        Reads stay linearizable (guarantee G2), because writes on other partitions wait for this one until it
-        gives up its lease, even if it is recorded as drained. The rule that two partitions must remain
-        serving (guarantee G5) also holds, because it stops counting this partition as soon as the drain is
+        This delay is safe for two reasons. First, reads stay linearizable (guarantee G2): as long as this
+        partition holds its lease, writes on other partitions wait until it has applied them, even if it is
+        recorded as drained. Second, the pool still rejects any drain that would leave fewer than two serving
+        partitions (guarantee G5), because that check stops counting this partition as soon as its drain is
         committed.
         """
         with self._condition:
@@ -183,12 +188,12 @@ class Leases:
             self._condition.notify_all()
 
     def sleep_if_idle(self) -> bool:
-        """Pause lease renewals (sleep) if all partitions are healthy and idle; otherwise resume them.
+        """Pause lease renewals if all partitions are healthy and idle; otherwise resume them.
 
         Call this after each renewal.
 
         Returns:
-            Whether the partition sleeps.
+            True if renewals are now paused.
         """
         with self._condition:
             healthy = self.lease_remaining() and len(self.available()) == limits.PARTITIONS
@@ -201,7 +206,10 @@ class Leases:
             return self._idleness.asleep
 
     def may_stay_asleep(self) -> bool:
-        """Return whether lease renewals may stay paused: all partitions are idle and none has gone silent."""
+        """Return whether lease renewals are paused and may stay paused.
+
+        They may stay paused as long as all partitions are idle and each has been heard from recently.
+        """
         with self._condition:
             return self._idleness.asleep and self._idleness.all_idle(boot_time())
 
@@ -211,10 +219,10 @@ class Leases:
         return self._idleness.asleep
 
     def standby_remaining(self) -> float:
-        """Return the seconds for which this partition still counts as available without holding a lease.
+        """Return for how many more seconds this partition counts as available without holding a lease.
 
-        This is nonzero only on standby: while the pool has paused its renewals because it is idle, and
-        briefly afterwards.
+        An idle pool pauses its lease renewals, but its partitions still count as available. The result is
+        nonzero only during such a pause and shortly after it.
         """
         return 0.0 if self.withdrawn else max(0.0, self._idleness.standby_until - boot_time())
 
@@ -256,7 +264,8 @@ class Leases:
     def renewal_committed(self, counter: int, head_value: bytes | None) -> None:
         """Handle etcd's response to a lease renewal.
 
-        ``head_value`` is the head of the hash chain at the time the renewal committed.
+        ``head_value`` is the stored pointer to the newest entry of the hash chain, as read in the same etcd
+        transaction that wrote the renewal.
         """
         with self._condition:
             if counter in self._seen:
@@ -276,14 +285,14 @@ class Leases:
             self.pool_time_ms = max(self.pool_time_ms, wall_time_ms)
 
     def _observe_renewal(self, renewal: record_pb2.Renewal, *, from_watch: bool = True) -> bool:
-        """Process a lease renewal if it uses the active key-encryption key; return whether it does.
+        """Process a lease renewal from any partition. Return False if the renewal is ignored.
 
-        All partitions, including the sender, see the renewal at the same position in the store's order, so
-        they all accept or all ignore it. A renewal that commits after a newer key was activated grants no
-        lease.
+        A renewal is ignored, and grants no lease, if it was not made with the active key-encryption key. This
+        happens when a newer key is activated before the renewal commits. All partitions, including the
+        sender, see these two events in the same order, so they all make the same decision.
 
-        A renewal that came from a full load (``from_watch`` is false) has an unknown age. It shows only that
-        its sender may hold a lease.
+        ``from_watch`` is false if the renewal was found while loading all records from etcd. Its age is then
+        unknown, so it shows only that its sender may hold a lease.
         """
         self._peer_levels[renewal.partition_index] = renewal.record_level
         if renewal.epoch != self.keys.epoch:
@@ -344,10 +353,10 @@ class Leases:
         return clock_skew_seconds(self._recent_clocks(), self.index) > limits.CLOCK_SKEW_SECONDS_MAX
 
     def _recent_clocks(self) -> dict[int, float]:
-        """Return each partition's recently reported wall clock, as an offset from the boot clock.
+        """Return the wall-clock time that each partition recently reported in a lease renewal.
 
-        While the pool has paused its lease renewals because it is idle, the clocks reported in the last
-        renewals still count as recent.
+        Each time is given as an offset in seconds from this machine's monotonic boot clock. An idle pool
+        pauses its renewals; during that pause, the last reported times still count as recent.
         """
         now = boot_time()
         return {
@@ -357,10 +366,10 @@ class Leases:
         }
 
     def agreed_time_ms(self) -> int | None:
-        """Return the time that a majority of the partitions agrees on, Unix milliseconds.
+        """Return a time, in Unix milliseconds, that a majority of the partitions' clocks have reached.
 
-        Irreversible actions, such as purges and rotations, use this time. It is never ahead of the
-        second-fastest of the three clocks. Returns None if fewer than two clocks were reported recently.
+        Irreversible actions, such as purges and rotations, use this time so that a single fast clock cannot
+        trigger them early. Return None if fewer than two partitions have recently reported their time.
         """
         with self._condition:
             offset = agreed_clock_offset(self._recent_clocks(), limits.PARTITIONS)
@@ -368,9 +377,9 @@ class Leases:
 
     @property
     def clock_offset_ms(self) -> int:
-        """How far the object clock is ahead of real time; 0 unless a test has advanced it.
+        """How many milliseconds a test has advanced the clock beyond real time; normally 0.
 
-        Keys, secrets, certificates and vaults use the object clock. Everything else uses real time.
+        The offset applies only to the times of keys, secrets, certificates and vaults.
         """
         return self._snapshot.state.pool().clock_offset_ms
 
@@ -402,7 +411,10 @@ class Leases:
 
     @property
     def withdrawn(self) -> bool:
-        """Whether this partition has given up its lease: it is drained, stopped or unable to audit."""
+        """Whether this partition has given up its lease.
+
+        It does so when it is drained or stopped, or cannot write to its audit log.
+        """
         return self._drained or self._stopped or self.mutation_log.refuses
 
     def peer_exited(self, index: int, incarnation: int) -> None:
@@ -433,9 +445,10 @@ class Leases:
         return self._tracker.running() | {self.index} if self.standby_remaining() else frozenset()
 
     def await_serving(self) -> frozenset[int]:
-        """Return the partitions that hold a lease, after waiting briefly for any that have not confirmed one.
+        """Return the partitions that are known to hold a lease.
 
-        A partition that has just started or woken up has not received renewals from the others yet.
+        First wait briefly for a renewal from each partition that might hold one. The wait is needed when this
+        partition has just started or resumed after an idle period, and has not yet heard from the others.
         """
         with self._condition:
             self.keep_awake()
@@ -470,9 +483,9 @@ class Leases:
             return max((peer.applied_sequence for peer in self._tracker.peers().values()), default=0)
 
     def half_replaced(self) -> frozenset[int]:
-        """Return the partitions whose replacement has been approved but has not been seen running yet.
+        """Return the partitions whose replacement was approved, but whose new process has not been seen yet.
 
-        This partition is included if it is itself the old process that is being replaced.
+        The result includes this partition's own index if this process is the one being replaced.
         """
         with self._condition:
             seen = {index: self._tracker.incarnation_seen(index) for index in self._tracker.peers()}
@@ -490,13 +503,16 @@ class Leases:
     def is_housekeeper(self) -> bool:
         """Return whether this partition believes that it is the one that runs pool-wide background jobs.
 
-        It is safe for two partitions to believe so: compaction and restores are idempotent, and scheduled
-        work is evaluated again when it is committed.
+        Two partitions may believe this at the same time, which is harmless. Compaction and restores are
+        idempotent, and the conditions for a scheduled action are checked again when it is committed.
         """
         return membership.housekeeper(self.state.pool().housekeeper, self.available()) == self.index
 
     def compaction_revision(self) -> int:
-        """Return the oldest etcd revision that this partition or any possibly serving one still needs."""
+        """Return the etcd revision up to which history can be compacted.
+
+        This is the oldest revision that is still needed by this partition or by any that may hold a lease.
+        """
         with self._condition:
             live = self._tracker.lease_holders(boot_time())
             return min([self.revision] + [self._peer_revisions[i] for i in live if i in self._peer_revisions])

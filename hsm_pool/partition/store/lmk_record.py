@@ -1,7 +1,8 @@
-"""Encrypts and decrypts the Payment HSM's stored state: its LMKs, and its ceremonies and authorizations.
+"""Encrypts and decrypts the Payment HSM's stored state.
 
-Both parts are encrypted in the same way as key material. This module does not parse them, so a pool can back
-up and restore LMKs without loading the Payment HSM.
+The state has two parts: the local master keys (LMKs), and the ceremonies and authorizations. Both parts are
+encrypted in the same way as key material. This module does not parse them, so a pool can back up and restore
+LMKs without importing the Payment HSM's code.
 """
 
 from __future__ import annotations
@@ -27,18 +28,18 @@ def seal(keys: PoolKeys, lmks: SecretBytes, activity: SecretBytes | None = None)
 
 
 def open_lmks(keys: PoolKeys, record: PaymentRecord) -> SecretBytes:
-    """Return the serialized LMKs.
+    """Decrypt and return the Payment HSM's serialized local master keys (LMKs).
 
     Raises:
-        Tampered: They were not sealed by this pool.
+        Tampered: They were not encrypted by this pool.
     """
     return open_material(keys, _ID, "payment-lmks", _PAYLOAD, record.lmks)
 
 
 def open_activity(keys: PoolKeys, record: PaymentRecord) -> SecretBytes:
-    """Return the serialized ceremonies and authorizations.
+    """Decrypt and return the Payment HSM's serialized ceremonies and authorizations.
 
     Raises:
-        Tampered: They were not sealed by this pool.
+        Tampered: They were not encrypted by this pool.
     """
     return open_material(keys, _ID, "payment-activity", _PAYLOAD, record.activity)

@@ -1,4 +1,4 @@
-"""Verifies the table (all of the pool's records in etcd) against the hash chain before it is used."""
+"""Verifies a full copy of the pool's records, read from etcd, against the hash chain before it is used."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class LoadedTable:
 
 
 def read_table(keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, bytes] | None) -> LoadedTable:
-    """Verify the pool's records (the table), read from etcd at one revision, and decrypt them.
+    """Verify and decrypt all of the pool's records, which were read from etcd at one revision.
 
     Args:
         keys: The pool's keys. ``keys.epoch`` identifies the last key-encryption key known to be active.
@@ -48,24 +48,25 @@ def read_table(keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, by
             store must contain it.
 
     Raises:
-        Tampered: The table does not match the hash chain, or lacks the ``known`` transaction.
-        MissingEpoch: The table uses a key-encryption key that this partition does not have.
+        Tampered: The records do not match the hash chain, or the chain lacks the ``known`` transaction.
+        MissingEpoch: The records use a key-encryption key that this partition does not have.
     """
     head = _read_head(keys, values)
     recent = _verify_chain(keys, head, values, known)
     if head.epoch < keys.epoch:
         raise RolledBack(
-            f"the store was rolled back: it ends in epoch {head.epoch}, but the active epoch is {keys.epoch}"
+            f"the store was rolled back: its last transaction uses key version (epoch) {head.epoch}, "
+            f"but the active epoch is {keys.epoch}"
         )
     state, table, names = _read_records(keys, values, head.epoch)
     last = chain.read_log_entry(keys, values[chain.log_key(head.sequence)])
     if last.table_digest != table.root():
         raise Tampered(
-            f"the records in the store do not match sequence {head.sequence}: one was changed, swapped, "
-            "replayed, removed or added outside the chain"
+            f"the records in the store do not match the hash chain at transaction {head.sequence}: a record "
+            "was changed, swapped, replayed, removed or added without a valid transaction"
         )
     if not last.epoch == head.epoch == state.pool().epoch:
-        raise Tampered(f"the epoch of sequence {head.sequence} does not match the pool's active epoch")
+        raise Tampered(f"transaction {head.sequence} does not use the pool's active key version (epoch)")
     header = values.get(chain.HEADER_KEY, b"")
     if state.pool().header_digest != chain.value_digest(header):
         raise Tampered("the pool header in the store does not match its digest in the chain")
@@ -75,7 +76,10 @@ def read_table(keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, by
 def log_slots(
     keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, bytes] | None, recorded: int
 ) -> list[tuple[str, str]]:
-    """Return the etcd key ranges (first, end) of the log entries that a full load must also read.
+    """Return the etcd key ranges of the hash chain entries to read when all records are loaded.
+
+    The entries are needed to verify the chain and to bring the audit log up to date. Each range is a pair of
+    a first key and an exclusive end key.
 
     Args:
         keys: The pool's keys.
@@ -102,8 +106,9 @@ def audit_records(
 ) -> list[tuple[int, list[bytes]]]:
     """Return (sequence number, audit records) for each transaction after number ``recorded``, in order.
 
-    Each entry is verified against the digest in the next entry. The MAC alone would let an attacker with a
-    retired key rewrite the entries from the time when that key was active.
+    Each log entry is verified against its digest, which is stored in the following entry. Checking only the
+    entry's MAC would not be enough: an attacker who has an old key could rewrite the entries that were made
+    with that key.
 
     Raises:
         Tampered: An entry does not match its digest in the hash chain.
@@ -113,7 +118,7 @@ def audit_records(
     for sequence in range(head.sequence, oldest - 1, -1):
         value = values.get(chain.log_key(sequence), b"")
         if chain.value_digest(value) != expected_digest:
-            raise Tampered(f"the log entry of sequence {sequence} does not match its digest in the chain")
+            raise Tampered(f"the log entry of transaction {sequence} does not match its digest in the chain")
         entry = chain.read_log_entry(keys, value)
         expected_digest = entry.previous_digest
         found.append((entry.sequence, chain.read_audit(keys, entry)))
@@ -131,7 +136,7 @@ def opaque_id_of(key: str) -> bytes:
     except ValueError:
         opaque_id = b""
     if len(opaque_id) != 32:
-        raise Tampered("a record is stored under a key that is not a valid opaque id")
+        raise Tampered("a record is stored under an etcd key that is not a valid record id")
     return opaque_id
 
 
@@ -150,8 +155,9 @@ def _read_head(keys: PoolKeys, values: Mapping[str, bytes]) -> Head:
 def _missed_epoch(keys: PoolKeys, head: bytes, header: bytes) -> bool:
     """Return whether the store uses a newer key-encryption key that this partition lacks.
 
-    Both the head of the hash chain and the pool header must name that key. Neither can be verified without
-    it. The partition obtains it from a peer, and then verifies them.
+    This is assumed if the hash chain's head (the pointer to its newest entry) and the pool header both name
+    the same newer key. Neither claim can be authenticated without that key, so the partition first obtains
+    the key from another partition and verifies them afterwards.
     """
     try:
         epoch = record_pb2.Head.FromString(head).epoch
@@ -164,16 +170,16 @@ def _missed_epoch(keys: PoolKeys, head: bytes, header: bytes) -> bool:
 def _verify_chain(
     keys: PoolKeys, head: Head, values: Mapping[str, bytes], known: tuple[int, bytes] | None
 ) -> OrderedDict[int, bytes]:
-    """Verify the links of the hash chain up to ``head``; return recent transaction ids by sequence number.
+    """Verify that each entry of the hash chain links to the previous one, up to the newest entry, ``head``.
 
-    Verification starts at ``known``, the last position that this partition applied. Without one, only the
-    most recent entries are verified.
+    Verification starts at ``known``, the last position that this partition applied. If ``known`` is None,
+    only the most recent entries are verified. Return the ids of recent transactions by sequence number.
     """
     sequence, digest = known or (max(0, head.sequence - RECENT_TRANSACTIONS), b"")
     if head.sequence < sequence:
         raise RolledBack(
-            f"the store was rolled back: it ends at sequence {head.sequence}, "
-            f"this partition has applied sequence {sequence}"
+            f"the store was rolled back: it ends at transaction {head.sequence}, "
+            f"but this partition has already applied transaction {sequence}"
         )
     if head.sequence - sequence >= limits.LOG_RING_ENTRIES:
         sequence, digest = head.sequence - limits.LOG_RING_ENTRIES + 1, b""
@@ -186,11 +192,11 @@ def _verify_chain(
     for next_sequence in range(sequence + 1, head.sequence + 1):
         value = values.get(chain.log_key(next_sequence))
         if value is None:
-            raise Tampered(f"the log entry of sequence {next_sequence} is missing")
+            raise Tampered(f"the log entry of transaction {next_sequence} is missing")
         entry = chain.read_log_entry(keys, value)
         if position is None:
             if entry.sequence != next_sequence:
-                raise Tampered(f"the log slot of sequence {next_sequence} contains another entry")
+                raise Tampered(f"the log position for transaction {next_sequence} contains another entry")
         else:
             chain.check_link(position, entry)
         position = Head(next_sequence, chain.value_digest(value), b"", entry.epoch)
@@ -206,7 +212,8 @@ def _known_head(keys: PoolKeys, values: Mapping[str, bytes], sequence: int, dige
     value = values.get(chain.log_key(sequence), b"")
     if chain.value_digest(value) != digest:
         raise Tampered(
-            f"the store does not contain the head of sequence {sequence} that this partition has applied"
+            f"the store does not contain the head of the hash chain (transaction {sequence}) that this "
+            "partition last applied"
         )
     return Head(sequence, digest, b"", chain.read_log_entry(keys, value).epoch)
 

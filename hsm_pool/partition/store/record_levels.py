@@ -1,7 +1,8 @@
 """Record levels: version numbers that say which record types and fields a partition's release supports.
 
-Each partition reports its level when it renews its lease. A feature writes its records only once
-``Replica.record_level``, the lowest level in the pool, has reached the feature's level.
+Each partition reports its level when it renews its lease. ``Replica.record_level`` is the lowest level of any
+partition. A feature may write its records only when that level is high enough, so that every partition can
+read them.
 """
 
 from __future__ import annotations

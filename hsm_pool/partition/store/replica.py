@@ -1,13 +1,15 @@
-"""Linearizable reads of a partition's applied state, for the threads that serve requests.
+"""Linearizable reads from a partition's in-memory copy of the pool's records.
 
-One object with one lock has three layers: :class:`~hsm_pool.partition.store.leases.Leases` decides whether
-the partition may serve, :class:`~hsm_pool.partition.store.applied.Applied` publishes snapshots, and
-:class:`Replica` decides when a response may be sent.
+A replica is a single object with a single lock, built from three classes that extend each other.
+:class:`~hsm_pool.partition.store.leases.Leases` decides whether the partition may serve,
+:class:`~hsm_pool.partition.store.applied.Applied` publishes snapshots, and :class:`Replica` decides when a
+response may be sent.
 
-A read checks the lease, takes the latest snapshot, and runs without the lock. The order matters: a snapshot
-taken after a successful lease check contains every write that was acknowledged before that check. The result
-is returned once the writes that it depends on are stable (applied by every partition that may be serving), so
-no later read elsewhere can return older data (guarantee G2, linearizability).
+A read first checks the partition's lease, then takes the latest snapshot, and then runs without the lock. The
+order matters: a snapshot taken after a successful lease check contains every write that was acknowledged
+before that check. The result is returned only after every partition that may be serving has applied the
+writes that it depends on. A later read on another partition therefore cannot return older data (guarantee G2,
+linearizability).
 """
 
 from __future__ import annotations
@@ -60,14 +62,17 @@ class Replica(Applied):
     def read(
         self, decide: Callable[[View], T], deadline: Deadline, cache_key: Hashable = None
     ) -> ReadResult[T]:
-        """Run a read on a snapshot, with a valid lease and no pending changes to the records read.
+        """Run ``decide`` on a snapshot of the pool's records, as a linearizable read.
+
+        The result is returned only if this partition holds a lease, and only after the other serving
+        partitions have applied the latest changes to the records that ``decide`` read.
 
         Args:
             decide: Reads the view, and returns a value or raises an MHSMError.
             deadline: When to give up.
-            cache_key: Must cover every input of ``decide`` other than the state. The result is
-                reused while the records that it read are the same objects; a change creates a new object.
-                None disables caching.
+            cache_key: A key under which to cache the result, or None to disable caching. It must include
+                every input of ``decide`` other than the records. A cached result is reused until one of the
+                records that it read changes.
 
         Raises:
             NotFresh: There is no lease, or the other partitions did not confirm the records read in time.
@@ -188,7 +193,10 @@ class Replica(Applied):
         return snapshot
 
     def read_all(self, decide: Callable[[State], T], deadline: Deadline) -> T:
-        """Read the whole state, as for a listing, from a snapshot that all serving partitions have."""
+        """Run ``decide`` on a snapshot that all serving partitions have applied.
+
+        Use this for reads that depend on all records, such as listings.
+        """
         value = decide(self.stable_snapshot(deadline).state)
         self._await_lease(deadline)
         return value
@@ -211,9 +219,12 @@ class Replica(Applied):
     def await_awake(self, deadline: Deadline) -> None:
         """Resume an idle pool's lease renewals, and wait until this partition and one other hold a lease.
 
-        A later write then waits for that other partition, which saves its position in the hash chain and can
-        thus detect a rollback (guarantee G6, tamper detection). If the leases do not arrive before the
-        deadline or within one lease duration, this method returns without an error.
+        Call this before a write. A write is acknowledged only after all lease holders have applied it and
+        saved their position in the hash chain to disk. With a second lease holder, another partition can
+        therefore detect if etcd later rolls the write back (guarantee G6).
+
+        If the leases do not arrive before the deadline or within one lease duration, this method returns
+        without an error.
         """
 
         def is_awake() -> bool:

@@ -52,10 +52,14 @@ class RolledBack(Tampered):
 class PoolKeys:
     """An immutable keyring: the keys that all partitions of a pool share, held in protected memory.
 
-    ``name_key``, which hashes record names, never changes. Each rotation adds a key-encryption key with a new
-    number, its epoch. The hash chain's MAC key is derived from that key, so old keys cannot forge new
-    entries. There is one backup key for each generation of the security domain, so every pool in the domain
-    can restore its backups without the officers.
+    The keyring holds three kinds of keys. ``name_key`` hashes record names and never changes.
+
+    Key-encryption keys encrypt the records. Each rotation adds one with a new version number, called its
+    epoch. The MAC key of the hash chain is derived from the key-encryption key, so old keys cannot be used to
+    forge new entries.
+
+    Backup keys decrypt backups. There is one for each generation (version) of the security domain, so any
+    pool that shares the security domain can restore its backups without help from the security officers.
     """
 
     def __init__(self, pool_id: str, secret: SecretBytes) -> None:
@@ -71,7 +75,10 @@ class PoolKeys:
         self._keks = {epoch: self._protect_kek(kek) for epoch, kek in message.key_encryption_keys.items()}
 
     def _protect_kek(self, kek: bytes) -> SecretMemory:
-        """Store a key-encryption key followed by its MAC key, which every commit and lease renewal needs."""
+        """Copy a key-encryption key into protected memory, followed by the MAC key derived from it.
+
+        The MAC key is derived once and kept, because every commit and lease renewal needs it.
+        """
         memory = _protect(kek, capacity=2 * KEY_BYTES)
         memory.view()[KEY_BYTES:] = self._hkdf(kek, _MAC_KEY)
         return memory
@@ -125,7 +132,7 @@ class PoolKeys:
         return SecretBytes(bytes(key.view()[:KEY_BYTES])) if key else None
 
     def holds(self, epoch: int) -> bool:
-        """Return whether this key set contains the key-encryption key of an epoch."""
+        """Return whether this keyring contains version ``epoch`` of the key-encryption key."""
         return epoch in self._keks
 
     def epochs_before(self, epoch: int) -> list[int]:
@@ -136,8 +143,8 @@ class PoolKeys:
         """Return a copy of the keyring with a newly generated key-encryption key, which is not active yet.
 
         Args:
-            epoch: The epoch of the new key.
-            generation: The generation that ``backup_key`` belongs to.
+            epoch: The version number of the new key.
+            generation: The version of the security domain that ``backup_key`` belongs to.
             backup_key: The X25519 backup key of a new security domain, if there is one.
         """
         message = record_pb2.PoolKeysSecret.FromString(self.export().reveal())
@@ -147,7 +154,9 @@ class PoolKeys:
         return PoolKeys(self.pool_id, SecretBytes(message.SerializeToString(deterministic=True)))
 
     def at_epoch(self, epoch: int) -> PoolKeys:
-        """Return a keyring with another active epoch. It shares this keyring's protected memory.
+        """Return a keyring in which version ``epoch`` of the key-encryption key is the active one.
+
+        The result shares this keyring's protected memory.
 
         Raises:
             ValueError: The keyring has no key for the epoch.
@@ -159,9 +168,9 @@ class PoolKeys:
     def merged(self, other: PoolKeys) -> PoolKeys:
         """Return a keyring with the keys of both this keyring and ``other``. The active key is unchanged.
 
-        An existing key-encryption key is never replaced. If both keyrings have a backup key for the same
-        security domain generation, because its creation was retried, the one in ``other`` is newer and is
-        used.
+        A key-encryption key that this keyring already has is never replaced. Backup keys are treated
+        differently. If the creation of a new security domain was retried, the two keyrings can have different
+        backup keys for it. The key in ``other`` is then the newer one, and is used.
         """
         backup_private_keys = self._backup_private_keys | other._backup_private_keys
         return self._copy(self._epoch, other._keks | self._keks, backup_private_keys)
@@ -184,7 +193,7 @@ class PoolKeys:
         return _mac(self._name_key.view()[:KEY_BYTES], b"mhsm/name/v1\x00" + "\x00".join(name).encode())
 
     def mac(self, epoch: int, label: bytes, data: bytes) -> bytes:
-        """Return an HMAC-SHA-256 under the MAC key derived from the key-encryption key ``epoch``.
+        """Return an HMAC-SHA-256, using the MAC key derived from version ``epoch`` of the key-encryption key.
 
         Raises:
             Tampered: The epoch is unknown.
@@ -192,7 +201,9 @@ class PoolKeys:
         return _mac(self._kek(epoch).view()[KEY_BYTES:], label + b"\x00" + data)
 
     def check_mac(self, epoch: int, label: bytes, data: bytes, mac: bytes, what: str) -> None:
-        """Verify a MAC made with the key version ``epoch``. The caller must check that it is allowed.
+        """Verify a MAC that was made with version ``epoch`` of the key-encryption key.
+
+        Any version in the keyring is accepted, so the caller must check that ``epoch`` is the expected one.
 
         Raises:
             Tampered: The MAC is invalid, or the epoch is unknown.
@@ -201,7 +212,9 @@ class PoolKeys:
             raise Tampered(f"{what} does not have a valid MAC of this pool")
 
     def derive(self, epoch: int, info: bytes, vault: str = "") -> bytes:
-        """Derive a 32-byte key from the key-encryption key ``epoch``, specific to ``vault`` if one is given.
+        """Derive a 32-byte key from version ``epoch`` of the key-encryption key.
+
+        If ``vault`` is given, the derived key is specific to that vault.
 
         Raises:
             Tampered: The epoch is unknown.
@@ -222,7 +235,9 @@ class PoolKeys:
     def _kek(self, epoch: int) -> SecretMemory:
         kek = self._keks.get(epoch)
         if kek is None:
-            raise Tampered(f"a record refers to the unknown epoch {epoch}")
+            raise Tampered(
+                f"a record refers to a key version that this partition lacks: unknown epoch {epoch}"
+            )
         return kek
 
     def _hkdf(self, secret: bytes | memoryview, info: bytes) -> bytes:
@@ -267,7 +282,10 @@ def _binding(*parts: bytes | str | int) -> bytes:
 def record_binding(
     pool_id: str, epoch: int, record_type: int, opaque_id: bytes, sequence: int, previous_digest: bytes
 ) -> bytes:
-    """Return a record's context, which is used both for key derivation and as associated data."""
+    """Return the bytes that bind an encrypted record to its pool, its id and its place in the hash chain.
+
+    They are used both to derive the record's encryption key and as associated data.
+    """
     return _binding("mhsm/record/v1", pool_id, epoch, record_type, opaque_id, sequence, previous_digest)
 
 
@@ -295,7 +313,9 @@ def seal_record(
 
 
 def read_envelope(value: bytes) -> tuple[int, int, int]:
-    """Return the (epoch, sequence, record type) of an Envelope, unauthenticated until it is decrypted.
+    """Return the key version (epoch), sequence number and record type of an encrypted record.
+
+    These values are not authenticated until the record is decrypted.
 
     Raises:
         Tampered: The value is not an Envelope.
@@ -331,8 +351,8 @@ def open_record(
     envelope = _envelope(value)
     if epochs is not None and envelope.epoch not in epochs:
         raise Tampered(
-            f"a record is sealed under epoch {envelope.epoch}, which is not valid at its position in the "
-            "chain"
+            f"a record is encrypted with key version {envelope.epoch}, which is not valid at its position "
+            "in the hash chain"
         )
     binding = record_binding(
         keys.pool_id,
@@ -347,7 +367,9 @@ def open_record(
             envelope.nonce, envelope.ciphertext, binding
         )
     except (InvalidTag, ValueError):
-        raise Tampered("a record cannot be decrypted with its id, sequence and chain digest") from None
+        raise Tampered(
+            "a record cannot be decrypted with its id and its position in the hash chain"
+        ) from None
     return envelope.record_type, envelope.sequence, _unpad(padded)
 
 

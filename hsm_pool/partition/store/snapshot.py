@@ -13,8 +13,8 @@ from hsm_pool.partition.store.sealing import PoolKeys
 class Snapshot:
     """A pool's records and keyring at one position of the hash chain.
 
-    The keyring's active epoch is that of the head. It opens every record of this snapshot and of all earlier
-    ones, because keys are only ever added.
+    The keyring's active key-encryption key is the one that was active at that position. Keys are never
+    removed from a keyring, so it can decrypt every record of this snapshot and of all earlier snapshots.
     """
 
     head: Head

@@ -1,9 +1,11 @@
-"""A partition's local state on disk: its boot count, last applied transaction and sealed pool keys.
+"""A partition's local state on disk: its boot count, last applied transaction and encrypted pool keys.
 
-The head (the last applied position in the hash chain) is synced to disk before a lease renewal reports it, so
-the next start detects a store that was rolled back (guarantee G6, tamper detection). The head has a MAC under
-the key that was active when it was written. The platform seal, if enabled, stores the pool keys encrypted
-under the simulated platform's sealing key.
+The position of the last applied transaction in the hash chain is synced to disk before the partition reports
+it in a lease renewal. At its next start, the partition can therefore detect that etcd was rolled back
+(guarantee G6). The position is protected by a MAC, made with the key that was active when it was written.
+
+The pool keys are saved only if platform sealing is enabled. They are encrypted under the sealing key of the
+simulated hardware platform.
 """
 
 from __future__ import annotations
@@ -38,8 +40,8 @@ _AGENT_READABLE_MODE = 0o640
 class StateDirectory:
     """A partition's data directory. The process holds a file lock on it until it exits.
 
-    Because of the lock, a process with a higher boot count proves that the previous process has exited. A
-    suspended process still holds the lock.
+    A new process can increase the boot count only after it has taken the lock. A higher boot count therefore
+    proves that the previous process has exited. A process that is merely suspended still holds the lock.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -70,7 +72,8 @@ class StateDirectory:
     def write_head(self, keys: PoolKeys, sequence: int, digest: bytes) -> None:
         """Save the sequence number and digest of the last applied transaction, and sync them to disk.
 
-        Two slots are written alternately, so a torn write leaves the other one intact.
+        The file has room for two copies, which are overwritten alternately. If a write is interrupted, the
+        other copy stays intact.
         """
         body = record_pb2.PartitionStateSecret(
             pool_id=keys.pool_id, sequence=sequence, head_digest=digest
@@ -85,10 +88,10 @@ class StateDirectory:
     def read_head(self, keys: PoolKeys) -> tuple[int, bytes] | None:
         """Return the saved (sequence number, digest) of the last applied transaction, or None.
 
-        The file has two slots, and the newest intact one is used.
+        The file holds two copies, which are written alternately. The newest intact copy is used.
 
         Raises:
-            Tampered: Slots were written, but none has a valid MAC.
+            Tampered: The file is not empty, but neither copy has a valid MAC.
         """
         best: tuple[int, bytes] | None = None
         written = False

@@ -37,13 +37,15 @@ def transact(
 
     Args:
         replica: The state to read.
-        committer: Validates the read set and commits the mutation.
-        read: Looks up what the mutation depends on. Every record that it gets from the view joins the read
-            set, so it should get no others. Counts and listings are not tracked.
-        prepare: Builds the mutation from the result of ``read``. It runs once per attempt and may be slow.
+        committer: Checks that the records that were read are unchanged, and commits the mutation.
+        read: Reads the records that the mutation depends on. A change to any record that it reads causes a
+            retry, so it should not read more than it needs. Changes to counts and listings are not detected.
+        prepare: Builds the mutation from the result of ``read``. It is called again for each retry, and may
+            be slow.
         deadline: When to stop retrying.
-        precheck: Runs before ``read`` on the same state, but outside the read set, for checks that the
-            committer repeats. If it returns a stored reply, nothing is committed.
+        precheck: Runs before ``read`` on the same state, for checks that are repeated at commit time. Changes
+            to the records that it reads do not cause a retry. If it returns a stored reply, that reply is
+            returned and nothing is committed.
 
     Returns:
         The encoded reply.

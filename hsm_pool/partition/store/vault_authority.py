@@ -1,7 +1,8 @@
 """The per-vault secret from which the keys of a vault's built-in CAs are derived. No CA key is stored.
 
-The secret is generated at random when the vault is created, so someone who held the pool's keys only before
-then cannot derive it. It is included in backups, so a restored vault has the same CAs in a replacement pool.
+The secret is generated at random when the vault is created. An attacker who obtained the pool's keys before
+the vault existed therefore cannot compute the CA keys from them. The secret is included in backups, so a
+vault that is restored into a replacement pool keeps its CAs.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ _PAYLOAD: Final = KeyPayload(KeyType.OCT, Curve.NONE, 8 * KEY_BYTES)
 
 
 def with_secret(keys: PoolKeys, vault: VaultRecord, secret: SecretBytes) -> VaultRecord:
-    """Return a copy of the vault that contains the secret, sealed by this pool."""
+    """Return a copy of the vault record with its CA secret set to ``secret``, encrypted by this pool."""
     sealed = seal_material(keys, *_binding(vault), _PAYLOAD, secret)
     return replace(vault, authority=sealed)
 
@@ -43,7 +44,8 @@ def secret_of(keys: PoolKeys, vault: VaultRecord) -> SecretBytes:
 def key_of(keys: PoolKeys, vault: VaultRecord, name: str) -> ec.EllipticCurvePrivateKey:
     """Derive the private key of one of a vault's CAs. All partitions derive the same key.
 
-    A later vault with the same name may belong to another tenant, and gets a different key.
+    If the vault is purged and another is created with the same name, possibly for another tenant, the new
+    vault's CAs get different keys.
     """
     secret = secret_of(keys, vault).reveal()
     info = (f"mhsm/authority/v1 {part} {vault.created_ms} {name}".encode() for part in (1, 2))

@@ -69,10 +69,11 @@ class AttestationVerifier:
         self._development = own if token_issuer and own in self._keys else None
 
     def resolve_authority(self, name: str) -> str:
-        """Resolve an authority name in a release policy to the authority that this pool trusts for it.
+        """Return the attestation authority that an authority name in a release policy refers to.
 
-        A key restored from another pool may name that pool's built-in development authority. Any such name
-        resolves to this pool's development authority, unless another authority is configured under that name.
+        The policy of a key that was restored from another pool may name that pool's built-in development
+        authority. Such a name maps to this pool's development authority, unless it is the name of an
+        authority in this pool's configuration. All other names are returned unchanged.
         """
         if name.removesuffix("/") in self._configured or not development_authority.is_development_authority(
             name

@@ -1,9 +1,11 @@
 """The audiences of Managed HSM and Key Vault tokens in Azure's public cloud.
 
 Entra ID sets ``aud`` to the resource URL as the client spelled it (v1.0 tokens), or to the resource's
-application ID (v2.0 tokens). If a pool is configured with an audience of either service, it also accepts
-tokens for the other service, but only in requests to that other service. Any other configured audience must
-match exactly.
+application ID (v2.0 tokens).
+
+A pool that is configured with a Managed HSM audience also accepts Key Vault tokens, but only in requests to a
+vault. Likewise, a pool with a Key Vault audience accepts Managed HSM tokens only in requests to the Managed
+HSM. If the pool is configured with any other audience, a token's ``aud`` must match it exactly.
 """
 
 from __future__ import annotations
@@ -41,11 +43,12 @@ def resource(configured: str, service: Service) -> str:
 
 
 def accepted(configured: str, service: Service | None) -> frozenset[str]:
-    """Return the audiences that a request may present.
+    """Return the token audiences that are accepted for a request.
 
-    The ``configured`` audience belongs to Managed HSM or to Key Vault. Tokens for that service are accepted
-    for all requests. Tokens for the other service are accepted only for requests to that other service. So a
-    pool configured for Managed HSM does not accept a Key Vault token for the HSM.
+    If ``configured`` is an audience of Managed HSM or of Key Vault, tokens for that service are accepted in
+    all requests, and tokens for the other service only in requests addressed to it. For example, a pool that
+    is configured for Managed HSM accepts a Key Vault token for a vault, but not for the HSM. If
+    ``configured`` is any other audience, only that audience is accepted.
 
     Args:
         configured: The pool's audience.

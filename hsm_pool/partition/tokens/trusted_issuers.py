@@ -18,9 +18,10 @@ from security_domain.errors import InvalidFile
 
 
 class TwoIssuers:
-    """Verifies tokens from the simulated Entra ID tenant or the configured issuer, chosen by ``iss``.
+    """Verifies tokens from two issuers: the simulated Entra ID tenant and the pool's configured issuer.
 
-    The audience of the simulated tenant's tokens is not checked. Thread-safe.
+    A token's ``iss`` claim selects the issuer. Tokens from the simulated tenant are accepted with any
+    audience. Thread-safe.
     """
 
     def __init__(

@@ -1,4 +1,7 @@
-"""Backup and restore. Backups read an in-memory snapshot; restores are committed to the store."""
+"""Backup and restore of the pool's keys and roles.
+
+A backup reads from a snapshot in the partition's memory. A restore commits the backup's records to etcd.
+"""
 
 from __future__ import annotations
 
@@ -86,7 +89,10 @@ class RestoreStatus:
 
 
 class Backups:
-    """Runs full and single-object backups and restores, one full backup or restore at a time. Thread-safe."""
+    """Backs up and restores the whole pool or a single object. Thread-safe.
+
+    Only one full backup or full restore runs at a time.
+    """
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
@@ -96,7 +102,9 @@ class Backups:
     # -- backing up ----------------------------------------------------------------------
 
     def start(self, call: Call, backup_id: str) -> StartedBackup:
-        """Take a snapshot of all keys and roles. A retry with the same id returns the same snapshot.
+        """Start a full backup by taking a snapshot of all keys and roles.
+
+        A retry with the same ``backup_id`` continues to use that snapshot.
 
         Raises:
             RestoreState: Another backup or a restore is in progress.
@@ -200,7 +208,9 @@ class Backups:
         )
 
     def start_restore(self, call: Call, manifest: bytes, request_key: bytes) -> RestoreStatus:
-        """Start a full restore, which puts the pool in restore mode. A retry returns the same restore.
+        """Start a full restore, and put the pool in restore mode.
+
+        If the request is a retry, return the restore that the original request started.
 
         Args:
             call: The request context.
@@ -221,7 +231,9 @@ class Backups:
         return self._status_of(call, access, restore_id)
 
     def stage(self, call: Call, restore_id: str, index: int, content: bytes) -> RestoreStatus:
-        """Decrypt one part of the backup and store its records until the restore is committed. Idempotent.
+        """Decrypt one part of a backup and stage its records. Idempotent.
+
+        Staged records are stored, but they take effect only after the restore is committed.
 
         Raises:
             RestoreState: No restore with this id is in the staging phase.
@@ -241,7 +253,10 @@ class Backups:
         stored = contents.parse_part(serving.keyring(), bundle.open_part(manifest, index, content))
         has_lmks = any(isinstance(record, PaymentRecord) for entry in stored for record in entry.records)
         if has_lmks and serving.replica.record_level() < record_levels.PAYMENT:
-            raise VersionsDiffer("a partition runs a version that cannot restore LMKs: upgrade it first")
+            raise VersionsDiffer(
+                "a partition runs a version that cannot restore the Payment HSM's local master keys: "
+                "upgrade it first"
+            )
         batches = contents.into_batches(stored)
         for number, batch in enumerate(batches, start=1):
             command = StageRecords(restore_id, index, batch, last=number == len(batches))
@@ -329,11 +344,13 @@ class Backups:
         return serving.replica.respond(decision, sealed, call.deadline, conflict_message)
 
     def open_key_backup(self, backup: bytes, vault: str) -> RestoreKey:
-        """Return the command that restores a single object's backup.
+        """Decrypt the backup of a single object, and return the command that restores it.
 
         If the object came from a vault and ``vault`` is given, the command restores it into ``vault``.
-        Otherwise it restores the object to where it came from. Objects cannot move between the Managed HSM
-        and a vault, so the caller must check that the command's destination is the requested one.
+        Otherwise the command restores the object to its original location.
+
+        An object cannot move between the Managed HSM and a vault. The command's destination can therefore
+        differ from the requested one, and the caller must check it.
 
         Raises:
             BackupRefused: The backup is invalid, empty or cannot be decrypted by this pool.
@@ -359,13 +376,15 @@ class Backups:
         *,
         accept_existing: bool = False,
     ) -> A | list[str]:
-        """Restore one key from a part of a full backup.
+        """Restore one key from one part of a full backup.
+
+        If ``accept_existing`` is true and the key already exists with all the versions in the backup, the
+        request succeeds and leaves the key unchanged.
 
         Returns:
-            The API response if the key was restored. If the part has no key with exactly this name, returns
-            the ids of the part's keys whose names differ only in case, so that the client can choose among
-            the matches from all parts. With ``accept_existing``, a key that already has all the backup's
-            versions is left unchanged.
+            The API response, if this part contains a key with exactly the requested name. Otherwise, the ids
+            of this part's keys whose names differ from it only in letter case. The client collects these ids
+            from all parts and then chooses the key to restore.
 
         Raises:
             BackupRefused: The backup cannot be restored here.
@@ -434,7 +453,7 @@ def _part(data: bytes) -> bytes:
 
 
 def all_keys(state: State) -> list[StoredKey]:
-    """Return every Managed HSM key and vault object, each with all its stored versions."""
+    """Return all keys of the Managed HSM and all objects in vaults, each with its stored versions."""
     return [_stored(state, object_id) for object_id in state.object_ids(state.key_count())]
 
 

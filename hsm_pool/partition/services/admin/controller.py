@@ -1,7 +1,7 @@
-"""The commands that the fabric controller may send. The controller is untrusted.
+"""The commands that the fabric controller may send to a partition.
 
-Because the controller is untrusted, the partition validates each command itself (guarantee G5, blind
-controller).
+The controller is not trusted, so the partition validates each command itself. This prevents the controller
+from taking the pool out of service or installing unsigned firmware (guarantee G5).
 """
 
 from __future__ import annotations
@@ -70,7 +70,8 @@ class Commands:
     Args:
         partition: The partition that the commands apply to.
         counter: Rejects repeated and expired commands.
-        announce_drain: Tells clients about a committed drain; the partition serves until it returns.
+        announce_drain: Called after a drain is committed, to tell clients that the partition is going out of
+            service. The partition keeps serving until this function returns.
     """
 
     def __init__(
@@ -107,8 +108,9 @@ class Commands:
     def drain(self, call: Call, stamp: Stamp) -> None:
         """Take the partition out of service.
 
-        Clients are told only after the pool has accepted the drain. Otherwise the untrusted fabric controller
-        could make all partitions report NOT_SERVING at once, by sending drains that the pool rejects.
+        Clients are told about the drain only after the pool has accepted it. If they were told earlier, the
+        untrusted fabric controller could send a drain to every partition, and all partitions would report
+        NOT_SERVING at once, even though the pool rejects those drains.
         """
         with self._accepted("Drain", stamp) as serving:
             if not serving.replica.drained:

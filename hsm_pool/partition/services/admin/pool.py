@@ -97,7 +97,7 @@ class PoolStatus:
         return nobody and self._partition.settings.index == 0
 
     def is_ready(self) -> bool:
-        """Return whether this partition serves keys, and ``mhsm up`` has finished starting the pool."""
+        """Return whether this partition is serving and ``mhsm up`` has finished starting the pool."""
         own_directory = Path(self._partition.settings.data_directory)  # POOL/nodes/N/partition
         pool_directory = own_directory.parent.parent.parent
         serving = self._partition.status.state is PartitionState.SERVING
@@ -106,8 +106,8 @@ class PoolStatus:
     def status(self) -> PartitionStatus:
         """Return the partition's current status.
 
-        An idle pool stops renewing its read leases. This call makes it resume, so that the status shows a
-        valid lease.
+        An idle pool stops renewing the leases that allow its partitions to serve reads. This call restarts
+        the renewals, so that the status shows a valid lease.
         """
         partition, audit = self._partition, self._partition.audit
         store = partition.store.nearest_status()

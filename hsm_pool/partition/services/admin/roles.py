@@ -220,8 +220,9 @@ class Roles:
         Args:
             call: The request context.
             scope: The scope at which the caller needs permission to read role assignments.
-            wanted: Selects the assignments.
-            after: Where the page begins. It stays valid if assignments are deleted between pages.
+            wanted: Returns whether to include an assignment.
+            after: The token from the previous page, or "" for the first page. A token stays valid even if
+                assignments are deleted between pages.
         """
 
         def decide(state: State) -> Page[VaultAssignment]:
@@ -260,7 +261,8 @@ def _position(assignment: RoleAssignment) -> str:
 def _listed_at(state: State, assigned: str, listed: str) -> bool:
     """Return whether an assignment at scope ``assigned`` appears in the list for scope ``listed``.
 
-    As in Azure, all pool-wide scopes share one list, which omits assignments on individual keys.
+    As in Azure, listing any scope that covers the whole pool returns the assignments at all such scopes. It
+    does not return assignments on individual keys.
     """
     if listed == _ALL_SCOPES or (roles.is_whole_pool(assigned) and roles.is_whole_pool(listed)):
         return True
@@ -268,7 +270,11 @@ def _listed_at(state: State, assigned: str, listed: str) -> bool:
 
 
 def _page(found: list[T], positions: list[str], size: int, after: str) -> Page[T]:
-    """Return the page that follows ``after``, the last position of the previous page."""
+    """Return the next page of up to ``size`` items from ``found``.
+
+    ``positions`` holds a page token for each item. The page starts after the item whose token is ``after``,
+    or at the first item if ``after`` is empty.
+    """
     start = 0
     if after:
         start = next((i + 1 for i, position in enumerate(positions) if position == after), -1)

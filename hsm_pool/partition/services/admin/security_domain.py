@@ -21,7 +21,10 @@ from security_domain.submission import SUBMISSION_BYTES_MAX
 
 @dataclass(frozen=True, slots=True)
 class Downloaded:
-    """A security domain file in the format that Azure's clients save, and its generation."""
+    """A security domain file in the format that Azure's clients save.
+
+    ``generation`` is the domain's version number, which increases each time the domain is replaced.
+    """
 
     azure_file: bytes
     generation: int
@@ -46,7 +49,7 @@ class SecurityDomain:
         )
 
     def rotate_shares(self, certificates: Iterable[bytes], required: int) -> Ceremony:
-        """Start splitting the security domain's secret into shares for new officers.
+        """Start a ceremony that splits the security domain's secret among a new set of officers.
 
         See :meth:`Ceremonies.rotate_shares`.
         """
@@ -107,11 +110,11 @@ class SecurityDomain:
         return found if found and found.purpose is Purpose.RECOVERY and found.transfer_key else None
 
     def is_restored(self) -> bool:
-        """Return whether the partition has the pool's keys.
+        """Return True if the partition has the pool's keys, or False if it is still obtaining them.
 
         Raises:
-            CeremonyState: The partition has no keys, and is not obtaining them from a security domain upload,
-                at startup or from another partition.
+            CeremonyState: The partition has no keys and is not obtaining any: it is not starting up, not
+                fetching them from another partition, and not accepting a security domain upload.
         """
         state = self._partition.state
         if state in {PartitionState.SERVING, PartitionState.DRAINED}:

@@ -1,1 +1,4 @@
-"""State for the Azure compatibility rules: recorded violations, throttling budgets and pending operations."""
+"""State that is needed to check requests against Azure's behavior (the compatibility rules).
+
+It consists of recorded rule violations, throttling counters and simulated pending operations.
+"""

@@ -1,7 +1,8 @@
 """Holds a partition's state for the Azure compatibility rules, and shares it with the other partitions.
 
-A finding records a request that violated one of these rules. A transition marks an object on which Azure
-would still be working, for example right after its deletion.
+A compatibility rule describes a case in which Azure is stricter than this pool. A "finding" records a request
+that violated such a rule. A "transition" marks an object on which Azure would still be running an operation,
+for example a deletion that was just requested.
 """
 
 from __future__ import annotations
@@ -97,14 +98,15 @@ class Compatibility:
         return Report(findings.merged(found), missing, sum(response.discarded for response in responses))
 
     def clear_findings(self, call: Call) -> Sequence[int]:
-        """Remove the findings of all partitions. Return the partitions that did not respond."""
+        """Clear the recorded rule violations on all partitions. Return the partitions that did not reply."""
         self.authorize(call)
         return self._forget(peer_pb2.ForgetFindingsRequest(), call.deadline)
 
     def reset(self, deadline: Deadline) -> Sequence[int]:
-        """Clear the findings, throttling budgets and transitions on all partitions, without checking roles.
+        """Clear the recorded rule violations, throttling counters and simulated pending operations.
 
-        Return the indexes of the partitions that did not respond.
+        This applies to all partitions, and does not check the caller's roles. Return the indexes of the
+        partitions that did not respond.
         """
         return self._forget(peer_pb2.ForgetFindingsRequest(budgets_and_transitions=True), deadline)
 
@@ -154,7 +156,10 @@ class Compatibility:
         return peer_pb2.GetFindingsResponse(findings=found, discarded=self._findings.discarded)
 
     def forget_own(self, request: peer_pb2.ForgetFindingsRequest) -> None:
-        """Clear this partition's findings and, if requested, its throttling budgets and transitions."""
+        """Clear the rule violations that this partition has recorded.
+
+        If the request asks for it, also clear the throttling counters and simulated pending operations.
+        """
         self._findings.clear()
         if request.budgets_and_transitions:
             self.budgets.clear()
@@ -186,11 +191,11 @@ class Compatibility:
         self._partition.serving().replica.read(partial(roles.check, access=access), call.deadline)
 
     def now_ms(self) -> int:
-        """Return the time in Unix milliseconds on the clock that timestamps and expires objects."""
+        """Return the current time in Unix milliseconds, as used for the timestamps and expiry of objects."""
         return self._partition.serving().now_ms()
 
     def stored_vault(self, name: str) -> VaultRecord | None:
-        """Return a vault from the latest snapshot, without checking roles or the lease."""
+        """Return a vault from this partition's latest snapshot, which may be stale. Roles are not checked."""
         record = self._state().get(vault_name(name))
         return record if isinstance(record, VaultRecord) else None
 

@@ -57,10 +57,11 @@ class FindingLog:
                 self.discarded += 1
 
     def since(self, since_ms: int) -> list[Finding]:
-        """Return the findings for requests at or after a time.
+        """Return the rule violations that were recorded at or after ``since_ms``.
 
-        If a finding also occurred before that time, its count is capped at FINDING_TIMES_MAX, because only
-        that many timestamps are stored.
+        Each result counts the requests that violated a rule in the same way. If the first of them is older
+        than ``since_ms``, the count is computed from the stored timestamps. Only the last FINDING_TIMES_MAX
+        timestamps are stored, so such a count never exceeds that number.
         """
         found = []
         with self._lock:
@@ -75,14 +76,14 @@ class FindingLog:
         return found
 
     def clear(self) -> None:
-        """Remove all findings."""
+        """Remove all recorded rule violations."""
         with self._lock:
             self._by_rule.clear()
             self.discarded = 0
 
 
 def merged(findings: Iterable[Finding]) -> list[Finding]:
-    """Combine the findings of several partitions, and sort them by rule, vault and message."""
+    """Combine the rule violations of several partitions, and sort them by rule, vault and message."""
     combined: dict[tuple[str, str, str], Finding] = {}
     for finding in findings:
         key = finding.rule, finding.vault, finding.message

@@ -1,8 +1,8 @@
-"""Deletions, recoveries, purges and certificate requests that Azure would still be working on.
+"""Simulates the time that Azure takes to delete, recover or purge an object, or to issue a certificate.
 
-The pool completes these operations immediately. A transition only records how long a client would have to
-wait for the operation on Azure. Transitions are held in memory, and they end in real time, so the test clock
-does not affect them.
+The pool completes these operations immediately. A "transition" only records how long a client would have to
+wait for the operation on Azure. Transitions are held in memory. They expire in real time, so advancing the
+test clock does not end them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Phase(Enum):
 
 
 class Transition(NamedTuple):
-    """An operation in progress until ``ends_ms``, in Unix milliseconds."""
+    """An operation that Azure would still be running on an object until ``ends_ms`` (Unix milliseconds)."""
 
     phase: Phase
     ends_ms: int
@@ -68,7 +68,7 @@ class Transitions:
         return found.phase if found and found.ends_ms > now_ms else None
 
     def clear(self) -> None:
-        """End all transitions."""
+        """Forget the pending operations of all objects."""
         with self._lock:
             self._entries.clear()
             self.last_end_ms = 0

@@ -39,7 +39,10 @@ I_co = TypeVar("I_co", covariant=True)
 
 
 class Batch(Protocol[I_co]):
-    """A batch whose items are converted lazily. Only its length is read until the request is validated."""
+    """The items of a batch request, which are converted from the API's format only when they are iterated.
+
+    Until the request has been validated, only the number of items is read.
+    """
 
     def __len__(self) -> int:
         """Return the number of items."""

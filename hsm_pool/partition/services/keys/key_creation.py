@@ -191,7 +191,10 @@ class KeyCreation:
 
     @contextmanager
     def _generation_slot(self, call: Call, key_type: KeyType) -> Iterator[None]:
-        """Hold a slot in the RSA key generation queue. Other key types are fast and need no slot."""
+        """Limit how many RSA keys are generated at once, by waiting in a queue before the block runs.
+
+        Keys of other types are fast to generate, so they do not wait.
+        """
         if key_type is not KeyType.RSA:
             yield
             return
@@ -204,9 +207,12 @@ def commit(
 ) -> A:
     """Encrypt the key material for storage, commit the new version and return the response.
 
-    The material is bound to the key's stored name, which may differ in case from the requested name. If
-    another request creates the key concurrently, the commit conflicts and the material is encrypted again.
-    ``produce`` may be slow. It runs at most once, and only for an authorized request that is not a retry.
+    The encryption binds the material to the key's stored name, which may differ in letter case from the
+    requested name. If another request concurrently creates the key under a different spelling, the commit
+    fails with a conflict. The material is then encrypted again for the stored name.
+
+    ``produce`` supplies the material and may be slow. It is called at most once, and only if the request is
+    authorized and is not a retry.
     """
     version_id = os.urandom(16).hex()
     content: Content | None = None

@@ -1,7 +1,7 @@
 """Secure key release: exports a key, encrypted to an environment that meets its release policy.
 
-The key never leaves in plaintext (guarantee G3, key secrecy), and is released only if it and the caller's
-roles are still current (guarantee G2, linearizability).
+The key never leaves the pool in plaintext (guarantee G3). It is released only if neither the key nor the
+caller's roles changed during the request (guarantee G2, linearizability).
 """
 
 from __future__ import annotations

@@ -87,7 +87,7 @@ class Keys:
     def list_versions(
         self, call: Call, key: KeyReference, size: int, after: str, *, by_id: bool = False
     ) -> Page[VersionReply]:
-        """Return a page of the versions of a key, oldest first unless ``by_id`` sorts them by id.
+        """Return a page of a key's versions, sorted by id if ``by_id`` is true and otherwise oldest first.
 
         Raises:
             InvalidField: The page token is invalid.
@@ -159,14 +159,14 @@ class Keys:
         return self._partition.serving().replica.read(decision, call.deadline).value
 
     def attestation(self, call: Call, key: KeyReference) -> tuple[VersionReply, KeyAttestation]:
-        """Return a key version and its attestation, which proves that it is held in an HSM.
+        """Return a key version and an attestation that proves that the key is held in an HSM.
 
-        The attested properties never change, so there is no need to check after signing them that this
-        partition's state is still current.
+        The attested properties of a key version never change. Unlike other operations, this one therefore
+        does not check again, after signing, that this partition's state is still current.
 
         Raises:
             KeyNotFound: The key or version does not exist.
-            OperationNotPermitted: An external key manager has its material.
+            OperationNotPermitted: The key's material is in an external key manager.
         """
         found = self.get(call, key)
         external_keys.check_stored_in_pool(found.version, "attest")
@@ -310,7 +310,7 @@ class Keys:
 
 
 def _position(after: str) -> str:
-    """Validate a page position, which is the last key id or version id of the previous page."""
+    """Validate and return a page token, which is the last key id or version id of the previous page."""
     if not after:
         return ""
     try:

@@ -25,7 +25,10 @@ class ReleaseFormat:
 
 
 def encrypted_key(algorithm: str, target: Target, material: SecretBytes) -> str:
-    """Encrypt a key to an attested environment. The ``key_hsm`` result has the BYOK transfer blob format."""
+    """Encrypt key material to the public key of an attested environment.
+
+    Return the value of the response's ``key_hsm`` field, which has the format of a BYOK key transfer blob.
+    """
     wrapped = key_transport.wrap(algorithm, target.public_key, material)
     header = {"alg": "dir", "enc": algorithm, "kid": target.key_id}
     return encode(

@@ -1,7 +1,7 @@
 """Secure wrap: generates a wrapped key that can be unwrapped only for an attested environment.
 
-The key never leaves in plaintext (guarantee G3, key secrecy), and a result is returned only if the wrapping
-key and the caller's roles are still current (guarantee G2, linearizability).
+The generated key never leaves the pool in plaintext (guarantee G3). A result is returned only if neither the
+wrapping key nor the caller's roles changed during the request (guarantee G2, linearizability).
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""The Payment HSM's operations: host commands, and the ceremonies that manage its LMKs."""
+"""The Payment HSM's host commands, and the ceremonies that manage its local master keys (LMKs)."""

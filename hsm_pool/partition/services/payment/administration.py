@@ -23,13 +23,17 @@ from security_domain import container
 
 
 class PaymentAdministration:
-    """Reads the status and runs ceremonies. Thread-safe."""
+    """Reports the Payment HSM's status and runs its key management ceremonies. Thread-safe."""
 
     def __init__(self, partition: Partition, fraud: FraudDetector) -> None:
         self._partition, self._fraud = partition, fraud
 
     def status(self, call: Call) -> GetPaymentStatusResponse:
-        """Return the LMKs, the authorized activities and the recent ceremonies."""
+        """Return the Payment HSM's status.
+
+        It lists the local master keys (LMKs), the activities that officers have authorized, and the recent
+        ceremonies.
+        """
         serving = self._partition.serving()
         record = serving.replica.read(roles.permitted(call.access(), stored.record_in), call.deadline).value
         state = _open(serving, record)
@@ -51,7 +55,8 @@ class PaymentAdministration:
             ceremony = state.begin(request_id, proposal, proposer, pool_id)
             if ceremony.required > len(officers):
                 raise InvalidField(
-                    f"components must be at most the security domain's {len(officers)} officers",
+                    "the number of components must not exceed the number of security domain officers, "
+                    f"which is {len(officers)}",
                     field="components",
                 )
             return ceremony

@@ -1,4 +1,4 @@
-"""Runs a host command against the current LMKs, and fills in its audit record."""
+"""Runs a Payment HSM host command with the current local master keys (LMKs), and audits it."""
 
 from __future__ import annotations
 
@@ -43,9 +43,10 @@ class HostCommands:
         """A cache of the record that was last used and its decrypted content. Any thread may replace it."""
 
     def run(self, call: Call, message: str) -> str:
-        """Run a payShield host command and return its response. Both exclude the message header.
+        """Run a payShield host command and return its response.
 
-        A rejected command also returns a response, and is marked as failed in the audit record.
+        Neither ``message`` nor the response includes the payShield message header. If the command is
+        rejected, this method still returns a response, and the audit record marks the command as failed.
 
         Raises:
             MHSMError: The caller has no role, or the partition cannot serve requests.

@@ -1,4 +1,4 @@
-"""Reads the Payment HSM's record."""
+"""Reads the stored record that holds the Payment HSM's state."""
 
 from __future__ import annotations
 
@@ -16,10 +16,12 @@ def record_in(view: View) -> PaymentRecord | None:
 
 
 def open_record(keys: PoolKeys, record: PaymentRecord | None) -> tuple[StoredLmks, StoredActivity]:
-    """Decrypt the Payment HSM's record, and return its LMKs and its ceremonies and authorizations.
+    """Decrypt the Payment HSM's record and return its two parts.
+
+    The first part holds the local master keys (LMKs). The second holds the ceremonies and authorizations.
 
     Raises:
-        Tampered: It was not sealed by this pool.
+        Tampered: The record was not encrypted by this pool.
     """
     if record is None:
         return StoredLmks(), StoredActivity()

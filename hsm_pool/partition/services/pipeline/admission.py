@@ -56,9 +56,9 @@ def _wait_seconds_max(load: Load, in_stream: bool) -> float:
 
 
 class QueueSlot:
-    """Permission for one call to run, held for the duration of a ``with`` block.
+    """Permission for one call to run under the partition's concurrency limit, held during a ``with`` block.
 
-    While the call is blocked, it can lend the slot to another call.
+    While the call is blocked, it can give up this permission temporarily so that another call can run.
     """
 
     __slots__ = ("_deadline", "_in_stream", "_load", "_principal", "_queue", "_queues", "_ticket")
@@ -73,10 +73,13 @@ class QueueSlot:
         self._in_stream = in_stream
 
     def __enter__(self) -> Deadline:
-        """Wait for a slot, and return the call's deadline with the slot attached.
+        """Wait until the concurrency limit allows the call to run.
+
+        Return the call's deadline, which now carries a reference to this object so that the call can
+        :meth:`pause` while it is blocked.
 
         Raises:
-            Overloaded: No slot became free in time. The error includes a retry delay.
+            Overloaded: The call could not start in time. The error includes a retry delay.
         """
         self._queue, self._ticket, event = self._queues.arrive(self._principal, self._load, self._in_stream)
         deadline = self._deadline
@@ -97,15 +100,15 @@ class QueueSlot:
         return Deadline(deadline.at, self, deadline.inline)
 
     def __exit__(self, *_: object) -> None:
-        """Release the slot."""
+        """Stop counting this call against the concurrency limit."""
         self._queues.leave(self._queue, self._ticket)
 
     def pause(self) -> None:
-        """Lend the slot to another call while this one is blocked."""
+        """Stop counting this call against the concurrency limit while it is blocked, so another can run."""
         self._queues.pause(self._queue, self._ticket)
 
     def resume(self) -> None:
-        """Take the slot back after :meth:`pause`."""
+        """Count this call against the concurrency limit again after :meth:`pause`."""
         self._queues.resume(self._queue, self._ticket)
 
 
@@ -140,12 +143,12 @@ class CallQueues:
         raise self.overloaded(queue)
 
     def slot(self, principal: str, load: Load, deadline: Deadline, *, in_stream: bool = False) -> QueueSlot:
-        """Return a context manager that holds a slot while the call runs.
+        """Return a context manager that waits until the concurrency limit allows a call to run.
 
         Args:
             principal: The caller's identity.
             load: The kind of work that the call does, which selects its queue.
-            deadline: Limits the wait for a slot, as does the queue's own maximum wait.
+            deadline: When to stop waiting. The queue also has its own maximum waiting time.
             in_stream: Whether this is a stream message, which is exempt from the queue's length limit.
         """
         return QueueSlot(self, principal, load, deadline, in_stream=in_stream)
@@ -153,7 +156,11 @@ class CallQueues:
     def arrive(
         self, principal: str, load: Load, in_stream: bool
     ) -> tuple[FairQueue, Ticket, threading.Event | None]:
-        """Enqueue a call. Return its queue, its ticket and, if it must wait, the event to wait on."""
+        """Add a call to the admission queue for its kind of work.
+
+        Return the queue, the ticket that represents the call in it, and an event to wait on. The event is
+        None if the call does not have to wait.
+        """
         queue = self._queues[load]
         with self._lock:
             ticket, changed = queue.arrive(principal, boot_time(), in_stream=in_stream)
@@ -165,32 +172,39 @@ class CallQueues:
         return queue, ticket, event
 
     def begin_inline(self, principal: str, load: Load) -> None:
-        """Admit a non-blocking call that runs inline, on a thread that handles one call at a time.
+        """Check that the concurrency limit allows a non-blocking call to run at once, without queuing.
+
+        Such a call runs directly on the thread that received it, which handles one call at a time.
 
         Raises:
-            WouldBlock: No slot is free immediately.
+            WouldBlock: The call would have to wait.
         """
         if not self._queues[load].has_room(principal):
             raise WouldBlock
 
     def end_inline(self, principal: str, load: Load, seconds: float) -> None:
-        """Add the duration of a call admitted by :meth:`begin_inline` to the principal's fair-share usage."""
+        """Record how long a call ran after :meth:`begin_inline` allowed it.
+
+        The time counts toward the caller's usage, which the queue uses to schedule callers fairly.
+        """
         with self._lock:
             self._queues[load].charge(principal, seconds)
 
     def pause(self, queue: FairQueue, ticket: Ticket) -> None:
-        """Lend a blocked call's slot to another call."""
+        """Stop counting a blocked call against the concurrency limit, so that another call can run."""
         with self._lock:
             self._wake(queue.pause(ticket, boot_time()))
 
     def resume(self, queue: FairQueue, ticket: Ticket) -> None:
-        """Give a call its concurrency slot back after :meth:`pause`."""
+        """Count a call against the concurrency limit again after :meth:`pause`."""
         with self._lock:
             queue.resume(ticket, boot_time())
 
     @contextmanager
     def stream(self, principal: str, load: Load = Load.OPERATION) -> Iterator[None]:
-        """Hold a stream slot. Streams are limited because each occupies a thread until its client closes it.
+        """Count a stream against the limit on open streams for the duration of the ``with`` block.
+
+        Streams are limited because each one occupies a thread until its client closes it.
 
         Args:
             principal: The caller's identity.
@@ -222,7 +236,7 @@ class CallQueues:
         return sum(streams.running for streams in self._streams.values())
 
     def leave(self, queue: FairQueue, ticket: Ticket) -> None:
-        """Remove a call from its queue, and wake the calls that start as a result."""
+        """Remove a call from its queue, and wake any waiting calls that can now run."""
         with self._lock:
             self._waiting.pop(ticket, None)
             self._wake(queue.leave(ticket, boot_time()))

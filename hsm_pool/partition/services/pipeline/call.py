@@ -72,7 +72,7 @@ class Call:
         return Access(self.caller.principals, action, scope, self.record.address, listing)
 
     def requester(self) -> Requester:
-        """Return the pool-wide RBAC permission that this call needs, paired with its audit record."""
+        """Return the RBAC permission that this call needs on the whole pool, and the call's audit record."""
         return Requester(self.access(), self.record)
 
     def access_to_key(self, key: KeyReference, operation: KeyOperation | None = None) -> Access:

@@ -26,7 +26,7 @@ audit record, if there is one.
 
 
 class ErrorTranslator:
-    """Converts exceptions to typed errors, including the exceptions that make the partition stop serving."""
+    """Converts exceptions to MHSMErrors. If one indicates tampering, the partition also stops serving."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition

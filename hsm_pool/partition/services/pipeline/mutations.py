@@ -33,9 +33,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Request(Generic[A]):
-    """A write request's identity, and the functions that build and serialize its response.
+    """The data that identifies retries of a write request, and the functions that build its response.
 
-    The first response is stored with the request id, in the format of the API that sent it.
+    The response is stored under the request id, so that a retry gets the same response. It is stored in the
+    format of the API that received the request.
     """
 
     key: Callable[[], bytes | None]
@@ -79,7 +80,7 @@ def stored_response(serving: Serving, call: Call, access: Access, request: Reque
 def require_vault_support(serving: Serving, what: str) -> None:
     """Check that all partitions run a version that supports vaults and external keys.
 
-    An older version would stop when it read such a record from the shared store.
+    A partition with an older version would stop if it read a vault or external key record from etcd.
 
     Raises:
         VersionsDiffer: A partition runs an older version.
@@ -91,8 +92,9 @@ def require_vault_support(serving: Serving, what: str) -> None:
 def stores_client_details(serving: Serving) -> bool:
     """Return whether all partitions are new enough to store request fields that are purely informational.
 
-    These fields, such as the original order of access policies, are only echoed back to clients. During a
-    rolling upgrade a request succeeds without storing them, as it does on the older partitions.
+    These fields, such as the original order of access policies, have no effect and are only returned to
+    clients. Older versions accept such fields but do not store them. During a rolling upgrade, newer
+    partitions do the same.
     """
     return serving.replica.record_level() >= record_levels.CLIENT_DETAILS
 
@@ -111,9 +113,10 @@ def transact(
     prepare: Callable[[T], Command],
     request: Request[A],
 ) -> A:
-    """Commit a command that is built from stored records, and return the API response.
+    """Read stored records, build a command from them and commit it. Return the API response.
 
-    Each attempt authorizes the caller and looks for a stored response before it calls ``read``. See
+    If the records change before the commit, all steps are repeated. Each time, before ``read`` is called, the
+    caller is authorized and the request is checked for being a retry that already has a stored response. See
     :func:`hsm_pool.partition.store.transactions.transact` for the callbacks and errors.
     """
     write = _Write(serving, call, access, request)
@@ -167,7 +170,10 @@ class _Write(Generic[A]):
         return self.request.replay(self.call.record, stored)
 
     def _encode(self, reply: Reply) -> bytes:
-        """Build the response to store. The committer thread calls this again if it retries the command."""
+        """Build and serialize the API response, so that it can be stored for retries.
+
+        This is called again each time the command is re-evaluated after a write conflict.
+        """
         _note(self.call.record, reply)
         response = self.request.render(reply)
         self._rendered = self.request.encode(response), response

@@ -25,7 +25,10 @@ def active_version(call: Call, view: View, key: KeyReference) -> ObjectVersion:
 
 
 def version_reply(view: View, version: ObjectVersion) -> VersionReply:
-    """Return a version with its soft-delete settings and whether a certificate manages it."""
+    """Wrap an object version in a reply that adds its soft-delete settings.
+
+    The reply also says whether the object belongs to a certificate.
+    """
     object_id = version.object_id
     return VersionReply(
         version, vaults.retention_of(view, object_id.vault), lifecycle.managed(view, object_id)

@@ -1,8 +1,8 @@
 """The operations table: for each method, its allowed callers, required permissions and audit name.
 
-Access is denied by default: a method without a row cannot be called. Rows are named after gRPC methods. Other
-APIs refer to the row of the operation that they offer, and share its permissions, admission queue and name in
-the audit log.
+Access is denied by default: a method that is not in the table cannot be called. The entries are named after
+gRPC methods. The other APIs, such as REST, map each of their operations to one of these entries, so an
+operation has the same permissions, admission queue and audit log name in every API.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ class Kind(StrEnum):
 
 
 class Load(StrEnum):
-    """The kind of work that a call mainly does. Each has its own admission queue and metric label value."""
+    """The kind of work that a call mainly does. Each kind has its own admission queue and metrics."""
 
     CONTROL = "control"
     """Health, status, evidence and ceremonies."""
@@ -42,7 +42,7 @@ class Load(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """The authorization, load and audit settings of one method: a row of the operations table."""
+    """One method's entry in the operations table: who may call it, how it is queued and how it is audited."""
 
     method: str
     """The full gRPC method name: /package.Service/Method."""

@@ -75,7 +75,10 @@ class UnreadBody(Protocol):
         """
 
     def read(self) -> None:
-        """Receive the body. The call holds no concurrency slot yet, so a slow client delays no other call."""
+        """Receive the request body.
+
+        The call does not count against the concurrency limit yet, so a slow client delays no other call.
+        """
 
 
 class MessageExecutor(Protocol):
@@ -96,7 +99,7 @@ class RequestFailed(Exception):
 
 
 class RequestPipeline:
-    """Authorizes, admits and audits requests. Thread-safe.
+    """Runs each request through authorization, admission control and auditing. Thread-safe.
 
     Args:
         partition: The partition's index, for audit records.
@@ -135,12 +138,13 @@ class RequestPipeline:
             request: The authenticated request.
             handler: Parses the request and runs the operation.
             body: The request's body, unless the API has already received it.
-            audit_batch: Collects the audit record of a successful request, to write many at once. The API
-                must then :meth:`flush` the batch before it sends the response.
+            audit_batch: If given, the audit record of a successful request is appended to this list instead
+                of being written at once. The API must then call :meth:`flush` before it sends the response.
 
         Raises:
             RequestFailed: Any step failed.
-            WouldBlock: An inline request would have to wait. It has had no effect and is not audited.
+            WouldBlock: The request runs on a thread that must not block, and would have to wait. It has had
+                no effect and is not audited.
         """
         rule = operations.OPERATIONS.get(request.method)
         record = self._new_record(request, rule)
@@ -159,7 +163,7 @@ class RequestPipeline:
 
     @contextmanager
     def open_stream(self, request: IncomingRequest) -> Iterator[MessageExecutor]:
-        """Admit a stream, and yield the function that runs each of its messages.
+        """Authorize a new stream, and yield a function that runs one message of the stream.
 
         Each message is queued and audited separately. The stream itself is audited only if it is rejected.
 
@@ -199,7 +203,7 @@ class RequestPipeline:
         return error if isinstance(error, RequestFailed) else self._fail(error, method, None)
 
     def reject(self, request: IncomingRequest, error: MHSMError) -> RequestFailed:
-        """Audit an error that ends an admitted stream, and return the failure to send."""
+        """Audit an error that ends an open stream, and return the failure to send to the client."""
         rule = operations.OPERATIONS.get(request.method)
         return self._fail(error, request.method, self._new_record(request, rule))
 
@@ -237,11 +241,13 @@ class RequestPipeline:
             return handler(call)
 
     def _run_inline(self, call: Call, handler: Callable[[Call], R], queues: CallQueues) -> R:
-        """Run a non-blocking call on the current thread. A concurrency slot must be free, but is not taken.
+        """Run a non-blocking call directly on the current thread, without queuing it.
 
-        An operation on a specific scope, such as a key, checks the caller's roles itself, so this method
-        normally skips that check. If the request is invalid, the roles are checked here, so that an
-        unauthorized caller does not see the validation error.
+        The concurrency limit must have room for the call, but the call is not counted against that limit.
+
+        An operation on a specific scope, such as a key, checks the caller's roles itself, so this method does
+        not check them first. If that operation rejects the request as invalid, this method checks the roles
+        afterwards, so that an unauthorized caller does not see the validation error.
         """
         principal, rule = call.identity.uri, call.rule
         queues.begin_inline(principal, rule.load)
@@ -260,7 +266,10 @@ class RequestPipeline:
     def _execute_message(
         self, stream: IncomingRequest, rule: Rule, deadline: Deadline, handler: Callable[[Call], R]
     ) -> R:
-        """Run a stream message. Its handler checks roles, as messages may need different permissions."""
+        """Queue, run and audit one message of a stream.
+
+        ``handler`` must check the caller's roles, because each message may need a different permission.
+        """
         record = self._new_record(stream, rule)
         try:
             self._audit_log.check()
@@ -302,13 +311,15 @@ class RequestPipeline:
 
 
 def _queue_deadline(deadline: Deadline) -> Deadline:
-    """Return the deadline for reading a request, waiting for a slot and checking roles."""
+    """Return the deadline for reading a request, waiting in the admission queue and checking roles."""
     return Deadline(min(deadline.at, boot_time() + limits.MUTATION_SECONDS_MAX), None, deadline.inline)
 
 
 def _operation_deadline(rule: Rule, deadline: Deadline, admitted: Deadline) -> Deadline:
-    """Return the earlier of the caller's ``deadline`` and the method's time limit, counted from now.
+    """Return the deadline for running an operation after it has left the admission queue.
 
-    The result refers to the same concurrency slot as ``admitted``.
+    This is the caller's ``deadline`` or the end of the method's time limit, whichever is earlier. The time
+    limit starts now. The call's permission to run under the concurrency limit is copied from ``admitted``,
+    the deadline that the queue returned.
     """
     return Deadline(min(deadline.at, boot_time() + rule.seconds_max), admitted.slot, deadline.inline)

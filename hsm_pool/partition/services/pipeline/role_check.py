@@ -69,7 +69,10 @@ class RoleCheck:
         serving.replica.read(decide, call.deadline, (rule.method, caller.principals, call.vault, address))
 
     def _check_without_state(self, caller: Caller, method: str) -> None:
-        """Until the partition has the pool's keys, allow only initial administrators to run ceremonies."""
+        """Authorize a call while the partition lacks the pool's keys, and so cannot read role assignments.
+
+        Only ceremony methods are allowed, and only for the initial administrators in the pool's settings.
+        """
         if not method.startswith(CEREMONY_SERVICE):
             raise self._partition.refusal()
         if not set(caller.principals) & set(self._partition.settings.initial_administrators):

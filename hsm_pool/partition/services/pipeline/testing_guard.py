@@ -8,10 +8,11 @@ from hsm_pool.partition.store import record_levels
 
 
 def require_testing_pool(partition: Partition) -> None:
-    """Check that the pool offers the test controls.
+    """Check that the pool was created with ``--testing``, which enables test controls such as reset.
 
-    The settings file alone cannot enable them: activation copies the setting into the pool record, which is
-    encrypted, authenticated by the hash chain, and has no command that changes this field.
+    Editing the settings file is not enough to enable them. When the pool is activated, the setting is copied
+    into the pool's record in etcd, and both copies must be true. That record is encrypted and protected
+    against tampering, and no command changes this field.
 
     Raises:
         NotTestingPool: The pool was not created with ``--testing``.

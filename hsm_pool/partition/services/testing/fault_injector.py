@@ -37,8 +37,8 @@ class FaultInjector:
     def inject(self, call: Call, resource: Callable[[], str]) -> None:
         """Delay or fail a call if a configured fault matches it. The API calls this before the operation.
 
-        The fault is stored in ``call.record.fault``. If it resets the connection after the commit, the API
-        must run the operation and then drop the response.
+        The injected fault is stored in ``call.record.fault``. Some faults simulate a connection reset after
+        the operation has committed. For those, the API must run the operation and then drop the response.
 
         Args:
             call: The call.
@@ -46,7 +46,8 @@ class FaultInjector:
 
         Raises:
             MHSMError: The injected error, or the fault's counter could not be committed.
-            WouldBlock: An inline call matches a fault. Nothing has been counted.
+            WouldBlock: A fault matches, but the call runs on a thread that must not block. The call has not
+                been counted against the fault.
         """
         serving = self._partition.holding_keys()
         listed = faults.stored(serving.replica.snapshot.state).faults if serving else ()
@@ -71,7 +72,10 @@ class FaultInjector:
 
 
 def _draw(serving: Serving, call: Call, command: DrawFault) -> Fault | None:
-    """Count the request against the matching faults, and return the fault to inject, or None."""
+    """Count a request against the configured faults that match it, in a committed transaction.
+
+    Return the fault to inject into this request, or None if the request should run normally.
+    """
     replies: list[Reply] = []
 
     def keep(reply: Reply) -> bytes:

@@ -100,7 +100,8 @@ def checked(fault: Fault) -> Fault:
         return replace(fault, operations=operations)
     if not fault_targets.OBJECT_OPERATIONS.issuperset(operations):
         raise InvalidField(
-            "vault applies only to operations on keys, secrets and certificates", field="vault"
+            "a fault can be limited to a vault only for operations on keys, secrets and certificates",
+            field="vault",
         )
     try:
         return replace(fault, operations=operations, vault=checked_name(fault.vault))

@@ -1,4 +1,4 @@
-"""Saves a testing pool's seed data as its baseline, and resets the pool to that baseline."""
+"""Resets a testing pool to its baseline, which is a saved copy of the data that was seeded into it."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Resets:
         self._partition = partition
 
     def set_baseline(self, call: Call, names: SeededNames, request: mutations.Request[Any]) -> None:
-        """Copy the current state of the named vaults, objects and role assignments into the baseline.
+        """Save the current state of the named vaults, objects and role assignments, for a reset to restore.
 
         Raises:
             InvalidField: A name is malformed, or a reset could not restore it.
@@ -90,11 +90,11 @@ class Resets:
             mutations.commit(serving, call, call.access(), SaveBaseline(batches[-1]), request)
 
     def reset(self, call: Call, request: mutations.Request[Any]) -> int:
-        """Return the pool to its baseline.
+        """Reset the pool to its saved baseline state.
 
         Returns:
-            0 if the reset is complete. If the time ran out, about how many objects the pool still has; the
-            same request then continues the reset.
+            0 if the reset is complete. If time ran out first, the approximate number of objects that are
+            still in the pool. The client then sends the same request again to continue the reset.
         """
         serving = self._partition.serving()
         if mutations.stored_response(serving, call, call.access(), request) is not None:
@@ -168,11 +168,14 @@ def _batches(items: Iterable[T], changes_for: Callable[[T], Changes]) -> Iterato
 
 
 def _commit_step(serving: Serving, call: Call, command: Command, request: mutations.Request[Any]) -> None:
-    """Commit an intermediate transaction of a request that needs several, and audit it under the caller.
+    """Commit one intermediate transaction of a request that needs several transactions.
+
+    The audit log attributes the transaction to the request's caller.
 
     Raises:
-        KeyChanged: A retry of the request has finished meanwhile. Its caller may be writing again, so this
-            attempt must change nothing more; its last commit only finds the stored response.
+        KeyChanged: A retry of the same request has already finished. The client may have written new data
+            since then, so this execution of the request must make no more changes. It should skip to its
+            final commit, which only returns the response that the retry stored.
     """
     key = request.key()
     operation = replace(call.record, details=_PARTIAL)
@@ -181,9 +184,10 @@ def _commit_step(serving: Serving, call: Call, command: Command, request: mutati
 
 
 def _finish_purges(serving: Serving, deadline: Deadline) -> None:
-    """Finish purging the vaults that clients wrote to during the reset.
+    """Finish purging any vaults that a reset could not remove completely.
 
-    If the deadline is reached first, a background job finishes the purges.
+    This happens if clients wrote to a vault during the reset. If the deadline is reached first, a background
+    job finishes the purges.
     """
     while deadline.remaining() > 1:
         purging = [vault for vault in vaults.all_vaults(serving.replica.snapshot.state) if vault.purging]

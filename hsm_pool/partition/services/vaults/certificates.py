@@ -60,7 +60,7 @@ _Operation = tuple[ObjectRecord, PendingCertificate, ObjectVersion]
 
 @dataclass(frozen=True, slots=True)
 class CertificateVersion:
-    """A certificate version with its decrypted chain, which is all that list responses need."""
+    """A certificate version with its decrypted chain, but without the policy. Used in list responses."""
 
     version: ObjectVersion
     retention: Retention
@@ -152,7 +152,10 @@ class Certificates:
         return FoundCertificate(found.version, found.retention, found.chain, found.request, reply.key)
 
     def open_version(self, reply: VersionReply | CertificateReply | DeletedKeyReply) -> CertificateVersion:
-        """Decrypt the version in ``reply``. It does not read the stored state, which may have changed."""
+        """Decrypt the certificate version in ``reply``.
+
+        The stored records are not read again, because they may have changed since ``reply`` was built.
+        """
         content = certificate_creation.content_of(self._partition.serving().keyring(), reply.version)
         return CertificateVersion(reply.version, reply.retention, tuple(content.chain), content.request)
 
@@ -178,7 +181,9 @@ class Certificates:
     def create(
         self, call: Call, certificate: KeyReference, options: CertificateOptions, request: Request[A]
     ) -> A:
-        """Create a certificate or a new version. With an external CA, it stays pending until merged.
+        """Create a certificate, or a new version of an existing certificate.
+
+        If the issuer is an external CA, the version stays pending until the signed certificate is merged.
 
         Raises:
             InvalidField: The policy is invalid or its issuer is unknown.
@@ -188,7 +193,10 @@ class Certificates:
         generated: dict[KeyProperties, KeyMaterial] = {}
 
         def generate(policy: CertificatePolicy) -> KeyMaterial:
-            """Generate a key. A retry after a write conflict reuses it: RSA generation can take seconds."""
+            """Generate the certificate's key, or reuse the one generated before a write conflict.
+
+            The key is reused because generating an RSA key can take seconds.
+            """
             if policy.key_props not in generated:
                 generator, seconds = self._partition.key_generator, max(0.1, call.deadline.remaining())
                 generated[policy.key_props] = certificate_creation.new_material(generator, policy, seconds)
@@ -327,7 +335,7 @@ class Certificates:
     def update_policy(
         self, call: Call, certificate: KeyReference, given: Mapping[str, Any], request: Request[A]
     ) -> A:
-        """Update the policy, which applies from the next version.
+        """Update a certificate's policy. The change applies to future versions of the certificate.
 
         Raises:
             InvalidField: The resulting policy is invalid.
@@ -440,7 +448,8 @@ def _store_command(
 ) -> StoreCertificate:
     """Build the command that stores a new certificate version, and check its validity period.
 
-    The version is encrypted under the existing certificate's name, whose case may differ from the request's.
+    If the certificate already exists, the encryption binds the new version to the stored name, which may
+    differ in letter case from the name in the request.
     """
     now_ms = serving.now_ms()
     versions = certificate_creation.versions(

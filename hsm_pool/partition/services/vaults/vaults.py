@@ -138,7 +138,7 @@ class Vaults:
         return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
 
     def list_vaults(self, call: Call, size: int, after: str, *, deleted: bool = False) -> Page[FoundVault]:
-        """Return a page of all vaults, or of all soft-deleted ones, by name."""
+        """Return a page of the active vaults, or the soft-deleted ones if ``deleted``, sorted by name."""
         size = values.page_size(size)
 
         def decide(state: State) -> Page[FoundVault]:
@@ -170,8 +170,9 @@ class Vaults:
     ) -> A:
         """Create, update or recover a vault in one transaction.
 
-        ``decide`` chooses the action from the stored vault, which may be soft-deleted or None. It is called
-        again if another request changes the vault.
+        ``decide`` receives the stored vault, which may be soft-deleted, or None if there is none. It returns
+        the action to take. If another request changes the vault before the commit, ``decide`` is called
+        again.
 
         Raises:
             MHSMError: ``decide`` raised it, or the command is rejected.
@@ -215,9 +216,10 @@ class Vaults:
         )
 
     def purge(self, call: Call, name: str, request: Request[A]) -> A:
-        """Destroy a soft-deleted vault and all it holds.
+        """Permanently delete a soft-deleted vault and its contents.
 
-        The purge is committed immediately. Records left at the call's deadline are deleted in the background.
+        The purge is committed immediately, and the vault's records are then deleted in steps. If any remain
+        when the call's deadline is near, a background job deletes them.
 
         Raises:
             MHSMError: The command is rejected.
@@ -326,7 +328,10 @@ def checked_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...]:
 
 
 def effective_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...]:
-    """Merge access policies into one per principal that has any permission, with lowercase permissions."""
+    """Merge access policies so that each principal has one, and convert the permissions to lowercase.
+
+    Storage permissions are dropped. A principal that is left without permissions gets no policy.
+    """
     found: dict[str, dict[str, None]] = {}
     for policy in given:
         for name in map(str.lower, policy.permissions):

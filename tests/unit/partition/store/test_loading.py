@@ -126,7 +126,7 @@ def test_slots_of_the_log_are_not_swapped_copied_or_emptied(history: StoreHistor
         swapped = {f"log_{first}": late, f"log_{second}": early}
         refused(history, tampered(history, **copied), None, "does not follow")
         refused(history, tampered(history, **swapped), None, "does not follow")
-        refused(history, tampered(history, **{f"log_{first}": None}), None, f"sequence {first} is missing")
+        refused(history, tampered(history, **{f"log_{first}": None}), None, f"transaction {first} is missing")
     refused(history, tampered(history, log_3=b"\xff"), None, "log entry")
 
 
@@ -157,7 +157,7 @@ def test_store_must_contain_the_applied_head(history: StoreHistory) -> None:
     """G6: covers a fork, a slot with another entry and an empty slot."""
     for sequence in range(1, 6):
         other = (sequence, b"x" * 32)
-        refused(history, history.store, other, f"does not contain the head of sequence {sequence} ")
+        refused(history, history.store, other, rf"does not contain the head .*transaction {sequence}\)")
         for value in (None, entry_of(history, 1 + sequence % 5)):
             values = tampered(history, **{f"log_{sequence}": value})
             refused(history, values, known_of(history, sequence), "does not contain the head")
@@ -172,7 +172,7 @@ def test_a_store_that_ends_before_the_applied_head_was_rolled_back(history: Stor
         log = {name: value for name, value in history.store.items() if name.startswith(chain.LOG_PREFIX)}
         read_table(history.new, shorter.store, None)
         for values in (shorter.store, {**shorter.store, **log}):
-            with pytest.raises(RolledBack, match=f"ends at sequence {sequence}, .* applied sequence 5"):
+            with pytest.raises(RolledBack, match=f"ends at transaction {sequence}, .* applied transaction 5"):
                 read_table(history.new, values, known_of(history, 5))
 
 
@@ -188,7 +188,7 @@ def test_without_a_known_head_the_newest_entries_are_checked(
         history,
         tampered(history, log_4=entry_of(history, 3)),
         None,
-        "slot of sequence 4 contains another entry",
+        "position for transaction 4 contains another entry",
     )
     refused(history, tampered(history, log_5=entry_of(history, 4)), None, "does not follow")
 
@@ -207,9 +207,11 @@ def test_partition_offline_for_longer_than_the_log_ring_can_load(
         loaded = read_table(history.new, other.store, known_of(other, sequence))
         assert list(loaded.recent) == [7, 8, 9]
         swapped = tampered(other, log_7=entry_of(other, 3))
-        refused(other, swapped, known_of(other, sequence), "slot of sequence 7 contains another entry")
+        refused(
+            other, swapped, known_of(other, sequence), "position for transaction 7 contains another entry"
+        )
     assert list(read_table(history.new, other.store, known_of(other, 6)).recent) == [7, 8, 9]
-    refused(other, other.store, (6, b"x" * 32), "does not contain the head of sequence 6 ")
+    refused(other, other.store, (6, b"x" * 32), r"does not contain the head .*transaction 6\)")
     assert [one for one, _ in audit_records(history.new, other.store, other.head, 0)] == [6, 7, 8, 9]
 
 
@@ -249,16 +251,16 @@ def test_records_must_match_the_newest_sequence(history: StoreHistory) -> None:
     old = history.transactions[1].puts[first]
     assert old != history.store[first]
     without = {name: value for name, value in history.store.items() if name != third}
-    refused(history, {**history.store, first: old}, None, "the records in the store do not match sequence 5")
-    refused(history, without, None, "the records in the store do not match sequence 5")
+    refused(history, {**history.store, first: old}, None, "do not match the hash chain at transaction 5")
+    refused(history, without, None, "do not match the hash chain at transaction 5")
     history.commit({object_name(oid("key-3")): None})
     gone = {name: value for name, value in history.store.items() if name != third}
     read_table(history.new, gone, None)
-    refused(history, history.store, None, "the records in the store do not match sequence 6")
+    refused(history, history.store, None, "do not match the hash chain at transaction 6")
     swapped = {**gone, first: history.store[second], second: history.store[first]}
     refused(history, swapped, None, "cannot be decrypted with its id")
     for name in ("record/", "record/zz", f"{first}00", first[:-2]):
-        refused(history, {**gone, name: gone[first]}, None, "not a valid opaque id")
+        refused(history, {**gone, name: gone[first]}, None, "not a valid record id")
 
 
 def test_a_record_that_was_sealed_under_another_records_id_is_refused(history: StoreHistory) -> None:
@@ -307,7 +309,7 @@ def test_the_chain_never_goes_back_to_an_old_epoch() -> None:
     values = {**history.store, **forge(history.old, history)}
     for known in (None, *(known_of(history, sequence) for sequence in (2, 3, 4))):
         assert read_table(slept, history.store, known).head.epoch == 2
-        with pytest.raises(Tampered, match="uses epoch 1, which epoch 2 has replaced"):
+        with pytest.raises(Tampered, match="epoch 2 has replaced epoch 1"):
             read_table(slept, values, known)
 
 
@@ -334,7 +336,7 @@ def test_head_entry_and_pool_record_are_of_one_epoch() -> None:
     head_differs = resigned(history.new, forge(history.old, branch), 2, lambda _: None)
     entry_differs = resigned(history.new, puts, 2, change)
     for puts in (pool_differs, head_differs, entry_differs):
-        with pytest.raises(Tampered, match="epoch of sequence 3 does not match the pool's active epoch"):
+        with pytest.raises(Tampered, match="transaction 3 does not use the pool's active key version"):
             read_table(copy_of(history.new, 1), {**branch.store, **puts}, None)
 
 
@@ -361,6 +363,8 @@ def test_audit_records_of_another_entry_are_refused(history: StoreHistory) -> No
     for sequence in range(1, 6):
         for value in (None, entry_of(history, 1 + sequence % 5)):
             values = tampered(history, **{f"log_{sequence}": value})
-            with pytest.raises(Tampered, match=f"sequence {sequence} does not match its digest in the chain"):
+            with pytest.raises(
+                Tampered, match=f"transaction {sequence} does not match its digest in the chain"
+            ):
                 audit_records(history.new, values, table.head, 0)
             assert audited(table, history.new, values, sequence) == list(range(sequence + 1, 6))

@@ -150,7 +150,7 @@ def test_a_record_sealed_under_an_old_epoch_is_refused(history: StoreHistory) ->
         entry.table_digest = table
 
     puts = resigned(history.new, {**puts, name: value}, 2, change)
-    with pytest.raises(Tampered, match="sealed under epoch 1, which is not valid at its position"):
+    with pytest.raises(Tampered, match="with key version 1, which is not valid at its position"):
         history.replica().apply(revision_of(puts))
 
 
@@ -173,7 +173,7 @@ def test_a_transaction_without_its_audit_records_is_refused(history: StoreHistor
         entry.sealed_audit = value
 
     puts = resigned(keys, forge(keys, history), 2, change)
-    refuse(history, puts, "audit records|sealed under epoch 1")
+    refuse(history, puts, "audit records|with key version 1")
 
 
 def test_a_branch_from_before_the_activation_is_refused(history: StoreHistory) -> None:
@@ -201,7 +201,7 @@ def test_a_branch_cannot_take_records_of_the_new_epoch(history: StoreHistory) ->
     table.update((bytes.fromhex(k.split("/")[1]), chain.value_digest(v)) for k, v in records.items())
     head = chain.read_head(history.old, before[chain.HEAD_KEY])
     forged = chain.build_transaction(history.old, 0, head, table, MALLORY, [b"audit"])
-    with pytest.raises(Tampered, match="sealed under epoch 2, which is not valid at its position"):
+    with pytest.raises(Tampered, match="with key version 2, which is not valid at its position"):
         Replica(copy_of(history.new, 1), 0, 1).load(7, {**mixed, **forged.puts}, None)
 
 

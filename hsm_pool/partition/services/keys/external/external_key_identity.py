@@ -2,10 +2,11 @@
 
 All partitions use the same CA and the same subject name.
 
-The CA's key is derived from a key-encryption key, so it is never stored and is the same on every partition.
-If the CA never changed, anyone who once held the pool's keys could impersonate the pool forever. The CA is
-therefore derived from the key-encryption key that was current when the connection was created, so a
-connection created after that key is rotated has a new CA.
+The CA's private key is derived from the pool's key-encryption key, so it is never stored and is the same on
+every partition. The derivation uses the version of the key-encryption key that was active when the connection
+to the external key manager was created. Rotating that key and then recreating the connection therefore gives
+a new CA. Without a way to change the CA, anyone who once held the pool's keys could impersonate the pool
+forever.
 """
 
 from __future__ import annotations

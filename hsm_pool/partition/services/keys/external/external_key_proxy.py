@@ -1,8 +1,9 @@
 """An HTTPS client for an external key manager, using mutual TLS.
 
-Source: EKM Proxy API reference of Azure Managed HSM, version 0.1-preview. However the server behaves, a
-request ends within a second or two and the response size is limited. A DNS lookup that hangs blocks at most
-one thread.
+The protocol follows the EKM Proxy API reference of Azure Managed HSM, version 0.1-preview.
+
+A misbehaving server cannot stall the partition: each request ends within a second or two, and the size of the
+response is limited. A DNS lookup that hangs blocks at most one thread.
 """
 
 from __future__ import annotations
@@ -179,7 +180,10 @@ def _exchange(connection: ssl.SSLSocket, request: bytes) -> bytes:
 
 
 def _is_complete(received: bytes) -> bool:
-    """Return whether a response with a Content-Length is complete. Others end when the connection closes."""
+    """Return whether the whole HTTP response has been received, according to its Content-Length.
+
+    If there is no such header, return False: the response then ends when the connection closes.
+    """
     head, end, body = received.partition(b"\r\n\r\n")
     length = _LENGTH.search(head + b"\r\n") if end else None
     return length is not None and len(body) >= int(length[1])

@@ -309,8 +309,8 @@ class ExternalKeys:
     def _client(self, call: Call) -> Iterator[Proxy]:
         """Yield a client for the external key manager. Fail if the connection settings change during use.
 
-        While the block runs, the call gives up its concurrency slot, so that other calls can run while it
-        waits for the network.
+        While the ``with`` block runs, this call does not count against the partition's limit on concurrent
+        calls, so other calls can run while it waits for the network.
         """
         serving = self._partition.serving()
 
@@ -424,7 +424,10 @@ def _certificates(given: Sequence[bytes]) -> tuple[bytes, ...]:
 
 
 def _public_part(response: Mapping[str, Any]) -> KeyMaterial:
-    """Parse an external key's metadata into its type, size and public key, with empty private material."""
+    """Parse the key manager's description of a key: its type, size and public key.
+
+    The result has no private key material, because that stays in the external key manager.
+    """
     kind, size_bits, operations = (response.get(name) for name in ("key_type", "key_size", "key_ops"))
     key_type, sizes = _KINDS.get(kind, (None, ())) if isinstance(kind, str) else (None, ())
     wanted = [operation.azure_name for operation in external_keys.OPERATIONS]
