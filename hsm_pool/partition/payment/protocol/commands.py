@@ -221,7 +221,8 @@ _TRANSLATED: Final = (
     digits("block_format", 2),
 )
 _TRANSLATION_NOTES: Final = (
-    "The target format can be 05 (ISO format 1) only if the source PIN block is also in format 05."
+    "The command decrypts the PIN block with the source key and encrypts it under the target key. The new "
+    "PIN block can be in format 05 (ISO format 1) only if the source PIN block is also in format 05."
 )
 
 
@@ -270,8 +271,9 @@ def _cipher(code: str, title: str) -> Command:
     mode = choice("mode", _DATA_MODES, Code.WARNING)
     request = (mode, _INPUT_FORMAT, _OUTPUT_FORMAT, *_data_key(), _iv(), *_DATA, LMK)
     notes = (
-        "The HSM adds and removes no padding, so the caller must pad the data. `length` and `output_length` "
-        "count the bytes of the field as it is sent, so in hexadecimal format they are twice the data's size."
+        "The HSM does not add or remove padding, so the caller must handle padding itself. The fields "
+        "`length` and `output_length` give the size of the data as it appears in the message. If the data is "
+        "in hexadecimal format, they count hexadecimal digits, two for each byte."
     )
     return Command(code, title, request, (_next_iv(), *_OUTPUT), notes)
 
@@ -297,9 +299,10 @@ _MAC: Final = when_in(
 )
 _MAC_STATE: Final = when_in("mode", ("1", "2"), _block("next_iv", "key", "encrypted under the LMK"))
 _MAC_NOTES: Final = (
-    "A long message can be sent in several parts, with `mode` 1, 2 and 3. The first and middle parts must "
-    "consist of whole cipher blocks, and the last part must be at least one block long. `padding` 3 is "
-    "allowed only if the whole message is sent at once (`mode` 0)."
+    "A long message can be sent in several parts, with `mode` 1 for the first part, 2 for each middle part "
+    "and 3 for the last part. The first and middle parts must consist of whole cipher blocks, and the last "
+    "part must be at least one block long. Padding method 3 is allowed only if the whole message is sent at "
+    "once (`mode` 0)."
 )
 _GW_MAC: Final = sized("mac", "16H; 8H for a half", lambda values: 16 if values["mode"] in "14" else 8)
 _AUTHORIZED: Final = "officers must first [authorize the activity](payment.md#the-authorized-state)"
@@ -409,8 +412,9 @@ _COMMANDS: Final = (
             when_in("mode", ("1", "B"), *_EXPORT_OPTIONS),
         ),
         (key("key"), when_in("mode", ("1", "B"), key("exported_key")), _CHECK_VALUE),
-        f"To generate a ZMK, or a TMK in a key block, {_AUTHORIZED} `generate`. Modes 1 and B also export "
-        "the key, so they require the activity `export`.",
+        "If the new key is a zone master key (ZMK), or a terminal master key (TMK) in key block format, "
+        f"{_AUTHORIZED} `generate`. If `mode` is 1 or B, the command also exports the key, so officers must "
+        "authorize the activity `export`.",
     ),
     Command(
         "A4",
@@ -429,8 +433,9 @@ _COMMANDS: Final = (
             optional(_HASH_SIGN, digits("key_version", 2), _NO_OPTIONAL_BLOCKS),
         ),
         (key("key"), _CHECK_VALUE),
-        f"The key is the XOR of the components. To use this command, {_AUTHORIZED} `form`. A component "
-        "that is a key block must have a key version from c1 to c9, which marks it as a component.",
+        "Each component is encrypted under the local master key (LMK), and the new key is the XOR of the "
+        f"components. To use this command, {_AUTHORIZED} `form`. If a component is in key block format, the "
+        "key version in its header must be one of c1 to c9, which marks it as a component.",
     ),
     Command(
         "A6",
@@ -467,8 +472,9 @@ _COMMANDS: Final = (
         "Export a key",
         (_KEY_TYPE, key("wrapping_key", "a ZMK"), key("key"), _EXPORT_SCHEME, LMK, *_EXPORT_OPTIONS),
         (key("exported_key"), _CHECK_VALUE),
-        f"To use this command, {_AUTHORIZED} `export`. If `block_version` is omitted, the TR-31 key block "
-        "has version D if the ZMK is an AES key, and version B otherwise.",
+        f"To use this command, {_AUTHORIZED} `export`. The field `block_version` sets the version of the "
+        "exported TR-31 key block. The default is version D if the wrapping key is an AES key, and version B "
+        "otherwise.",
     ),
     Command(
         "BU",
@@ -480,7 +486,8 @@ _COMMANDS: Final = (
         ),
         (pattern("check_value", "6H or 16H", f"{HEX}{{16}}|{HEX}{{6}}"),),
         "By default, the check value has 6 digits if the key is a key block, and 16 digits otherwise. Under "
-        "a live (not test) LMK, a 16-digit check value has only 6 real digits, followed by 10 zeros.",
+        "a live (not test) local master key, the 16-digit form contains only the first 6 digits of the check "
+        "value, followed by 10 zeros.",
     ),
     Command(
         "BW",
@@ -518,8 +525,8 @@ _COMMANDS: Final = (
         "Translate a PIN from DUKPT to a ZPK or BDK",
         (key("key", "a BDK"), *_TARGET_KEY, *_ksn("key"), _TARGET_KSN, *_TRANSLATION),
         _TRANSLATED,
-        f"{_TRANSLATION_NOTES} If the BDK is an AES key, the keys derived from it are AES keys of the same "
-        "length, and the PIN block must be in format 48 (ISO format 4).",
+        f"{_TRANSLATION_NOTES} If the base derivation key (BDK) is an AES key, the keys derived from it are "
+        "AES keys of the same length, and the PIN block must be in format 48 (ISO format 4).",
     ),
     Command(
         "JA",
@@ -534,7 +541,8 @@ _COMMANDS: Final = (
         "Translate a PIN from the LMK to a ZPK",
         (key("key", "a ZPK"), _PIN_FORMAT, _ACCOUNT, _pin_under_lmk(), LMK),
         (_PIN_BLOCK,),
-        "The resulting PIN block cannot be in format 05 (ISO format 1).",
+        "The command takes a PIN that is encrypted under the local master key (LMK), and returns a PIN block "
+        "that is encrypted under a zone PIN key (ZPK). The PIN block cannot be in format 05 (ISO format 1).",
     ),
     Command(
         "BE",
@@ -592,10 +600,11 @@ _COMMANDS: Final = (
                 "mode", ("1",), binary("arpc", 8, "computed with ARPC method 1 and the card's master key")
             ),
         ),
-        "The HSM pads the transaction data with zeros only. If the card's padding starts with 0x80, the "
-        "caller must append that byte to `data`. For `card_scheme` 1 (Mastercard), the ARQC is verified with "
-        "a session key derived from `atc` and `unpredictable_number`. The other schemes use the card's "
-        "master key directly.",
+        "The ARQC is the card's request cryptogram, and the ARPC is the issuer's response cryptogram. The "
+        "HSM pads the transaction data with zeros only. If the card pads with 0x80 followed by zeros, the "
+        "caller must append the byte 0x80 to `data`. For `card_scheme` 1 (Mastercard), the ARQC is verified "
+        "with a session key derived from `atc` and `unpredictable_number`. The other card schemes use the "
+        "card's master key directly.",
     ),
     _cipher("M0", "Encrypt data"),
     _cipher("M2", "Decrypt data"),
@@ -639,8 +648,8 @@ _COMMANDS: Final = (
             optional(_AMPERSAND, _EXPORTABILITY),
         ),
         (der("public_key", "PKCS #1"), literal("private_key_length", "FFFF"), key("private_key")),
-        "The RSA commands work only with a key block LMK, not with a variant LMK. The public exponent is "
-        "always 65537.",
+        "The RSA commands need a local master key (LMK) of the key block type; they do not work with a "
+        "variant LMK. The public exponent is always 65537.",
     ),
     Command(
         "EO",
