@@ -40,7 +40,7 @@ def metadata() -> dict[str, set[str]]:
             if isinstance(node, ast.Call):
                 name = getattr(node.func, "attr", getattr(node.func, "id", ""))
                 if name in classes:
-                    given[name] |= {keyword.arg or "" for keyword in node.keywords}
+                    given[name] |= {keyword.arg for keyword in node.keywords if keyword.arg}
     return given
 
 
