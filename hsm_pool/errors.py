@@ -92,13 +92,13 @@ class PayloadTooLarge(RequestError):
 
 
 class RequestIdReused(RequestError):
-    """request_id was used before for another request."""
+    """The request_id was already used for a different request."""
 
     reason = "REQUEST_ID_REUSED"
 
 
 class DecryptionFailed(RequestError):
-    """Decrypt or unwrap failed, whatever the cause."""
+    """Decryption or key unwrapping failed. The cause is not disclosed."""
 
     reason = "DECRYPTION_FAILED"
 
@@ -190,7 +190,7 @@ class NotTestingPool(StateError):
 
 
 class KeySoftDeleted(StateError):
-    """The key is soft-deleted: it can be recovered or purged only."""
+    """The key is soft-deleted, so it must be recovered before it can be used. It can also be purged."""
 
     code = "NOT_FOUND"
     reason = "KEY_SOFT_DELETED"
@@ -252,7 +252,7 @@ class KeyChanged(StateError):
 
 
 class PurgeProtected(StateError):
-    """The pool has purge protection, and the key's scheduled purge date has not come."""
+    """Purge protection is enabled, so the key cannot be purged before its scheduled purge date."""
 
     reason = "PURGE_PROTECTED"
 
@@ -313,7 +313,7 @@ class CeremonyState(StateError):
 
 
 class RestoreState(StateError):
-    """A restore is in progress, so no keys are served, or the restore is in the wrong phase for the call."""
+    """The request conflicts with the state of a backup or restore. Keys are unavailable during a restore."""
 
     reason = "RESTORE_STATE"
 
@@ -326,13 +326,13 @@ class BackupJobNotFound(StateError):
 
 
 class CourierMissing(StateError):
-    """The pool cannot copy backups to storage: that service runs only with the development token issuer."""
+    """The pool cannot copy backups to storage, because it does not use the development token issuer."""
 
     reason = "COURIER_MISSING"
 
 
 class ExternalKeyManagerMissing(StateError):
-    """The pool has no connection or private endpoint to an external key manager, or may not reach it."""
+    """No connection or private endpoint to an external key manager exists, or its host is not allowed."""
 
     code = "NOT_FOUND"
     reason = "EXTERNAL_KEY_MANAGER_MISSING"
@@ -419,7 +419,7 @@ class StoreUnavailable(AvailabilityError):
 
 
 class CourierUnavailable(AvailabilityError):
-    """The courier that copies backups to storage is not responding."""
+    """The service that copies backups to storage is not responding."""
 
     reason = "COURIER_UNAVAILABLE"
 
@@ -508,7 +508,7 @@ class FirmwareRefused(AccessError):
 
 
 class CheckpointRefused(AccessError):
-    """A peer's audit log checkpoint is not a continuation of the last one that this partition cosigned."""
+    """Another partition's audit log checkpoint does not extend the last one that this partition cosigned."""
 
     reason = "CHECKPOINT_REFUSED"
 
