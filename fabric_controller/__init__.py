@@ -1,5 +1,5 @@
 """The fabric controller, which monitors, restarts, patches and replaces the pool's partitions.
 
-It runs outside the HSM's trust boundary. It reaches partitions only through the enclave interface, a small
-gRPC API for status and maintenance commands.
+The controller runs outside the HSM's trust boundary. It reaches partitions only through the enclave
+interface, a small gRPC API for status and maintenance commands.
 """

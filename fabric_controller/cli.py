@@ -1,7 +1,8 @@
 """``mhsm-fabric``: run the fabric controller, inspect the pool and request maintenance.
 
-Results go to standard output and diagnostics to standard error. Exit codes: 0 success, 1 rejected, failed or
-halted, 2 usage error, 5 unreachable (a command's outcome is unknown), 130 interrupted.
+Results go to standard output and diagnostics to standard error. The exit code is 0 on success, 1 if the
+request was rejected, failed or halted, 2 for a usage error, 5 if a partition is unreachable (so a command's
+outcome is unknown), and 130 if the command was interrupted.
 """
 
 from __future__ import annotations
@@ -55,7 +56,10 @@ WIDTH_OF_NO_TERMINAL: Final = 200
     "interrupted. After exit code 5, the outcome of a command is unknown.",
 )
 def cli() -> None:
-    """Fabric controller of a Managed HSM pool: keeps the partitions alive, never sees a key."""
+    """Run and operate the fabric controller, which keeps a Managed HSM pool's partitions running.
+
+    The controller has no access to the pool's keys.
+    """
 
 
 for command in (*operator_commands.COMMANDS, *goal_commands.COMMANDS):
@@ -123,10 +127,11 @@ def _render(document: dict[str, Any], snapshot: PoolSnapshot, work: Work, now_ms
 @click.option("--json", "as_json", is_flag=True, help="Print one line of JSON per refresh.")
 @with_settings
 def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
-    """Show the status of each partition and the controller's current work.
+    """Show the status of each partition, and any restart, patch or replacement in progress.
 
-    Exits with 5 if no partition responds. Partitions that respond but are not serving are not an error. If
-    the journal is damaged, shows the partitions and exits with 1.
+    The exit code is 5 if no partition responds. A partition that responds but is not serving does not count
+    as an error. If the controller's journal file is damaged, the partitions are still shown, and the exit
+    code is 1.
     """
     from fabric_controller.controller import running_controller, status_document
     from fabric_controller.observe import initial_snapshot
@@ -180,7 +185,11 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print one line of JSON per entry.")
 @with_settings
 def history(settings: FabricSettings, *, as_json: bool) -> None:
-    """Print the journal of goals, commands and their results, oldest first."""
+    """Print the controller's journal, oldest entry first.
+
+    The journal lists each requested restart, patch and replacement, and each command that was sent to a
+    partition, with its result.
+    """
     with contextlib.closing(open_journal(settings)) as journal:
         for entry in journal.history():
             if as_json:

@@ -1,8 +1,8 @@
-"""Restricts the controller's access to the host and its key files (guarantee G5, blind controller).
+"""Restricts the controller's access to the host, so that it cannot read the pool's keys (guarantee G5).
 
-The controller needs its settings, identity, data directory, Python and the ports of the partitions'
-maintenance API (the enclave interface). Landlock denies everything else, including the partitions' files and
-other processes.
+The controller needs only its settings, its TLS identity, its data directory, the Python installation and the
+ports of the partitions' maintenance API (the enclave interface). Landlock denies access to everything else,
+including the partitions' files and other processes.
 """
 
 from __future__ import annotations

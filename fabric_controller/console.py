@@ -38,7 +38,8 @@ _POOL_OPTION_KEY: Final = "fabric_controller.place"
 def escape(text: str) -> str:
     """Return text with non-printable characters escaped.
 
-    The controller is a separate distribution, so it cannot import hsm_pool.cli.common.terminal.
+    This duplicates a function in hsm_pool.cli.common.terminal, because the controller is packaged separately
+    and cannot import hsm_pool.
     """
     return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
 
@@ -75,7 +76,7 @@ def _add_pool_option(lines: str) -> list[str]:
 def fail(
     message: str, suggestion: str, code: int = EXIT_FAILED, *, reason: str = "", definite: bool = True
 ) -> NoReturn:
-    """Print an error and suggestions (see :func:`suggest`), then exit. With --json, print one object.
+    """Print an error and suggestions (see :func:`suggest`), as one JSON object if --json is given, and exit.
 
     Args:
         message: The error message.
@@ -123,7 +124,10 @@ def print_result(
 
 
 def _default_data_directory() -> Path:
-    """Return $MHSM_DATA_DIR, as for mhsm, or else $XDG_STATE_HOME/mhsm or ~/.local/state/mhsm (XDG)."""
+    """Return the same default data directory that the ``mhsm`` command uses.
+
+    This is $MHSM_DATA_DIR if it is set, otherwise $XDG_STATE_HOME/mhsm, otherwise ~/.local/state/mhsm.
+    """
     if named := os.environ.get("MHSM_DATA_DIR"):
         return Path(named)
     state_home = os.environ.get("XDG_STATE_HOME", "")
@@ -164,9 +168,9 @@ def with_settings(command: Callable[..., None]) -> Callable[..., None]:
         "--data-dir",
         "data_directory",
         type=click.Path(path_type=Path, file_okay=False),
-        metavar="D",
-        help="Data directory of the pool; the settings are D/fabric/fabric.json. "
-        "Default: $MHSM_DATA_DIR, $XDG_STATE_HOME/mhsm or ~/.local/state/mhsm.",
+        metavar="DIR",
+        help="Data directory of the pool. The settings are read from DIR/fabric/fabric.json. Default: "
+        "$MHSM_DATA_DIR, $XDG_STATE_HOME/mhsm or ~/.local/state/mhsm.",
     )
     @functools.wraps(command)
     def loaded(
@@ -232,8 +236,9 @@ def confirm(prompt: str) -> None:
 def poll(settings: FabricSettings, client: EnclaveClient, before: PoolSnapshot | None = None) -> PoolSnapshot:
     """Poll all partitions and return the pool's state. Takes at most twice the RPC timeout.
 
-    The poll is retried once if a partition does not respond. On a busy machine the first connection can
-    exceed the deadline, and a partition can reject a status request under concurrent polling.
+    The poll is retried once if a partition does not respond. A healthy partition can miss the first poll for
+    two reasons: connecting can exceed the deadline on a busy machine, and a partition can reject a status
+    request while other processes are also polling it.
     """
     from fabric_controller.observe import initial_snapshot, observe
 

@@ -1,7 +1,8 @@
 """The controller's main loop: poll all partitions, plan, take one step and log the changes.
 
-The loop is a single-threaded wrapper around :mod:`fabric_controller.planner`. It reads its goals from the
-journal and publishes the pool's state by atomically replacing ``status.json`` in the data directory.
+The loop is a single-threaded wrapper around :mod:`fabric_controller.planner`. It reads the requested
+maintenance (a restart, patch or replacement) from the journal file, and publishes the pool's state by
+atomically replacing ``status.json`` in the data directory.
 """
 
 from __future__ import annotations
@@ -104,10 +105,11 @@ def _is_printable(value: Any) -> bool:
 
 
 def running_controller(data_directory: Path) -> dict[str, Any] | None:
-    """Return the controller's last reported details, or None if it has reported none.
+    """Return the running controller's details from its status file, or None if the file has none.
 
-    The process ID is omitted because it is valid only in the controller's PID namespace. ``alive`` is whether
-    the status file was updated recently, and ``last_seen`` is the time of that update (UTC).
+    The result has the controller's ``user_id`` and ``hardening`` measures. ``alive`` is true if the file was
+    updated recently, and ``last_seen`` is the time of the last update (UTC). The process ID is omitted
+    because it is valid only in the controller's PID namespace.
     """
     document = read_status_file(data_directory)
     reported = document.get("controller")
@@ -139,7 +141,7 @@ def write_atomically(path: Path, document: dict[str, Any]) -> None:
     The file is not synced to disk, because it is soon rewritten.
 
     Raises:
-        OSError: The old file is untouched and no part of the new one is left.
+        OSError: The write failed. The old file is unchanged, and no partial new file is left.
     """
     temporary = path.with_name(path.name + ".new")
     # Remove any file left by a writer that was killed, since its mode may be wrong.
@@ -174,7 +176,10 @@ def lock_data_directory(data_directory: Path) -> Iterator[None]:
 
 
 class StatusFile:
-    """Writes status.json when its content changes or it is REWRITE_SECONDS old. Not thread-safe."""
+    """Writes status.json whenever the status changes. Not thread-safe.
+
+    An unchanged file is rewritten every REWRITE_SECONDS, to show that the controller is alive.
+    """
 
     def __init__(self, settings: FabricSettings, logger: JsonLog) -> None:
         self._path = Path(settings.data_directory) / STATUS_FILE
@@ -185,9 +190,10 @@ class StatusFile:
         self._failure: str | None = None
 
     def update(self, snapshot: PoolSnapshot, work: Work, now: float) -> None:
-        """Publish a polling round's result. A write failure is logged once and retried in the next round.
+        """Write the result of a polling round to status.json.
 
-        ``now`` is the time on the monotonic clock.
+        If the write fails, the error is logged once and the write is retried in the next round. ``now`` is
+        the time on the monotonic clock.
         """
         content = snapshot, work_document(snapshot, work, time.time_ns() // 1_000_000)
         if content == self._written and now < self._rewrite_at and not self._failure:
@@ -210,9 +216,10 @@ def take_step(
 ) -> bool:
     """Take the next step of the current restart, patch or replacement; return whether one was taken.
 
-    The journal stays locked from the decision until the result is recorded, so an operator's command cannot
-    interleave. ``counter`` identifies the last command sent before ``snapshot`` was observed. If a newer
-    command exists, the observation is stale and no step is taken.
+    The journal stays locked from choosing the step until its result is recorded, so an operator cannot send a
+    command in between. ``counter`` is the sequence number of the last command that was sent before the pool's
+    state was captured in ``snapshot``. If the journal has a newer command, the snapshot is out of date and no
+    step is taken.
     """
     with journal.exclusive(_JOURNAL_SECONDS) as work:
         if work.counter != counter:

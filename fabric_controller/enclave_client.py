@@ -1,10 +1,11 @@
 """Client for the enclave interface, the gRPC API through which the controller manages partitions.
 
-No other module of the controller uses that API's messages (guarantee G5, blind controller).
+This is the only module of the controller that uses the API's messages. That makes it easier to review what
+the controller can learn about the pool (guarantee G5: the controller cannot read the pool's data).
 
-The controller and the partitions do not trust each other. Responses are limited in size, unknown fields are
-dropped, and an out-of-range value invalidates the whole response. Only the status code of an error is
-retained.
+The controller and the partitions do not trust each other. This client therefore limits the size of responses,
+drops unknown fields, and rejects a whole response if one value is out of range. If a call fails, it keeps the
+gRPC status code and discards the error message.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ _CHANNEL_OPTIONS: Final = (
 
 
 class EnclaveError(Exception):
-    """A call failed or its response was invalid. Only the status ``code`` is retained."""
+    """A call to a partition failed, or its response was invalid.
+
+    ``code`` is the name of the gRPC status code. The partition's error message is discarded.
+    """
 
     def __init__(self, code: str) -> None:
         super().__init__(code)
@@ -77,7 +81,7 @@ class EnclaveClient:
         """Create a channel to each partition. A channel connects when it is first used.
 
         Raises:
-            OSError: A file of the identity cannot be read.
+            OSError: The controller's TLS certificate, private key or CA file cannot be read.
         """
         identity = settings.identity
         credentials = grpc.ssl_channel_credentials(
@@ -134,7 +138,10 @@ class EnclaveClient:
             return Failure(error.code)
 
     def _check_health(self, index: int, deadline: float) -> bool:
-        """Return the result of a gRPC health check, for older firmware whose status does not include it."""
+        """Return whether a partition passes a gRPC health check.
+
+        This separate call is needed for older firmware, whose status response has no health field.
+        """
         request = health_pb2.HealthCheckRequest()
         try:
             reply = _reply(self._health_stubs[index].Check, request, deadline - time.monotonic())
@@ -148,15 +155,17 @@ class EnclaveClient:
         """Send a command to a partition and return its state afterwards.
 
         Args:
-            verb: What to do.
-            index: The partition.
-            counter: Must be greater than the counter of every earlier command.
+            verb: The command to send.
+            index: The index of the partition that receives it.
+            counter: The command's sequence number, which must be greater than that of every earlier command.
             expires_ms: When the command expires, in Unix milliseconds.
-            argument: The partition to be replaced, for HEAL; the version, for STAGE and ACTIVATE.
+            argument: For HEAL, the index of the partition to replace. For STAGE and ACTIVATE, the firmware
+                version.
 
         Raises:
-            EnclaveError: The partition did not respond or rejected the command (FAILED_PRECONDITION:
-                fewer than two would keep serving; ABORTED: the counter is not the highest).
+            EnclaveError: The partition did not respond or rejected the command. The code is
+                FAILED_PRECONDITION if fewer than two partitions would keep serving, and ABORTED if
+                ``counter`` is too low.
         """
         stub = self._stubs[index]
         stamp: dict[str, int] = {"counter": counter, "expires_ms": expires_ms}

@@ -1,6 +1,6 @@
-"""Predicts the commands of a dry run, by running the planner on a model in which every command succeeds.
+"""Predicts which commands a restart, patch or replacement would send, for ``--dry-run``.
 
-This module does no I/O.
+It runs the planner against a model of the pool in which every command succeeds. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ def forecast(snapshot: PoolSnapshot, goal: Goal, drained: frozenset[int]) -> tup
 
 
 def format_command(verb: str, partition: int, argument: int | None = None) -> str:
-    """Format a command for display. For HEAL, ``argument`` is the partition being replaced."""
+    """Format a command for display.
+
+    For HEAL, the command that replaces a partition, ``argument`` is the index of the partition to replace.
+    """
     return f"heal {argument} by way of {partition}" if verb == Verb.HEAL else f"{verb.lower()} {partition}"
 
 

@@ -1,6 +1,7 @@
-"""The ``restart``, ``patch`` and ``replace`` commands, which give the controller a maintenance goal.
+"""The ``restart``, ``patch`` and ``replace`` commands, which ask the controller to carry out maintenance.
 
-Each command writes the goal to the journal and reports progress while the running controller executes it.
+Each command writes its request, called a goal, to the controller's journal file. It then reports progress
+while the running controller carries out the goal.
 """
 
 from __future__ import annotations
@@ -40,12 +41,16 @@ if TYPE_CHECKING:
 FOLLOW_SECONDS: Final = 0.25
 """Interval for polling the journal while a goal is in progress."""
 
-no_wait_option = click.option("--no-wait", is_flag=True, help="Record the goal and exit without waiting.")
+no_wait_option = click.option(
+    "--no-wait",
+    is_flag=True,
+    help="Pass the request to the controller and exit without waiting for it to finish.",
+)
 
 
 @click.command()
 @click.argument("partitions", type=click.IntRange(min=0), nargs=-1)
-@click.option("--all", "all_partitions", is_flag=True, help="All partitions, one after the other.")
+@click.option("--all", "all_partitions", is_flag=True, help="Restart all partitions, one after the other.")
 @no_wait_option
 @dry_run_option
 @json_option
@@ -59,9 +64,11 @@ def restart(
     dry_run: bool,
     as_json: bool,
 ) -> None:
-    """Restart PARTITIONS one at a time: drain, restart, wait until healthy, resume.
+    """Restart PARTITIONS one at a time.
 
-    The controller does the work and continues it after a crash. Exits with 1 if the work halts.
+    Each partition is drained, restarted, and put back into service once it is healthy. The running controller
+    performs these steps, and continues them if it crashes and is restarted. The exit code is 1 if the
+    controller halts before it has finished.
     """
     if all_partitions == bool(partitions):
         raise click.UsageError("specify either partitions or --all")
@@ -92,10 +99,11 @@ def restart(
 @json_option
 @with_settings
 def patch(settings: FabricSettings, *, version: int, no_wait: bool, dry_run: bool, as_json: bool) -> None:
-    """Update all partitions to firmware VERSION, one at a time: stage, drain, activate, restart, resume.
+    """Update all partitions to firmware VERSION, one at a time.
 
-    Each partition fetches and verifies the firmware itself. If the new version fails to start, the partition
-    rolls back and the work halts (exit code 1). The controller continues the work after a crash.
+    Each partition fetches and verifies the firmware itself. It is then drained, switched to the new version,
+    restarted and put back into service. If the new version fails to start, the partition rolls back and the
+    update halts (exit code 1). If the controller crashes, it continues the update when it is restarted.
     """
     snapshot = _poll_pool(settings)
     goal = RollOut(settings.indexes, _incarnations(snapshot, settings.indexes), version)
@@ -128,8 +136,9 @@ def replace(
 ) -> None:
     """Replace the dead PARTITION with an empty one, which gets its keys from its peers after attestation.
 
-    The old partition's data is moved aside on its node, not deleted. Prompts for confirmation if the
-    partition still responds and is not quarantined. Exits with 1 if the work halts.
+    The old partition's data is moved aside on its node, not deleted. You are asked to confirm if the
+    partition still responds, unless it is quarantined because its data failed verification. The exit code is
+    1 if the replacement halts.
     """
     from fabric_controller.planner import capacity_blocker
 
@@ -218,7 +227,7 @@ def _submit_goal(
     dry_run: bool,
     as_json: bool,
 ) -> None:
-    """Record a goal and report its progress, or print its steps for a dry run.
+    """Write a restart, patch or replacement (the goal) to the journal, and report its progress.
 
     Args:
         settings: The controller's settings.
@@ -227,7 +236,7 @@ def _submit_goal(
         document: Fields that describe the goal in the JSON result.
         done: The message to print on success.
         no_wait: Return as soon as the goal is recorded.
-        dry_run: Do not record the goal.
+        dry_run: Print the goal's steps instead of recording it.
         as_json: Print JSON.
     """
     from fabric_controller.report import format_goal, partitions_of
@@ -270,7 +279,10 @@ def _print_dry_run(
     *,
     as_json: bool,
 ) -> None:
-    """Print the commands that a goal would send, or fail as the real command would if it is blocked."""
+    """Print the commands that a restart, patch or replacement would send to the partitions.
+
+    If the operation could not complete in the pool's current state, exit with an error that says why.
+    """
     from fabric_controller.forecast import forecast, format_command
     from fabric_controller.planner import Halt, Wait
     from fabric_controller.report import format_goal
@@ -310,7 +322,10 @@ def _require_no_running_goal(work: Work) -> None:
 
 @contextlib.contextmanager
 def _treat_signals_as_interrupt() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C, so that the command can report that the work continues."""
+    """Treat SIGTERM and SIGHUP like Ctrl-C.
+
+    This lets the command tell the user, before it exits, that the controller continues the maintenance.
+    """
     numbers = [n for n in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(n) is signal.SIG_DFL]
     for number in numbers:
         signal.signal(number, signal.default_int_handler)
@@ -322,9 +337,9 @@ def _treat_signals_as_interrupt() -> Iterator[None]:
 
 
 def _follow(settings: FabricSettings, entries_seen: int) -> None:
-    """Report progress until the goal is reached. Exit with an error if the work halts.
+    """Report progress until the requested maintenance is complete. Exit with an error if it halts.
 
-    The first ``entries_seen`` journal entries predate the goal and are skipped.
+    The first ``entries_seen`` journal entries were written before the request, and are skipped.
     """
     from fabric_controller.controller import SILENCE_SECONDS, is_alive
     from fabric_controller.forecast import format_command

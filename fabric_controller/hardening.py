@@ -1,6 +1,6 @@
 """Process hardening: protects the controller from other processes and limits its privileges.
 
-This supports guarantees G3 (key secrecy) and G5 (blind controller).
+The measures help keep keys secret (guarantee G3) and stop the controller from reading the pool's data (G5).
 
 Measures that the kernel or machine does not support are skipped. :func:`in_force` asks the kernel which ones
 are active. Sources: prctl(2), getrlimit(2), seccomp(2), landlock(7).
@@ -51,7 +51,8 @@ def harden(settings: FabricSettings) -> None:
 def in_force() -> list[str]:
     """Return the active hardening measures as reported by the kernel, named as in ``mhsm status``.
 
-    Landlock blocks /proc, so this queries the calling thread instead.
+    The process cannot read /proc under Landlock, so this function uses system calls that report on the
+    calling thread.
     """
     found = {
         "no_core_files": resource.getrlimit(resource.RLIMIT_CORE) == (0, 0),

@@ -2,8 +2,9 @@
 
 The journal is an append-only file of ``<CRC-32 in hex> <JSON>`` lines, synced on every append. The controller
 and operator commands share it. A writer holds the file lock until its command completes, so commands are sent
-in the order of their sequence numbers (counters). A torn last line was never acted on and is truncated.
-Damage to an earlier line stops the controller with an error.
+in the order of their sequence numbers (counters). If a crash leaves the last line incomplete, that line is
+removed. This is safe because a command is sent only after its line has been synced. Damage to an earlier line
+stops the controller with an error.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ def _entry(line: bytes) -> dict[str, Any] | None:
 
 
 def read_entries(content: bytes) -> tuple[list[dict[str, Any]], int]:
-    """Return a journal's entries and their total length in bytes, excluding a torn last line.
+    """Return a journal's entries and their total length in bytes, excluding an incomplete last line.
 
     Raises:
         JournalDamaged: A line is damaged, and it is not the last one.
@@ -122,7 +123,7 @@ class Journal:
         os.close(self._descriptor)
 
     def refresh(self) -> Work:
-        """Read the entries that any process has appended since the last call, and return the state.
+        """Read any newly appended entries, and return the maintenance state that the journal describes.
 
         Raises:
             JournalDamaged: A line other than the last is corrupt.
@@ -144,7 +145,7 @@ class Journal:
 
     @contextmanager
     def exclusive(self, wait_seconds: float = LOCK_SECONDS) -> Iterator[Work]:
-        """Lock and refresh the journal, so that no other process can append or send a command.
+        """Lock the journal and read its new entries. Other processes then cannot append or send commands.
 
         Raises:
             JournalLocked: Another process, probably hung, held the lock for ``wait_seconds``.
@@ -180,9 +181,9 @@ class Journal:
         return self.refresh()
 
     def rotate_if_large(self) -> None:
-        """Atomically rotate the journal if it is large and no maintenance is unfinished.
+        """If the journal is large, atomically replace it with a new one that starts with a summary of it.
 
-        Call this at startup.
+        Nothing is done while a restart, patch or replacement is unfinished. Call this at startup.
         """
         with self.exclusive() as work:
             if self._offset < JOURNAL_BYTES_MAX or work.goal is not None:

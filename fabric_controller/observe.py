@@ -13,7 +13,10 @@ from typing import Any
 
 
 class State(StrEnum):
-    """A partition's state: the values of mhsm.enclave.v1.PartitionState except UNSPECIFIED, plus REPLACED."""
+    """A partition's state.
+
+    The members are those of mhsm.enclave.v1.PartitionState, without UNSPECIFIED and with REPLACED added.
+    """
 
     STARTING = "STARTING"
     PROVISIONED = "PROVISIONED"
@@ -47,7 +50,7 @@ class Status:
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """Observation of a partition that did not respond. ``code`` is only the status code's name."""
+    """The result of polling a partition that did not respond. ``code`` is the gRPC status code's name."""
 
     code: str
 
@@ -73,7 +76,10 @@ class PartitionView:
 
     @property
     def serving(self) -> bool:
-        """Whether the last poll found the partition SERVING, healthy and holding its lease to serve."""
+        """Whether the partition could serve requests at the last poll.
+
+        It must have reported the state SERVING, been healthy, and held the lease that allows it to serve.
+        """
         return (
             self.failure is None
             and self.status is not None
@@ -117,7 +123,7 @@ class PoolSnapshot:
 
     @property
     def housekeeper(self) -> int | None:
-        """The partition that reports holding the housekeeping role (compaction and scheduled work)."""
+        """The index of the partition that runs the pool's compaction and scheduled jobs, or None."""
         holders = [v.index for v in self.partitions if v.responding and v.status and v.status.housekeeper]
         return holders[0] if holders else None
 
@@ -167,13 +173,13 @@ def observe(
     """Merge one polling round's observations into the snapshot.
 
     Args:
-        previous: The snapshot before; only its partitions may be observed.
-        observations: One observation for each partition that was asked; the others stay as they were.
+        previous: The previous snapshot. It must contain every partition in ``observations``.
+        observations: The result for each partition that was polled. Other partitions keep their state.
 
     Returns:
-        The new snapshot, and the list of changes: each partition's first, then any change of the pool's
-        serving_count. A partition's applied sequence number advances constantly, so it is not reported as a
-        change.
+        The new snapshot and a list of changes. Changes to individual partitions come first, followed by any
+        change in the number of serving partitions. The sequence number of a partition's last applied write
+        advances constantly, so it is not reported as a change.
 
     Raises:
         ValueError: An observed partition is not part of the snapshot.

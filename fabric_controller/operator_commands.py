@@ -112,7 +112,10 @@ def drain(settings: FabricSettings, *, partition: int, dry_run: bool, as_json: b
 @json_option
 @with_settings
 def resume(settings: FabricSettings, *, partition: int | None, dry_run: bool, as_json: bool) -> None:
-    """Put PARTITION back into service. Without PARTITION, continue the halted work."""
+    """Put PARTITION back into service.
+
+    If PARTITION is omitted, continue the restart, patch or replacement that has halted.
+    """
     from fabric_controller.report import half_replaced, resume_blocker
 
     if partition is None:
@@ -157,12 +160,16 @@ def _continue(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None
 
 
 @click.command()
-@click.option("--abandon", is_flag=True, help="Cancel the goal permanently, even if it is halted.")
+@click.option(
+    "--abandon",
+    is_flag=True,
+    help="Cancel the restart, patch or replacement permanently, even if it has already halted.",
+)
 @dry_run_option
 @json_option
 @with_settings
 def halt(settings: FabricSettings, *, abandon: bool, dry_run: bool, as_json: bool) -> None:
-    """Pause the controller's current work. Drained partitions stay drained."""
+    """Pause the restart, patch or replacement in progress. Drained partitions stay drained."""
     if abandon:
         return _abandon(settings, dry_run=dry_run, as_json=as_json)
     with contextlib.closing(open_journal(settings)) as journal, journal.exclusive() as work:
@@ -200,7 +207,7 @@ def _abandon(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
 @json_option
 @with_settings
 def failover(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
-    """Move the housekeeping role (compaction, scheduled work) to the next serving partition."""
+    """Hand the pool's compaction and scheduled jobs (housekeeping) to the next serving partition."""
     from fabric_controller.planner import others_serving
 
     with open_client(settings) as client:

@@ -1,8 +1,8 @@
 """Chooses the next action from the observed and desired state. Does no I/O and reads no clock.
 
 The planner relies on the observed state of the pool, so a restarted controller continues where the previous
-one stopped. Two rules keep at least two partitions serving (part of guarantee G5, blind controller). The
-partitions also enforce this minimum independently:
+one stopped. Maintenance must leave at least two partitions serving (part of guarantee G5). The partitions
+enforce this minimum themselves, and the planner also follows two rules:
 
 * A partition is drained only while two *others* are serving.
 * A drained partition is resumed if fewer than two others are serving.
@@ -51,7 +51,8 @@ replaces.
 class Act:
     """The planner's decision to send a command to a partition.
 
-    ``argument`` is the index of the partition to replace for HEAL, or the version for firmware commands.
+    For a HEAL command, which replaces a partition, ``argument`` is the index of the partition to replace. For
+    a firmware command, it is the firmware version.
     """
 
     verb: Verb
@@ -132,9 +133,10 @@ def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: in
 
 
 def _restore_capacity(goal: Goal, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
-    """While a rollout is halted, resume a partition that it drained if fewer than two others are serving.
+    """Put a partition back into service if the pool needs it while a restart or patch is halted.
 
-    Nothing is resumed if an operator halted the rollout or drained that partition.
+    A partition that the controller drained is resumed if fewer than two other partitions are serving. This
+    does not apply if an operator halted the restart or patch, or drained that partition.
     """
     if isinstance(goal, RollOut) and work.halted_by is not Issuer.OPERATOR:
         for view in snapshot.partitions:
@@ -198,11 +200,12 @@ def _plan_replacement(goal: Replacement, snapshot: PoolSnapshot, work: Work, now
 
 
 def is_admitted(view: PartitionView, goal: Replacement) -> bool:
-    """Return whether the partition has been replaced, judging by its last reported incarnation (start count).
+    """Return whether a replacement has joined the pool in this partition's place.
 
-    This uses the observed state, not the journal. The controller may have crashed before recording a
-    successful HEAL (the command that replaces a partition), and a second HEAL would discard the new
-    partition.
+    Each replacement numbers its starts (incarnations) in a new, higher range, so the check compares the last
+    reported number with the one in ``goal``. The journal is not used, because the controller may have crashed
+    before it recorded that the replace command (HEAL) succeeded. Sending that command again would discard the
+    new partition.
     """
     return (
         view.status is not None
@@ -217,7 +220,7 @@ def was_restarted(view: PartitionView, goal: RollOut) -> bool:
 
 
 def is_updated(view: PartitionView, goal: RollOut) -> bool:
-    """Return whether a partition runs the target version or, for a restart goal, has restarted."""
+    """Return whether a partition runs the patch's firmware version or, in a plain restart, has restarted."""
     if goal.version:
         return view.status is not None and view.status.firmware_version == goal.version
     return was_restarted(view, goal)
@@ -335,7 +338,7 @@ def _firmware_refused(verb: Verb, view: PartitionView, version: int | None) -> s
 def _wait(reason: str, work: Work, now_ms: int, waits: str = "") -> Decision:
     """Return a Wait decision, or Halt with ``reason`` if there was no progress for STALL_TIMEOUT_MS.
 
-    The message of the Wait is ``waits``, or ``reason`` if ``waits`` is empty.
+    The Wait decision also has ``reason`` as its message, unless ``waits`` gives a different one.
     """
     if abs(now_ms - work.progress_ms) > STALL_TIMEOUT_MS:
         return Halt(reason)

@@ -1,4 +1,7 @@
-"""Formats the current maintenance, what blocks it and suggested next steps as text and JSON. No I/O."""
+"""Describes the current maintenance, what blocks it and the suggested next steps, as text or JSON.
+
+This module does no I/O.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ def partitions_of(goal: Goal | None) -> tuple[int, ...]:
 
 
 def goal_name(goal: Goal | None) -> str | None:
-    """Return the name of the mhsm-fabric command that creates this goal."""
+    """Return the mhsm-fabric command that requests this maintenance: restart, patch or replace."""
     match goal:
         case Replacement():
             return "replace"
@@ -81,7 +84,7 @@ def damaged_document(error: str) -> dict[str, Any]:
 
 
 def work_line(snapshot: PoolSnapshot, work: Work, now_ms: int) -> str:
-    """Summarize the controller's current goal in one line, or return "" if it has none."""
+    """Summarize the current restart, patch or replacement in one line, or return "" if there is none."""
     if work.goal is None:
         return ""
     document = work_document(snapshot, work, now_ms)
@@ -182,7 +185,7 @@ def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> I
 
 
 def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
-    """Return suggested next steps for halted work, one per line."""
+    """Return suggested next steps, one per line, after a restart, patch or replacement has halted."""
     current = _current(snapshot, work)
     if current is None:
         return ["the halted work has no steps left", "mhsm-fabric resume"]

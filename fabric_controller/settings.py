@@ -1,6 +1,6 @@
 """Settings of the fabric controller: frozen dataclasses, read from one JSON file.
 
-The file is written by the provisioning of the pool::
+The file is written when the pool is created, and has this form::
 
     {"pool_id": "...",
      "partitions": [{"index": 0, "enclave_endpoint": "127.0.0.1:7301"}, ...],
@@ -174,8 +174,9 @@ def load(path: Path) -> FabricSettings:
     """Read the settings file, adjusting paths if the pool's data directory has moved.
 
     Raises:
-        SettingsError: The file is invalid (see :func:`parse`), is not a regular file with one link, or
-            belongs to another user and names a different data directory.
+        SettingsError: The file is invalid (see :func:`parse`), is not a regular file, or has other hard
+            links. Also raised if another user owns the file and its ``data_directory`` is not the directory
+            that contains it.
         OSError: The file cannot be read.
     """
     try:

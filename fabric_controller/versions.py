@@ -15,7 +15,7 @@ Files in this format do not store a version number. Only later formats will.
 
 
 def newer_format_error(content: Any) -> str | None:
-    """Return an error message if a parsed object has a newer format version, otherwise None."""
+    """Return an error message if parsed JSON content declares a format version that is too new, else None."""
     found = content.get("format", KNOWN) if isinstance(content, dict) else KNOWN
     if type(found) is not int or found <= KNOWN:
         return None

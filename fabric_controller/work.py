@@ -1,8 +1,8 @@
-"""The controller's goal and progress, rebuilt by replaying its journal. No I/O.
+"""Rebuilds the controller's current maintenance and its progress by replaying the journal. Does no I/O.
 
 The journal holds goals (restart, patch or replace), commands (written before they are sent) and results. From
 these, a new process recovers its state after kill -9: the last command's sequence number (counter), the goal,
-the attempts so far, and the partitions that an operator drained.
+the commands already sent for it, and the partitions that an operator drained.
 """
 
 from __future__ import annotations
@@ -78,7 +78,10 @@ class RollOut:
 
 @dataclass(frozen=True, slots=True)
 class Replacement:
-    """Goal: replace a dead partition. ``incarnation`` is its last start count, or 0 if unknown."""
+    """A request to replace a dead partition.
+
+    ``incarnation`` is the start count that the partition last reported, or 0 if it is unknown.
+    """
 
     partition: int
     incarnation: int
@@ -102,8 +105,8 @@ class Attempt:
 class Work:
     """The controller's maintenance state, rebuilt from its journal.
 
-    ``goal`` is the current restart, patch or replacement. ``progress_ms`` is the time of its latest journal
-    entry.
+    ``goal`` is the current restart, patch or replacement. ``progress_ms`` is the time of the latest journal
+    entry for that goal, in Unix milliseconds.
     """
 
     counter: int = 0
@@ -168,7 +171,7 @@ def _partition(value: Any, pool: Collection[int]) -> int:
 
 def _partitions(value: Any, pool: Collection[int]) -> tuple[int, ...]:
     if not isinstance(value, list) or len(set(value)) != len(value):
-        raise ValueError("the partitions of a journal entry must be a list without duplicates")
+        raise ValueError("a journal entry must give its partitions as a list without duplicates")
     return tuple(_partition(index, pool) for index in value)
 
 
@@ -191,9 +194,15 @@ def _goal(entry: Entry, pool: Collection[int]) -> Goal:
 def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
     """Apply one journal entry and return the new state. Values are validated, since the file can be edited.
 
-    Kinds: ``goal``, ``command`` (counter, verb, partition, by), ``result`` (counter, code),
-    ``halt`` (by, reason), ``continue``, ``done``, ``abandon`` (by; an operator drops the goal) and
-    ``checkpoint`` (counter, drained, begun), which stands for all entries before it.
+    The kinds of entry, with their fields in parentheses, are:
+
+    * ``goal``: a restart, patch or replacement was requested.
+    * ``command`` (counter, verb, partition, by): a command is about to be sent.
+    * ``result`` (counter, code): that command's gRPC status.
+    * ``halt`` (by, reason) and ``continue``: work on the goal was paused or resumed.
+    * ``done``: the goal was reached.
+    * ``abandon`` (by): an operator cancelled the goal.
+    * ``checkpoint`` (counter, drained, begun): a summary that replaces all earlier entries.
 
     Args:
         work: The state after the preceding entries.
@@ -286,7 +295,8 @@ def _result(work: Work, entry: Entry) -> Work:
 def checkpoint_entry(work: Work) -> dict[str, Any]:
     """Return a checkpoint entry that summarizes the whole journal, for the start of a rotated journal.
 
-    No restart, patch or replacement may be unfinished, because the entry does not record it.
+    Call this only when no restart, patch or replacement is in progress or halted, because the entry cannot
+    record one.
     """
     begun = [{"partition": each.partition, "incarnation": each.incarnation} for each in work.begun]
     return {

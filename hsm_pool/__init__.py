@@ -5,8 +5,8 @@ cli/        The mhsm command.
 testing/    pytest fixtures for programs that use a Managed HSM.
 tools/      The demo, rehearsal, ceremony runner, chaos tests and firmware publishing.
 node/       Provisioning, the supervisor and the node agent. Never sees the pool's keys or shares.
-identity/   The development token issuer and attestation authority, and the backup courier.
-cloud/      The gateway, sign-in and Resource Manager: Azure's host names on this machine.
+identity/   The development token issuer and attestation authority, and backup transfer to storage.
+cloud/      A local stand-in for Azure: a proxy for its host names, sign-in and Resource Manager.
 pkcs11/     The PKCS #11 server.
 client/     The Python clients (docs/python.md), and the files through which programs find a pool.
 partition/  The code that runs inside the HSM boundary.

@@ -1,7 +1,8 @@
 """The container image's default command and health check: ``python -m hsm_pool.cli.container [health]``.
 
 The command is ``mhsm up --foreground`` with defaults that suit a container; MHSM_* variables override them.
-If a deployment has mounted a data directory at :data:`DEPLOYED`, only that pool's supervisor is run.
+If a Compose or Kubernetes deployment has mounted an existing data directory at :data:`DEPLOYED`, the command
+instead runs the supervisor process for that directory.
 """
 
 from __future__ import annotations

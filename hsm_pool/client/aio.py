@@ -62,7 +62,11 @@ class AsyncPool(AsyncMethods):
         return AsyncPool(load_running(Path(path)), client, **options)
 
     async def close(self) -> None:
-        """Close all channels. Later calls raise PoolClosed; mutations in progress raise CallIndefinite."""
+        """Close all channels.
+
+        Later calls raise PoolClosed. Mutations in progress raise CallIndefinite, because their outcome is
+        unknown.
+        """
         self._closed = True
         for check in self._checks:
             check.cancel()
@@ -80,7 +84,10 @@ class AsyncPool(AsyncMethods):
     async def stream(
         self, requests: Iterable[crypto_pb2.StreamOperationsRequest], partition: int | None = None
     ) -> AsyncIterator[crypto_pb2.StreamOperationsResponse]:
-        """Send batches over one stream to one partition and yield the responses in order."""
+        """Send batches of cryptographic operations to one partition over a stream, and yield the responses.
+
+        The responses are in the order of the requests.
+        """
         index = partition if partition is not None else self._pinned or 0
         stream = self._stub(stubs.crypto_service, index).StreamOperations(iter(requests))
         try:

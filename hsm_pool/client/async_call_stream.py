@@ -31,13 +31,13 @@ class AsyncCallStream:
         self._task: asyncio.Task[None] | None = None
 
     async def close(self) -> None:
-        """End the stream. Calls in flight raise CallIndefinite."""
+        """End the stream. Calls in flight raise CallIndefinite, because their outcome is unknown."""
         if self._task:
             self._task.cancel()
             await asyncio.wait([self._task])
 
     async def send(self, call: Call[Any], deadline: float) -> Any:
-        """Send a call and return its response message, or None if it must be sent as a unary call.
+        """Send a call over the stream and return its response, or None if the caller must use a unary RPC.
 
         Raises:
             MHSMError: The call failed or timed out.
@@ -88,8 +88,8 @@ class AsyncCallStream:
     async def _wait_for_calls(self, state: StreamState) -> bool:
         """Wait for a call to be queued. Return False if none arrives within the idle timeout.
 
-        If the event loop handles the timeout late, the stream still counts as idle, because the partition may
-        already have closed it.
+        A busy event loop may handle the timeout only after a call has been queued. The result is still False
+        in that case, because the partition may already have closed the idle stream.
         """
         try:
             async with asyncio.timeout(streamed_calls.IDLE_SECONDS):

@@ -81,7 +81,7 @@ class AsyncMethods:
         return await self._run(calls.import_key(key_id, **fields))
 
     async def get_key(self, name: str) -> keys_pb2.Key:
-        """Get a key version, or the newest version if the name has none."""
+        """Get the key version that ``name`` specifies, or the newest version if it specifies only a key."""
         return await self._run(calls.get_key(name))
 
     def list_keys(self, page_size: int = 0, *, vault: str = "") -> AsyncIterator[keys_pb2.Key]:
@@ -269,7 +269,7 @@ class AsyncMethods:
     async def delete_role_assignment(
         self, name: str, scope: str = "/", request_id: str | None = None
     ) -> roles_pb2.RoleAssignment:
-        """Delete a role assignment. After this returns, no partition honors it."""
+        """Delete a role assignment. After this returns, it grants no access on any partition."""
         return await self._run(role_calls.delete_role_assignment(name, scope, request_id))
 
     async def create_vault(self, name: str, **fields: Unpack[CreateVaultFields]) -> vaults_pb2.Vault:
@@ -281,7 +281,7 @@ class AsyncMethods:
         return await self._run(vault_calls.get_vault(name))
 
     def list_vaults(self, deleted: bool = False, page_size: int = 0) -> AsyncIterator[vaults_pb2.Vault]:
-        """Yield the active vaults, or with ``deleted`` the soft-deleted ones, sorted by name."""
+        """Yield the active vaults, sorted by name. If ``deleted`` is true, yield the soft-deleted ones."""
         return self._pages(lambda token: vault_calls.list_vaults(deleted, page_size, token), "vaults")
 
     async def update_vault(self, name: str, **fields: Unpack[UpdateVaultFields]) -> vaults_pb2.Vault:
@@ -307,7 +307,7 @@ class AsyncMethods:
         return await self._run(secret_calls.set_secret(name, value, **fields))
 
     async def get_secret(self, name: str) -> secrets_pb2.GetSecretResponse:
-        """Get a secret version with its value, or the newest version if the name has none."""
+        """Get a secret with its value. If ``name`` does not specify a version, get the newest one."""
         return await self._run(secret_calls.get_secret(name))
 
     def list_secrets(self, vault: str, page_size: int = 0) -> AsyncIterator[secrets_pb2.Secret]:
@@ -381,7 +381,10 @@ class AsyncMethods:
         return await self._run(certificate_calls.merge_certificate(name, certificates, **fields))
 
     async def get_certificate(self, name: str) -> certificates_pb2.Certificate:
-        """Get a certificate version, by default the newest. The same-named secret has its private key."""
+        """Get a certificate version, by default the newest.
+
+        To get its private key, read the secret that has the same name.
+        """
         return await self._run(certificate_calls.get_certificate(name))
 
     def list_certificates(
@@ -508,11 +511,17 @@ class AsyncMethods:
     async def restore_key(
         self, backup: bytes, request_id: str | None = None, *, vault: str = ""
     ) -> keys_pb2.Key:
-        """Restore a key backup to where it came from, the Managed HSM or a vault. The key must not exist."""
+        """Restore a key from a backup. The key must not exist in the destination.
+
+        A vault key can be restored to any ``vault``. For a Managed HSM key, leave ``vault`` empty.
+        """
         return await self._run(backup_calls.restore_key(backup, request_id, vault))
 
     async def call(self, call: Call[T], partition: int | None = None) -> T:
-        """Send a prepared call (see :mod:`hsm_pool.client.backup_calls`) to ``partition``, or any if None."""
+        """Send a prepared call to ``partition``, or to any partition if that is None.
+
+        Modules such as :mod:`hsm_pool.client.backup_calls` build these calls.
+        """
         if partition is None:
             return await self._run(call)
         return await self._at(call, partition)
@@ -522,11 +531,18 @@ class AsyncMethods:
         return list((await self.compat_report(since)).findings)
 
     async def compat_report(self, since: datetime | None = None) -> compat_pb2.ListFindingsResponse:
-        """Like :meth:`compat_findings`, but also return the enforced rules and unresponsive partitions."""
+        """Return the REST requests that Azure would have rejected, with more context.
+
+        Unlike :meth:`compat_findings`, the result also lists the compatibility rules that the pool enforces
+        and the partitions that did not respond.
+        """
         return await self._run(compat_calls.list_findings(since))
 
     async def clear_compat_findings(self) -> list[int]:
-        """Remove all findings, and return the partitions that did not respond."""
+        """Clear the record of requests that Azure would have rejected.
+
+        Return the partitions that did not respond.
+        """
         return await self._run(compat_calls.clear_findings())
 
     async def partition_status(self, index: int) -> pool_pb2.GetPartitionStatusResponse:
@@ -567,7 +583,10 @@ class AsyncMethods:
     async def new_generation(
         self, certificates_der: Sequence[bytes], required: int, partition: int | None = None
     ) -> security_domain_pb2.Ceremony:
-        """Start a ceremony that replaces the security domain; the old one cannot decrypt later data."""
+        """Start a ceremony that replaces the security domain.
+
+        The old security domain cannot decrypt data that is written afterwards.
+        """
         return await self._at(calls.new_generation(certificates_der, required), partition)
 
     async def rotate_key_encryption_key(self, partition: int | None = None) -> int:
@@ -595,7 +614,10 @@ class AsyncMethods:
         await self._at(calls.cancel_ceremony(attempt_id), partition)
 
     async def get_clock(self) -> testing_pb2.Clock:
-        """Return the object clock of a testing pool: its time, and how far it is ahead of real time."""
+        """Return a testing pool's simulated time, and how far it is ahead of real time.
+
+        This clock decides when keys, secrets and certificates expire.
+        """
         return await self._run(testing_calls.get_clock())
 
     async def advance_clock(
@@ -604,7 +626,7 @@ class AsyncMethods:
         request_id: str | None = None,
         on_progress: Callable[[int], None] | None = None,
     ) -> testing_pb2.Clock:
-        """Move a testing pool's object clock forward, and wait for the work that becomes due.
+        """Advance a testing pool's clock, and wait for the rotations, renewals and purges that become due.
 
         Args:
             duration: A timedelta, or a string such as "31d".
@@ -638,7 +660,7 @@ class AsyncMethods:
     async def reset(
         self, request_id: str | None = None, on_progress: Callable[[int], None] | None = None
     ) -> None:
-        """Return a testing pool to its seeded state, or empty it if it has no seed.
+        """Return a testing pool to the state that its seed files declare, or empty it if it has none.
 
         Args:
             request_id: The idempotency key.

@@ -62,8 +62,8 @@ def export_records(
 def newest_checkpoints(connection: Connection) -> list[str]:
     """Return the newest signed audit log checkpoint of each partition that responds.
 
-    A later verification can compare the logs with them to detect truncation or rewriting (guarantee G7,
-    audit).
+    If the checkpoints are saved, a later verification can compare the logs with them and detect that a log
+    was truncated or rewritten (guarantee G7).
     """
     found = []
     with Pool(connection, "administrator", timeout_seconds=_CHECKPOINT_SECONDS) as pool:
@@ -92,9 +92,10 @@ def partition_directory(export: Path, partition: int) -> Path:
 def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Progress) -> list[int]:
     """Export the audit logs of all partitions to a new directory and return the partitions' indexes.
 
-    Partitions cosign each other's log checkpoints and keep a record of those that they signed. The pool keeps
-    running during the export, so these records are read twice. The first copy is read before the logs, so it
-    mentions no checkpoint that is newer than the exported logs. The second copy is read after the logs, so it
+    Each partition cosigns the other partitions' log checkpoints and keeps a list of those that it signed.
+    Verification compares these lists with the logs. Because the pool keeps running during the export, no
+    single copy of a list would match the logs, so each list is exported twice. The copy that is read before
+    the logs mentions no checkpoint that is newer than the exported logs. The copy that is read after the logs
     includes every cosignature that the logs contain.
 
     Args:

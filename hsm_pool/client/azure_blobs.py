@@ -28,7 +28,7 @@ class _BlobAddress(NamedTuple):
 
 
 class BlobFolder:
-    """A :class:`~hsm_pool.client.locations.Location` that does not need permission to list blobs.
+    """A backup location in an Azure Blob Storage container. It works without permission to list blobs.
 
     Args:
         url: The container's URL, optionally followed by a folder.

@@ -50,7 +50,8 @@ def variables(connection: Connection, rest: RestConnection, vault: str = "") -> 
 def write_authorities(file: Path, *pool_cas: Path) -> None:
     """Write a CA bundle with the system's CAs and the pool's.
 
-    The bundle replaces the system's trust store, so it must keep other servers trusted.
+    Programs use the bundle instead of the system's trust store. It includes the system's CAs so that they can
+    still connect to other servers.
     """
     paths = ssl.get_default_verify_paths()
     system = next((Path(name) for name in (paths.cafile, paths.openssl_cafile) if name), None)

@@ -183,7 +183,7 @@ def restore(pool: Pool, location: Location, progress: Progress) -> backup_pb2.Re
 
 
 def cancel(pool: Pool, progress: Progress) -> backup_pb2.Restore:
-    """Cancel a restore that is still staging, leaving the pool unchanged. Idempotent.
+    """Cancel a restore that has not been committed yet, leaving the pool unchanged. Idempotent.
 
     Raises:
         RestoreState: No restore is in progress, or it is already committed.
@@ -218,12 +218,13 @@ def restore_key(
     *,
     accept_existing: bool = False,
 ) -> keys_pb2.Key:
-    """Restore one key, which must not exist, from a full backup.
+    """Restore one key from a full backup. The key must not exist in the pool.
 
     If ``accept_existing`` is true and the key already exists with all the backed-up versions, it is left
     unchanged and no error is raised.
 
-    An exact name match is preferred; otherwise a unique case-insensitive match is used.
+    If the backup has no key with exactly this name, a key whose name differs only in case is used, provided
+    that there is only one.
 
     Raises:
         InvalidField: The key is not in the backup, several names match ignoring case, or the manifest is

@@ -36,7 +36,7 @@ class CallStream:
         self._exchange: _Exchange | None = None
 
     def send(self, call: Call[Any], deadline: float) -> Any:
-        """Send a call and return its response message, or None if it must be sent as a unary call.
+        """Send a call over the stream and return its response, or None if the caller must use a unary RPC.
 
         Raises:
             MHSMError: The call failed or timed out.
@@ -119,10 +119,10 @@ class _Exchange:
                 message = state.next_message(time.monotonic())
 
     def _end(self, opener: threading.Thread, _: object) -> None:
-        """Complete the pending calls when the RPC ends.
+        """Complete the pending calls. This is the callback that gRPC runs when the streaming RPC ends.
 
-        gRPC normally calls this on the channel's thread. If the RPC had already ended when the callback was
-        added, it runs on ``opener``, the thread that opened the stream.
+        It normally runs on the channel's thread. If the RPC had already ended when the callback was added, it
+        runs on ``opener``, the thread that opened the stream.
         """
         # A cancelled RPC is its own error, and exception() would raise.
         error = self._rpc if self._rpc.cancelled() else self._rpc.exception()

@@ -51,7 +51,11 @@ class Call(Generic[T]):
     parse: Callable[[Any], T]
 
     def failed(self, error: grpc.RpcError) -> MHSMError:
-        """Convert a gRPC error. If a mutation's outcome is unknown, attach its request_id for a retry."""
+        """Convert a gRPC error to the matching client exception.
+
+        If the call was a mutation and its outcome is unknown, the exception carries the ``request_id`` with
+        which the caller can retry it.
+        """
         typed = from_rpc(error)
         request_id: str = getattr(self.request, "request_id", "")
         if request_id and not typed.definite:

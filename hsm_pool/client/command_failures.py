@@ -1,4 +1,4 @@
-"""The exit code and error reasons of ``mhsm`` that calling programs check to tell failures apart."""
+"""Constants and a parser that let a program that runs ``mhsm`` find out why the command failed."""
 
 from __future__ import annotations
 

@@ -18,10 +18,12 @@ class Finding(Protocol):
 
 
 def summary_lines(findings: Iterable[Finding], per_rule_max: int | None = 5) -> list[str]:
-    """Return the findings grouped by rule, with Azure's behavior and the remedy; no lines if there are none.
+    """Return lines that summarize the requests that Azure would have rejected, grouped by rule.
+
+    Each group says what Azure does and how to fix the requests. The list is empty if there are no findings.
 
     Args:
-        findings: The findings.
+        findings: The records of those requests.
         per_rule_max: How many findings to show for each rule; None shows all.
     """
     by_rule: dict[str, list[Finding]] = {}

@@ -33,7 +33,8 @@ class NoClient(Exception):
 class NotAClientDirectory(NoClient):
     """The data directory belongs to one server of a three-machine pool, so clients cannot use it.
 
-    They must use the operator directory, which holds the client certificates.
+    Clients must use the directory named "operator" that ``mhsm machines create`` wrote, which holds the
+    client certificates.
     """
 
     def __init__(self) -> None:
@@ -52,7 +53,7 @@ class ClientIdentity:
 
 @dataclass(frozen=True, slots=True)
 class PartitionConnection:
-    """How to reach one partition. Endpoints are host:port; a process id is None while it is down.
+    """How to reach one partition. Endpoints are host:port. A process id is None while that process is down.
 
     Process ids and directories are unknown for a partition on another machine.
     """
@@ -89,7 +90,10 @@ class PartitionConnection:
 
 @dataclass(frozen=True, slots=True)
 class RestConnection:
-    """Settings for Azure SDK clients, with the credentials of a development client that has all roles."""
+    """The settings with which Azure SDK clients connect to the pool's REST API.
+
+    They include the credentials of the built-in development client, which has all roles.
+    """
 
     url: str
     ca_file: str
@@ -102,7 +106,7 @@ class RestConnection:
 
 @dataclass(frozen=True, slots=True)
 class GatewayConnection:
-    """How a program reaches the pool under Azure's production host names."""
+    """The settings of the proxy through which programs reach the pool at Azure's production host names."""
 
     proxy_url: str
     ca_file: str
@@ -135,7 +139,7 @@ class PaymentConnection:
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """A pool's connection file."""
+    """The contents of a pool's connection file, which tells clients how to reach the pool."""
 
     pool_id: str
     data_directory: str

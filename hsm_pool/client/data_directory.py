@@ -12,8 +12,8 @@
       issuer-keys/       keys.json  (copy of a remote token issuer's keys)
       cloud.json  gateway/  hsms/<name>/  cloud-clients/  (the local cloud: docs/run.md)
 
-In a pool on three machines, each machine has its own directory with only its node. The operator's directory
-has no node.
+In a pool on three machines, each machine has its own directory with only its node. A separate directory for
+the pool's users, named "operator", has no node.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def pool_settings(directory: Path) -> dict[str, Any]:
         other = other_version(form, newest) or "created in an unsupported format"
         raise DirectoryRefused(f"incompatible data format: the pool in {directory} was {other}")
     if form == MACHINE_FORMAT and settings.get("machine") not in (None, *range(PARTITIONS)):
-        raise DirectoryRefused(f"{file} is damaged: machine must be 0, 1, 2 or null")
+        raise DirectoryRefused(f'{file} is damaged: the "machine" field must be 0, 1, 2 or null')
     return settings
 
 

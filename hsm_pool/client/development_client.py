@@ -31,7 +31,7 @@ def object_id(pool_id: str, name: str) -> str:
 def chosen_client_id(directory: Path) -> str:
     """Return the client id that was set with ``mhsm up --client-id``, or "" if none was set.
 
-    In either case, the development client can also use its object id as its client id.
+    The development client can always sign in with its object id as the client id, even if another id was set.
     """
     file = directory / CLIENT_ID_FILE
     return file.read_text().strip() if file.is_file() else ""

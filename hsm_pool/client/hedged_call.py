@@ -1,9 +1,10 @@
 """The retry and hedging state machine of one call. It does no I/O, so both clients share it.
 
-A partition that responds more slowly than usual (:mod:`hsm_pool.client.hedging`) may be paused or
-unreachable. A read-only call is then cancelled and sent to the next partition. A mutation is sent to a second
-partition *in parallel*, with the same request_id. Whether the first attempt took effect is unknown until it
-returns, so an error counts as definite only when no other attempt is in progress.
+If a partition takes longer than usual to respond (:mod:`hsm_pool.client.hedging`), it may be paused or
+unreachable, so the call tries another partition. A read-only call is cancelled and sent to the next
+partition. A mutation is sent to a second partition *in parallel*, with the same request_id. An attempt that
+has not returned yet may still take effect. A mutation is therefore reported as definitely failed only when
+none of its attempts is still in progress.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class Balancer:
         self.counts = RetryCounts()
 
     def stay(self, index: int) -> None:
-        """Record that a streamed call succeeded, so that the next call may use the same partition."""
+        """Record that a call over a stream to this partition succeeded, so the next call may go there too."""
         with self.lock:
             self.rotation.stay(index)
 
@@ -172,10 +173,12 @@ class HedgedCall:
         return len(self._attempts.tried | self._in_flight.keys()) < self._balancer.partitions
 
     def _settle(self, *, late: bool) -> None:
-        """Update the hedging budget and counters if the last attempt had a shortened timeout.
+        """Update the hedging statistics if the last attempt was sent with a shortened timeout.
 
-        The timeout is shortened to leave time for another partition. If the attempt timed out (``late``),
-        count the call as hedged. Otherwise return the credit that was taken from the hedging budget for it.
+        A read-only call gets a short timeout so that a slow partition leaves time to try another. Doing so
+        costs one credit from a budget that limits such extra requests. If the attempt timed out (``late`` is
+        true), the call is counted as hedged. Otherwise no extra request was needed, and the credit is
+        refunded.
         """
         if self._short and late:
             self._shortened += 1

@@ -1,7 +1,8 @@
 """Decides how long a call waits for one partition before it also tries another. Does no I/O.
 
-The delay follows each method's observed latency. A credit budget limits the extra load on a healthy pool:
-each response adds a fraction of a credit, and each hedged call spends one.
+Trying a second partition in this way is called hedging. The waiting time is based on the latency measured for
+each RPC method. To limit the extra load on a healthy pool, hedging a call costs one credit, and each response
+earns only a fraction of a credit.
 """
 
 from __future__ import annotations
@@ -28,7 +29,10 @@ rejects a call that would be queued for half of its timeout.
 
 @dataclass(slots=True)
 class HedgingPolicy:
-    """A client's latency measurements and hedging budget. Not thread-safe."""
+    """Decides when a slow call is also sent to another partition (hedged). Not thread-safe.
+
+    It holds a client's latency measurements, and the credits that limit how many calls may be hedged.
+    """
 
     _latencies: dict[str, LatencyEstimate] = field(default_factory=dict)
     _credit: float = _INITIAL_CREDIT
@@ -39,7 +43,7 @@ class HedgingPolicy:
         return max(DELAY_SECONDS_MIN, _MARGIN * latency.late_seconds) if latency else INITIAL_DELAY_SECONDS
 
     def record_response(self, method: str, seconds: float) -> None:
-        """Record a response's latency and earn credit."""
+        """Record a response's latency, and add a fraction of a credit to the budget for hedged calls."""
         self._credit = min(_CREDIT_MAX, self._credit + HEDGED_FRACTION)
         latency = self._latencies.get(method)
         if latency is None:
@@ -50,12 +54,12 @@ class HedgingPolicy:
         latency.add_sample(seconds)
 
     def borrow(self) -> bool:
-        """Spend one credit on hedging a call; return False if none is available."""
+        """Take one credit from the budget that limits hedged calls. Return False if none is available."""
         if self._credit < 1.0:
             return False
         self._credit -= 1.0
         return True
 
     def refund(self) -> None:
-        """Refund the credit of a call that did not need hedging."""
+        """Give back the credit that :meth:`borrow` took, because the call did not need a second partition."""
         self._credit += 1.0

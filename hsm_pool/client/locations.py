@@ -70,7 +70,8 @@ def open_location(url: str) -> Location:
 def was_written(location: Location, name: str, content: bytes) -> bool:
     """Return whether an existing object has exactly the content that was being written.
 
-    Drivers retry a write whose response was lost, and the retry then fails with "already exists".
+    A storage driver retries a write if the response was lost, and the retry then fails with "already exists".
+    Comparing the content shows whether that error only means that the first write succeeded.
     """
     try:
         return location.read(name, len(content)) == content
@@ -106,8 +107,8 @@ class _Directory:
 class _ObjectStore:
     """An fsspec object store. Writes are atomic, and S3 and Azure reject overwrites themselves.
 
-    Drivers raise arbitrary exceptions. These become an OSError with the first line of the message, without
-    URL query strings, which may contain a signature.
+    Any exception from the storage driver is converted to an OSError that has the first line of its message.
+    URL query strings are removed from the message, because they may contain a secret signature.
     """
 
     def __init__(self, filesystem: Any, root: str) -> None:

@@ -39,6 +39,7 @@ _SHUTDOWN_SECONDS = 3
     default=0,
     envvar="MHSM_CONSOLE_PORT",
     show_envvar=True,
+    metavar="PORT",
     help="Port to serve on; a free one by default.",
 )
 @click.option(

@@ -62,8 +62,8 @@ def create(name: str, data_dir: Path, as_json: bool) -> None:
 def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> None:
     """Replace the certificate of client/NAME, expired or not, with one that lasts 825 days from now.
 
-    The key, the principal and its roles stay the same. A certificate that lasts longer already is kept.
-    The pool does not have to run.
+    The key, the principal and its roles stay the same. If the current certificate is valid for longer than
+    that, it is not replaced. The pool does not have to be running.
     """
     if everyone == (name is not None):
         raise click.UsageError("give either NAME or --all")

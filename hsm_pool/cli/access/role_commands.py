@@ -26,7 +26,8 @@ _scope = click.option(
     "--scope",
     default="/",
     show_default=True,
-    help="/ or /keys for the whole pool, /keys/NAME for one key, /vaults/NAME for a vault.",
+    help="Scope of the assignment: / or /keys for the whole pool, /keys/NAME for one key, "
+    "/vaults/NAME for a vault.",
 )
 
 
@@ -71,13 +72,22 @@ def show_definition(role: str, **common: Any) -> None:
 
 @definition_group.command("create")
 @click.argument("name")
-@click.option("--data-action", "data_actions", multiple=True, required=True, help="Repeatable.")
+@click.option(
+    "--data-action",
+    "data_actions",
+    multiple=True,
+    required=True,
+    help="Data action that the role allows; repeatable.",
+)
 @click.option(
     "--not-data-action", "not_data_actions", multiple=True, help="Data action to exclude; repeatable."
 )
-@click.option("--description", default="")
+@click.option("--description", default="", help="Description of the role.")
 @click.option(
-    "--id", "role_definition_id", default="", help="GUID of the role; replaces a custom role that has it."
+    "--id",
+    "role_definition_id",
+    default="",
+    help="GUID of the role. An existing custom role with this GUID is replaced.",
 )
 @request_id_option
 @as_administrator
@@ -112,8 +122,12 @@ def delete_definition(role: str, request_id: str, **common: Any) -> None:
 
 
 @assignment_group.command("create")
-@click.option("--role", required=True, help="Name or GUID.")
-@click.option("--assignee", required=True, help="client/NAME, or the object ID (GUID) in a token.")
+@click.option("--role", required=True, help="Name or GUID of the role.")
+@click.option(
+    "--assignee",
+    required=True,
+    help="Principal to give the role to: client/NAME, or the object ID (GUID) in its token.",
+)
 @_scope
 @click.option("--name", default="", help="GUID of the assignment; a new one by default.")
 @click.option("--condition", help="Azure ABAC condition that restricts a vault role to some secrets.")
@@ -139,7 +153,8 @@ def create_assignment(role: str, assignee: str, scope: str, **options: Any) -> N
 @click.option(
     "--scope",
     default="",
-    help="/ or /keys for the whole pool, /keys/NAME for one key, /vaults/NAME for a vault; all by default.",
+    help="Scope to list: / or /keys for the whole pool, /keys/NAME for one key, /vaults/NAME for a "
+    "vault. By default, all scopes.",
 )
 @click.option("--assignee", default="", help="Only the assignments of this principal.")
 @as_administrator
@@ -180,7 +195,7 @@ def show_assignment(name: str, scope: str, **common: Any) -> None:
 @request_id_option
 @as_administrator
 def delete_assignment(name: str, scope: str, request_id: str, **common: Any) -> None:
-    """Delete a role assignment by its GUID. No partition honors it afterwards."""
+    """Delete a role assignment by its GUID. When the command returns, it no longer grants any access."""
     with connect(common) as pool:
         names = _names(pool)
         deleted = pool.delete_role_assignment(name, scope, request_id)

@@ -47,7 +47,10 @@ _PARTITIONS = range(PARTITIONS)
 _TOKEN_PREFIX = "token/"  # noqa: S105
 """The prefix that audit records give a caller with a bearer token. No pool id is part of such an identity."""
 _partition = click.option(
-    "--partition", type=click.IntRange(0, PARTITIONS - 1), help="Only the log of this partition."
+    "--partition",
+    type=click.IntRange(0, PARTITIONS - 1),
+    metavar="INDEX",
+    help="Read only this partition's log.",
 )
 
 
@@ -64,12 +67,19 @@ audit_group.add_command(verify_proof)
 
 
 @audit_group.command("tail")
-@click.option("--lines", type=click.IntRange(0, 1000), default=20, show_default=True)
+@click.option(
+    "--lines",
+    type=click.IntRange(0, 1000),
+    default=20,
+    show_default=True,
+    metavar="N",
+    help="Number of records to show.",
+)
 @click.option("--follow", is_flag=True, help="Print new records until interrupted.")
 @_partition
 @common_options
 def tail(lines: int, follow: bool, partition: int | None, **common: Any) -> None:
-    """Show the newest audit records of all partitions; with --json, one JSON object per line."""
+    """Show the newest audit records of all partitions. With --json, print one object per line."""
     with connect(common, client="administrator") as pool:
         next_indexes: dict[int, int] = {}
         found: list[tuple[int, dict[str, Any]]] = []
@@ -102,19 +112,41 @@ def _follow(pool: Pool, index: int, next_indexes: dict[int, int], *, as_json: bo
 
 
 @audit_group.command("query")
-@click.option("--from", "from_time", default="", help="ISO 8601 in UTC, inclusive.")
-@click.option("--until", "until_time", default="", help="ISO 8601 in UTC, exclusive.")
-@click.option("--operation", "operation_name", default="", help="An operationName, such as KeySign.")
 @click.option(
-    "--caller", "identity", default="", help="A caller, such as client/application, or its full URI."
+    "--from", "from_time", default="", help="Show only records at or after this time (ISO 8601, UTC)."
 )
-@click.option("--key", "key_name", default="", help="Name of a key.")
-@click.option("--result", "result_type", type=click.Choice(["Success", "Failed"]))
-@click.option("--limit", type=click.IntRange(1, 1_000_000), default=1000, show_default=True)
+@click.option("--until", "until_time", default="", help="Show only records before this time (ISO 8601, UTC).")
+@click.option(
+    "--operation", "operation_name", default="", help="Show only records of this operation, such as KeySign."
+)
+@click.option(
+    "--caller",
+    "identity",
+    default="",
+    help="Show only records of this caller, given as a name such as client/application or as a full URI.",
+)
+@click.option("--key", "key_name", default="", help="Show only records about the key with this name.")
+@click.option(
+    "--result",
+    "result_type",
+    type=click.Choice(["Success", "Failed"]),
+    help="Show only records with this result.",
+)
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 1_000_000),
+    default=1000,
+    show_default=True,
+    metavar="N",
+    help="Maximum number of records to show.",
+)
 @_partition
 @common_options
 def query(limit: int, partition: int | None, result_type: str | None, **options: Any) -> None:
-    """Show the records that match all filters, in time order; with --json one object per line."""
+    """Show the audit records that match all filters, in time order.
+
+    With --json, print one object per line.
+    """
     names = ("from_time", "until_time", "operation_name", "identity", "key_name")
     filters = {name: options.pop(name) for name in names} | {"result_type": result_type or ""}
     remaining = limit
@@ -140,7 +172,7 @@ def query(limit: int, partition: int | None, result_type: str | None, **options:
     type=click.Path(path_type=Path),
     callback=reject_stdout,
     required=True,
-    help="Directory; must not exist.",
+    help="Directory to create for the export; it must not exist.",
 )
 @common_options
 def export(output: Path, **common: Any) -> None:

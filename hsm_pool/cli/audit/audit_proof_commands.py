@@ -46,14 +46,21 @@ _GIVE_UP_SECONDS = 30.0
 @click.command("prove")
 @click.argument("record", metavar="[INDEX]", type=click.IntRange(min=0), required=False)
 @click.option(
-    "--partition", type=click.IntRange(0, PARTITIONS - 1), required=True, help="Partition whose log to use."
+    "--partition",
+    type=click.IntRange(0, PARTITIONS - 1),
+    required=True,
+    metavar="INDEX",
+    help="Partition whose audit log the proof is about.",
 )
 @click.option(
     "--old-checkpoint",
     type=EXISTING_FILE,
-    help="A backup manifest, ceremony transcript or saved checkpoint: prove that the log extends it.",
+    help="Prove that the log has only been appended to since the checkpoint in this file: a backup "
+    "manifest, ceremony transcript or saved checkpoint.",
 )
-@click.option("--output", type=NEW_FILE, required=True, help="File; must not exist.")
+@click.option(
+    "--output", type=NEW_FILE, required=True, help="File to create for the proof; it must not exist."
+)
 @owner_root_option
 @common_options
 def prove(
@@ -66,9 +73,9 @@ def prove(
 ) -> None:
     """Write a proof that record INDEX is in a partition's audit log, for mhsm audit verify-proof.
 
-    mhsm audit query shows the indexes. With --old-checkpoint, prove instead that the log has only been
-    appended to since that checkpoint was saved. Exit code 6: the pool's response does not verify, so the log
-    was truncated or rewritten.
+    To find a record's index, run mhsm audit query. With --old-checkpoint, prove instead that the log has only
+    been appended to since that checkpoint was saved. The exit code is 6 if the pool's proof does not verify,
+    which means that the log was truncated or rewritten.
     """
     if (record is None) == (old_checkpoint is None):
         raise click.UsageError("give the INDEX of a record, or --old-checkpoint")
@@ -104,9 +111,10 @@ def prove(
 def verify_proof(
     file: Path, old_checkpoint: Path | None, owner_root: Path | None, data_dir: Path, as_json: bool
 ) -> None:
-    """Verify a proof offline against the owner's root certificate.
+    """Verify an audit log proof offline, against the pool owner's root certificate.
 
-    Exit code 6: the proof does not verify. Without --owner-root, the data directory's root is used.
+    The certificate is read from the data directory unless --owner-root is given. The exit code is 6 if the
+    proof does not verify.
     """
     root = load_root(owner_root or root_file(data_dir))
     try:
@@ -165,10 +173,10 @@ def _consistency(pool: Pool, partition: int, saved: Path) -> Proof:
 
 
 def _await_cosigned(pool: Pool, partition: int, size: int) -> tuple[Note, tuple[SignerKey, ...]]:
-    """Wait for a cosigned checkpoint that covers at least ``size`` records; return it and its signers.
+    """Wait until other partitions have cosigned an audit log checkpoint of at least ``size`` records.
 
-    Both other partitions should cosign it. After a short wait one cosignature is accepted, and if there is
-    still none after a longer wait, the command fails.
+    Return the checkpoint and its signers. The function first waits for signatures from both other partitions,
+    and after a short time accepts one. If neither has signed after a longer time, the command fails.
     """
     began = time.monotonic()
     found = None

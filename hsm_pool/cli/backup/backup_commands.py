@@ -27,7 +27,7 @@ _output_option = click.option(
     "--output",
     callback=reject_stdout,
     required=True,
-    help="Directory, or URL of an object store (s3://...).",
+    help="Where to write the backup: a directory, or the URL of an object store (s3://...).",
 )
 _from_option = click.option(
     "--from", "location", required=True, help="Directory or URL of a backup, or its manifest.json."
@@ -36,12 +36,22 @@ _from_option = click.option(
 
 @click.group("backup")
 def backup_group() -> None:
-    """Full backups, encrypted to the security domain so that the operator cannot read them."""
+    """Create and restore full backups.
+
+    Backups are encrypted with a key from the security domain, so the operator cannot read them.
+    """
 
 
 @backup_group.command("create")
 @_output_option
-@click.option("--partition", type=click.IntRange(0, PARTITIONS - 1), default=0, show_default=True)
+@click.option(
+    "--partition",
+    type=click.IntRange(0, PARTITIONS - 1),
+    default=0,
+    show_default=True,
+    metavar="INDEX",
+    help="Partition that takes the backup.",
+)
 @as_administrator
 def create(output: str, partition: int, **common: Any) -> None:
     """Take a full backup. Run it again with the same --output to resume an interrupted one."""
@@ -87,7 +97,7 @@ def check(location: str, **common: Any) -> None:
 
 @backup_group.command("restore")
 @_from_option
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @as_administrator
 def restore(location: str, yes: bool, **common: Any) -> None:
     """Replace ALL keys of this pool with those of a backup. Run it again to resume after an interruption."""
@@ -107,7 +117,7 @@ def restore(location: str, yes: bool, **common: Any) -> None:
 
 
 def _fail_if_restoring(pool: Pool, location: str) -> None:
-    """After an interruption, fail with instructions on how to continue if a restore is in progress."""
+    """Exit with instructions for continuing, if an interrupted command has left a restore in progress."""
     state = restore_progress.active_restore(pool, range(PARTITIONS))
     if state is not None:
         message = f"interrupted: {restore_progress.status_line(state)}"
@@ -121,7 +131,7 @@ def _fail_if_restoring(pool: Pool, location: str) -> None:
 @request_id_option
 @as_administrator
 def restore_key(name: str, location: str, request_id: str, **common: Any) -> None:
-    """Restore one key, which must not exist here, from a full backup."""
+    """Restore one key from a full backup. The key must not exist in the pool."""
     with connect(common) as pool, progress_bars(common) as progress:
         found = backups.restore_key(pool, backups.locate(location), resource(name), progress, request_id)
     report(

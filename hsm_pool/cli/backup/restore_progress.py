@@ -18,7 +18,7 @@ def active_restore(pool: Pool, serving: Sequence[int]) -> backup_pb2.Restore | N
 
     Args:
         pool: A client connected as an administrator.
-        serving: The serving partitions. If empty, no request is sent.
+        serving: The indexes of the serving partitions. If there are none, no request is sent.
     """
     try:
         state = pool.call(backup_calls.get_restore(), serving[0]) if serving else None

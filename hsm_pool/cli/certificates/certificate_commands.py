@@ -63,7 +63,7 @@ def certificate_group() -> None:
 @certificate_group.command("create")
 @click.argument("name")
 @policy_options
-@click.option("--disabled", is_flag=True)
+@click.option("--disabled", is_flag=True, help="Create the certificate in the disabled state.")
 @tag_option
 @request_id_option
 @in_vault
@@ -116,7 +116,7 @@ def show(name: str, vault: str, version: str, **common: Any) -> None:
 @click.argument("name")
 @in_vault
 def policy(name: str, vault: str, **common: Any) -> None:
-    """Print the issuance policy, as JSON for --policy."""
+    """Print a certificate's issuance policy as JSON, in the format that the --policy option accepts."""
     with connect(common) as pool:
         found = pool.get_certificate_policy(resource(vault, name))
     click.echo(json.dumps(found, indent=None if common["as_json"] else 2))
@@ -145,7 +145,7 @@ def set_policy(name: str, vault: str, **options: Any) -> None:
 @certificate_group.command("update")
 @click.argument("name")
 @version_option
-@click.option("--enable/--disable", "enabled", default=None)
+@click.option("--enable/--disable", "enabled", default=None, help="Enable or disable the version.")
 @tag_option
 @request_id_option
 @in_vault

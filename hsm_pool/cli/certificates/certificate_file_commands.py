@@ -29,19 +29,23 @@ _FORMAT_OF_SUFFIX: Final = {".pfx": "pfx", ".p12": "pfx", ".der": "der", ".cer":
 
 @click.command("download")
 @click.argument("name")
-@click.option("--output", type=NEW_FILE, required=True)
+@click.option("--output", type=NEW_FILE, required=True, help="File to create.")
 @click.option("--with-key", is_flag=True, help="Include the private key.")
 @click.option(
     "--format",
     "file_format",
     type=click.Choice(["pem", "pfx", "der"]),
-    help="By default from the extension of --output, otherwise pem.",
+    help="File format. By default it is taken from the extension of --output, or else is pem.",
 )
-@click.option("--password-file", type=EXISTING_FILE, help="File with the PFX password; by default none.")
+@click.option(
+    "--password-file",
+    type=EXISTING_FILE,
+    help="File with a password to protect the PFX file. By default it has no password.",
+)
 @version_option
 @in_vault
 def download(name: str, vault: str, output: Path, with_key: bool, **options: Any) -> None:
-    """Write a certificate and its chain to a file. DER holds only the certificate."""
+    """Write a certificate and its chain to a file. A DER file holds the certificate without its chain."""
     file_format = options["file_format"] or _FORMAT_OF_SUFFIX.get(output.suffix.lower(), "pem")
     password_file: Path | None = options["password_file"]
     if with_key and file_format == "der":
@@ -109,12 +113,12 @@ def _name_file_in_errors(file: Path, next_steps: str) -> Iterator[None]:
     "--password-file", type=EXISTING_FILE, help="File with the password; by default you are prompted."
 )
 @file_option
-@click.option("--disabled", is_flag=True)
+@click.option("--disabled", is_flag=True, help="Import the certificate in the disabled state.")
 @tag_option
 @request_id_option
 @in_vault
 def import_(name: str, vault: str, files: tuple[Path, ...], **options: Any) -> None:
-    """Import a certificate with its private key, or a new version."""
+    """Import a certificate with its private key. If the name exists, this adds a new version."""
     policy = read_policy(options["policy_file"]) if options["policy_file"] else None
     value, password = certificate_files.read_for_import(files, options["password_file"])
     hint = (

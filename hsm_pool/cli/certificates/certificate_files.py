@@ -31,12 +31,12 @@ def read(path: Path) -> bytes:
 def read_for_import(files: Sequence[Path], password_file: Path | None) -> tuple[bytes, str]:
     """Read certificate files, and return the bytes to import and their password.
 
-    Files are decrypted here and not by the pool, where a slow key derivation would count against the
-    request's deadline. A single PFX file is sent as a PFX, and any other input is combined into one PEM
-    document. The pool checks for missing or extra keys and certificates.
+    Encrypted files are decrypted locally, because deriving the key from the password can be slow and would
+    count against the request's deadline if the pool did it. A single PFX file is sent as a PFX, and any other
+    input is combined into one PEM document. The pool checks for missing or extra keys and certificates.
 
     Args:
-        files: A PFX; or certificates and their key, in one file or several.
+        files: One PFX file, or one or more files that together hold the certificates and their key.
         password_file: The file with the password, or None to prompt if one is needed.
     """
     contents = {file: read(file) for file in files}
@@ -59,10 +59,11 @@ def read_for_import(files: Sequence[Path], password_file: Path | None) -> tuple[
 
 
 def _as_pfx(data: bytes, ask: Callable[[], bytes]) -> tuple[bytes, str]:
-    """Return a PFX re-encoded without a password, and the password to send with it (normally "").
+    """Remove the password from a PFX file, and return the new file and an empty password.
 
-    ``ask`` is called for the password only if the file has one. A PFX that the pool will reject is returned
-    unchanged, with its password, so that the pool reports the error.
+    ``ask`` is called to get the password only if the file has one. If the pool would reject the file, for
+    example because it has no key, the file is returned unchanged with its password, so that the pool reports
+    the error.
     """
     password = ""
     try:
@@ -132,11 +133,11 @@ def encode(own: bytes, chain: Sequence[bytes], key_der: bytes, file_format: str,
     """Encode a certificate in a file format.
 
     Args:
-        own: The leaf certificate, DER. The der format holds nothing else.
+        own: The DER-encoded leaf certificate. If ``file_format`` is der, only this is written.
         chain: The whole chain, including the leaf.
         key_der: The private key, or b"" to omit it.
         file_format: pem, pfx or der.
-        password: The PFX password, or "" for none, as in Azure.
+        password: The PFX password, or "" for a PFX without a password, such as Azure returns.
     """
     if file_format == "der":
         return own

@@ -15,19 +15,28 @@ from mhsm.certificates.v1 import certificates_pb2
 
 @click.group("issuer")
 def issuer_group() -> None:
-    """Manage the issuers that --issuer can name.
+    """Manage a vault's certificate issuers, which you select with --issuer when you create a certificate.
 
-    An issuer with the provider Test is a CA inside the vault and issues immediately. Other providers are
-    stored but never contacted.
+    An issuer whose provider is "Test" is a CA inside the vault, and issues certificates immediately. Issuers
+    with other providers are stored, but those providers are never contacted.
     """
 
 
 @issuer_group.command("set")
 @click.argument("name")
-@click.option("--provider", default="", help="By default the current provider, or Test for a new issuer.")
+@click.option(
+    "--provider",
+    default="",
+    help="Name of the CA provider. By default it is unchanged, or Test for a new issuer.",
+)
 @click.option("--account-id", default="", help="Account id at the provider.")
 @click.option("--organization-id", default="", help="Organization id at the provider.")
-@click.option("--enable/--disable", "enabled", default=None, help="A disabled issuer issues nothing.")
+@click.option(
+    "--enable/--disable",
+    "enabled",
+    default=None,
+    help="Enable or disable the issuer. A disabled issuer issues no certificates.",
+)
 @request_id_option
 @in_vault
 def set_issuer(name: str, vault: str, provider: str, **options: Any) -> None:
@@ -90,14 +99,15 @@ def _show_issuer(found: certificates_pb2.Issuer, common: dict[str, Any], next_st
 def contact_group() -> None:
     """Manage the contacts for certificate expiry notices.
 
-    The pool sends no email. It only stores the contacts for programs that do.
+    The pool sends no email. It only stores the contacts, so that other programs can read them and send the
+    notices.
     """
 
 
 @contact_group.command("add")
 @click.argument("email")
-@click.option("--name", "person")
-@click.option("--phone")
+@click.option("--name", "person", help="The contact's name.")
+@click.option("--phone", help="The contact's phone number.")
 @request_id_option
 @in_vault
 def add_contact(

@@ -41,7 +41,10 @@ _POLICY_FIELDS: Final = {
 }
 
 file_option = click.option(
-    "--policy", "policy_file", type=EXISTING_FILE, help="JSON, as mhsm certificate policy or az writes it."
+    "--policy",
+    "policy_file",
+    type=EXISTING_FILE,
+    help="JSON file with an issuance policy, as printed by mhsm certificate policy or the Azure CLI.",
 )
 
 
@@ -56,16 +59,27 @@ def policy_options(function: F) -> F:
             help=f"One of {', '.join(_KEY_TYPES)}; by default RSA, of 2048 bits.",
         ),
         click.option(
-            "--issuer", help="Self, Unknown (an external CA), or a name from mhsm certificate issuer list."
+            "--issuer",
+            help="Issuer of the certificate: Self, Unknown (an external CA), or a name from mhsm "
+            "certificate issuer list.",
         ),
-        click.option("--valid-months", type=click.IntRange(1), help="By default 12."),
+        click.option(
+            "--valid-months",
+            type=click.IntRange(1),
+            metavar="MONTHS",
+            help="Validity period of the certificate; 12 months by default.",
+        ),
         click.option(
             "--dns-name",
             "dns_names",
             multiple=True,
             help="Host name or address of a server; repeat it or separate names with commas.",
         ),
-        click.option("--subject", help="Such as CN=www.example.com; by default the first --dns-name."),
+        click.option(
+            "--subject",
+            help="Subject name, such as CN=www.example.com. By default, the first --dns-name is the common "
+            "name.",
+        ),
     ):
         function = option(function)
     return function
@@ -92,7 +106,8 @@ def policy_of(options: Mapping[str, Any], *, new: bool) -> dict[str, Any] | None
         return None
     if new and not file and not options["subject"] and not options["dns_names"]:
         raise click.UsageError(
-            "--dns-name or --subject is needed; use mhsm certificate set-policy to change single fields"
+            "--dns-name or --subject is needed for a new policy; "
+            "to change single fields of the current policy, use mhsm certificate set-policy"
         )
     if new and not file:
         overrides["issuer"] = overrides["issuer"] or {"name": "Self"}
@@ -109,8 +124,8 @@ def policy_of(options: Mapping[str, Any], *, new: bool) -> dict[str, Any] | None
 def with_key_type(key_props: Mapping[str, Any], key_type: Mapping[str, Any]) -> dict[str, Any]:
     """Return a policy's key properties with --key-type applied.
 
-    If the old type has the -HSM suffix, so does the new one. If --key-type names the same type as before
-    without a size or curve, the existing size or curve is kept.
+    If the policy's key type has the -HSM suffix, the new type gets it too. If --key-type repeats the policy's
+    key type and gives no size or curve, the policy's size or curve is kept.
     """
     family, _, suffix = str(key_props.get("kty")).upper().partition("-")
     keeps_size = family == key_type["kty"] and not {"key_size", "crv"} & set(key_type)
@@ -174,7 +189,7 @@ def _is_address(name: str) -> bool:
 
 
 def _normalize_names(value: Any, fields: Fields | None) -> Any:
-    """Convert az's field names, in camelCase or snake_case, to those of the REST API."""
+    """Convert the Azure CLI's policy field names, in camelCase or snake_case, to those of the REST API."""
     if fields is None:
         return value
     if isinstance(value, list):

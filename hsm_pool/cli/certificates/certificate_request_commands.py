@@ -26,7 +26,7 @@ _OUTCOMES = {
 
 @click.command("request")
 @click.argument("name")
-@click.option("--output", type=NEW_FILE, help="New file; else it is printed.")
+@click.option("--output", type=NEW_FILE, help="File to create. By default the request is printed.")
 @in_vault
 def request(name: str, vault: str, output: Path | None, **common: Any) -> None:
     """Write the certificate signing request (PKCS #10) for a CA."""
@@ -59,9 +59,9 @@ def _pem(request_der: bytes) -> str:
     type=EXISTING_FILE,
     multiple=True,
     required=True,
-    help="PEM, DER or PKCS #7; repeat it for the CA certificates.",
+    help="File with the issued certificate (PEM, DER or PKCS #7). Repeat it to add the CA certificates.",
 )
-@click.option("--disabled", is_flag=True)
+@click.option("--disabled", is_flag=True, help="Create the certificate version in the disabled state.")
 @tag_option
 @request_id_option
 @in_vault

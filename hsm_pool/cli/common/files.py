@@ -35,7 +35,7 @@ def refuse_existing(path: Path) -> None:
 
 
 def write_new(path: Path, content: bytes, mode: int = 0o600) -> None:
-    """Write a file that must not exist yet."""
+    """Create a file with this content. The file must not exist yet."""
     if str(path) == "-":
         write_exact(content)
         return
@@ -56,7 +56,9 @@ def reject_stdout(context: click.Context, parameter: click.Parameter, value: T) 
 def _take_standard_output() -> None:
     context = click.get_current_context()
     if context.params.get("as_json"):
-        raise click.UsageError("--json writes its result to standard output: name a file")
+        raise click.UsageError(
+            "--json writes its result to standard output, so the output must be a file, not -"
+        )
     if context.meta.setdefault(OUTPUT_IS_TAKEN, False):
         raise click.UsageError("only one file can go to standard output")
     context.meta[OUTPUT_IS_TAKEN] = True

@@ -100,7 +100,8 @@ def fail_on_parse_error(
 
     Args:
         path: The file.
-        otherwise: The message, such as "is not an attempt file". The cause is appended if known.
+        otherwise: The message that follows the file name, such as "is not an attempt file". The parser's
+            error is appended if it is known.
         next_steps: The hint to show.
         exit_code: The command's exit code.
     """

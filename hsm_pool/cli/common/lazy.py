@@ -23,7 +23,7 @@ class LazyGroup(click.Group):
         self.deferred = deferred
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the command names, sorted. If all are lazily imported, keep their declared order."""
+        """Return the command names, sorted. If every command is lazily imported, use the declared order."""
         own = super().list_commands(ctx)
         return sorted([*self.deferred, *own]) if own else list(self.deferred)
 

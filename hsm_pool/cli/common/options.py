@@ -42,10 +42,15 @@ json_option = click.option("--json", "as_json", is_flag=True, help="Print one JS
 def common_options(function: F) -> F:
     """Add the options of a command that calls the pool, and map its errors to exit codes."""
     with_timeout = click.option(
-        "--timeout", type=click.FloatRange(0.1, 600), help="Seconds a call may take."
+        "--timeout",
+        type=click.FloatRange(0.1, 600),
+        metavar="SECONDS",
+        help="Time limit for each call to the pool.",
     )(typed_errors(function))
     with_token = click.option(
-        "--token-file", type=EXISTING_FILE, help="Bearer token to use in place of a client certificate."
+        "--token-file",
+        type=EXISTING_FILE,
+        help="File with a bearer token to use in place of a client certificate.",
     )(with_timeout)
     return json_option(data_directory_option(with_token))
 
@@ -62,7 +67,7 @@ def _caller_options(default: str) -> Callable[[F], F]:
         metavar="NAME",
         default=default,
         show_default=True,
-        help="Client whose certificate is used; mhsm client create adds more.",
+        help="Client whose certificate to authenticate with. To add a client, run mhsm client create.",
     )
 
     def decorate(function: F) -> F:

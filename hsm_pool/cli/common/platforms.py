@@ -35,9 +35,9 @@ SYSTEMS: Final = {
 
 
 class PlatformGroup(LazyGroup):
-    """The top-level command group, which replaces commands that this operating system does not support.
+    """The top-level group. It replaces each command that this operating system cannot run with a stub.
 
-    Such a command is never imported, because the import itself could fail.
+    The stub reports an error. The real command is never imported, because the import itself could fail.
     """
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:

@@ -56,8 +56,8 @@ def with_pool_options(next_steps: str) -> str:
 def given_data_directory() -> str:
     """Return " --data-dir PATH" if the current command line has that option, and otherwise "".
 
-    Appending the result to a suggested command saves time. :func:`with_pool_options` would otherwise import
-    that command to find out whether it accepts the option.
+    Append the result to a suggested command that is known to accept the option. This is faster than leaving
+    it to :func:`with_pool_options`, which imports the suggested command to look up its options.
     """
     context = click.get_current_context(silent=True)
     if not context or context.get_parameter_source("data_dir") is not ParameterSource.COMMANDLINE:
@@ -82,7 +82,8 @@ def _escape_newlines_of_arguments(next_steps: str) -> str:
 def command_line_with(changed: str) -> str:
     """Return the current command line with one option replaced by ``changed`` ("--option value").
 
-    --json, --data-dir and --as are omitted. :func:`with_pool_options` adds the last two back.
+    The result omits --json, --data-dir and --as. :func:`with_pool_options` adds --data-dir and --as again
+    before the suggestion is printed.
     """
     context = click.get_current_context()
     words = [context.command_path]
@@ -145,7 +146,8 @@ def hints_for_error(error: MHSMError, named: str) -> str:
 
     Args:
         error: The pool's error.
-        named: The key or key version that the command was given, or "NAME" if it was given a file.
+        named: The key or key version that the user named. If the user gave a file instead, this is the
+            placeholder "NAME".
     """
     if error.metadata.get("condition") == "unmet":
         vault_scope = "/".join(error.metadata["scope"].split("/")[:3])

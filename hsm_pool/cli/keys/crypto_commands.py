@@ -122,9 +122,13 @@ def _adds_zeros(algorithm: str) -> bool:
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.SIGN)
-@click.option("--file", type=EXISTING_FILE, required=True)
-@click.option("--output", type=NEW_FILE, required=True)
-@click.option("--der", is_flag=True, help="EC: write DER instead of r || s, as openssl needs it.")
+@click.option("--file", type=EXISTING_FILE, required=True, help="File to sign.")
+@click.option("--output", type=NEW_FILE, required=True, help="File to create for the signature.")
+@click.option(
+    "--der",
+    is_flag=True,
+    help="Write an ECDSA signature in DER, which openssl needs, instead of raw r and s.",
+)
 @using_keys
 def sign(name: str, algorithm: str, file: Path, output: Path, der: bool, **common: Any) -> None:
     """Sign a file. The file is hashed locally and only the digest is sent."""
@@ -152,9 +156,9 @@ def sign(name: str, algorithm: str, file: Path, output: Path, der: bool, **commo
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.VERIFY)
-@click.option("--file", type=EXISTING_FILE, required=True)
-@click.option("--signature", type=EXISTING_FILE, required=True)
-@click.option("--der", is_flag=True, help="EC: the signature is DER, not r || s.")
+@click.option("--file", type=EXISTING_FILE, required=True, help="File that was signed.")
+@click.option("--signature", type=EXISTING_FILE, required=True, help="File with the signature.")
+@click.option("--der", is_flag=True, help="Read an ECDSA signature in DER instead of raw r and s.")
 @using_keys
 def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **common: Any) -> None:
     """Verify a file's signature; exit code 6 when it does not verify."""
@@ -173,11 +177,11 @@ def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.ENCRYPT)
-@click.option("--file", type=EXISTING_FILE, required=True, help="At most 64 KiB.")
-@click.option("--output", type=NEW_FILE, required=True)
+@click.option("--file", type=EXISTING_FILE, required=True, help="File to encrypt; at most 64 KiB.")
+@click.option("--output", type=NEW_FILE, required=True, help="JSON file to create for the ciphertext.")
 @using_keys
 def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
-    """Encrypt a small file into a JSON file for decrypt."""
+    """Encrypt a small file. The output is a JSON file that mhsm crypto decrypt can read."""
     refuse_existing(output)
     plaintext = read_bounded(file, PAYLOAD_BYTES_MAX)
     with connect(common) as pool:
@@ -201,11 +205,11 @@ def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) 
 
 
 @crypto.command()
-@click.option("--file", type=EXISTING_FILE, required=True, help="A file written by encrypt.")
-@click.option("--output", type=NEW_FILE, required=True)
+@click.option("--file", type=EXISTING_FILE, required=True, help="File that mhsm crypto encrypt wrote.")
+@click.option("--output", type=NEW_FILE, required=True, help="File to create for the plaintext.")
 @as_application
 def decrypt(file: Path, output: Path, **common: Any) -> None:
-    """Decrypt a file written by encrypt."""
+    """Decrypt a file that mhsm crypto encrypt wrote."""
     refuse_existing(output)
     with fail_on_parse_error(file, "was not written by mhsm crypto encrypt", ""):
         content = read_value(file, 4 * PAYLOAD_BYTES_MAX)
@@ -229,7 +233,7 @@ def decrypt(file: Path, output: Path, **common: Any) -> None:
 @click.argument("name")
 @_algorithm_option(KeyOperation.WRAP_KEY)
 @click.option("--file", type=EXISTING_FILE, required=True, help="The raw key to wrap.")
-@click.option("--output", type=NEW_FILE, required=True)
+@click.option("--output", type=NEW_FILE, required=True, help="File to create for the wrapped key.")
 @using_keys
 def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
     """Wrap the raw key bytes that a file contains."""
@@ -250,8 +254,8 @@ def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> 
 @crypto.command()
 @click.argument("name")
 @_algorithm_option(KeyOperation.UNWRAP_KEY)
-@click.option("--file", type=EXISTING_FILE, required=True)
-@click.option("--output", type=NEW_FILE, required=True)
+@click.option("--file", type=EXISTING_FILE, required=True, help="File with the wrapped key.")
+@click.option("--output", type=NEW_FILE, required=True, help="File to create for the raw key.")
 @using_keys
 def unwrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
     """Unwrap a wrapped key."""
@@ -264,7 +268,7 @@ def unwrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -
 
 @crypto.command()
 @click.argument("count", type=click.IntRange(1, 128))
-@click.option("--output", type=NEW_FILE, required=True)
+@click.option("--output", type=NEW_FILE, required=True, help="File to create.")
 @as_application
 def random(count: int, output: Path, **common: Any) -> None:
     """Write random bytes from the pool to a file."""

@@ -31,7 +31,7 @@ _FILE_BYTES_MAX = 64 * 1024
 @click.option("--output", type=NEW_FILE, required=True, help="File for the attestation.")
 @using_keys
 def attestation(name: str, output: Path, **common: Any) -> None:
-    """Write an attestation of a key's type and of the pool that holds it. It contains no secret."""
+    """Write a signed statement of a key's type and of the pool that holds it. The file has no secrets."""
     refuse_existing(output)
     with connect(common) as pool:
         found = pool.get_key_attestation(resource(name, common["vault"]))

@@ -58,14 +58,20 @@ _CHANGES = (
 def _attribute_options(function: Any) -> Any:
     for option in (
         tag_option,
-        click.option("--not-before", type=TIME, metavar="TIME", help="UTC, e.g. 2030-01-31T00:00:00Z."),
-        click.option("--expires", type=TIME, metavar="TIME", help="UTC."),
+        click.option(
+            "--not-before",
+            type=TIME,
+            metavar="TIME",
+            help="Time (UTC) from which the key is valid, e.g. 2030-01-31T00:00:00Z.",
+        ),
+        click.option("--expires", type=TIME, metavar="TIME", help="Time (UTC) at which the key expires."),
         click.option(
             "--operation",
             "operations",
             type=AnyCase(list(OPERATIONS)),
             multiple=True,
-            help="Repeatable; by default the operations that suit the key type.",
+            help="Operation that the key allows; repeatable. A new key by default allows those that suit "
+            "its type.",
         ),
     ):
         function = option(function)
@@ -122,21 +128,23 @@ def key() -> None:
     "type_name",
     type=AnyCase(list(TYPES)),
     required=True,
-    help="The -HSM suffix is optional: all keys are HSM-protected.",
+    help="Key type. The -HSM suffix is optional, because all keys are HSM-protected.",
 )
 @click.option("--curve", type=AnyCase(list(CURVES)), help="Curve of an EC key; by default P-256.")
 @click.option(
     "--size",
     type=click.IntRange(1, 65_536),
-    help=f"Bits: RSA (default 2048), oct (256); PREVIEW, AKP: {_AKP_SIZES}.",
+    metavar="BITS",
+    help="Key size. The default is 2048 for RSA and 256 for oct. For AKP keys (PREVIEW), the size "
+    f"selects the algorithm: {_AKP_SIZES}.",
 )
 @click.option(
     "--public-exponent",
     type=click.Choice([str(exponent) for exponent in RSA_EXPONENTS]),
-    help=f"RSA public exponent; {RSA_EXPONENT} by default. Use no other for new applications.",
+    help=f"RSA public exponent; {RSA_EXPONENT} by default. New applications should keep the default.",
 )
-@click.option("--disabled", is_flag=True)
-@click.option("--new-only", is_flag=True, help="Refuse to add a version to an existing key.")
+@click.option("--disabled", is_flag=True, help="Create the key in the disabled state.")
+@click.option("--new-only", is_flag=True, help="Fail if the key exists, instead of adding a version.")
 @exportable_option
 @release_policy_options
 @request_id_option
@@ -198,7 +206,8 @@ def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict
 @click.option(
     "--file",
     type=EXISTING_FILE,
-    help="PEM, DER, OpenSSH or JWK for RSA and EC; 16, 24 or 32 bytes, raw, hex or base64, or JWK, for oct.",
+    help="Key file. An RSA or EC key can be PEM, DER, OpenSSH or JWK. An oct key has 16, 24 or 32 "
+    "bytes and can be raw, hex, base64 or JWK.",
 )
 @click.option(
     "--encoding",
@@ -208,7 +217,8 @@ def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict
 @click.option(
     "--byok",
     type=EXISTING_FILE,
-    help="Key transfer blob, encrypted to a key of the pool whose only operation is import.",
+    help="Key transfer blob (bring your own key). It must be encrypted to a key in the pool that "
+    "allows only the import operation.",
 )
 @exportable_option
 @release_policy_options
@@ -247,7 +257,7 @@ def import_(name: str, file: Path | None, encoding: str | None, byok: Path | Non
 @click.argument("name")
 @using_keys
 def show(name: str, **common: Any) -> None:
-    """Show a key's newest version, or keys/NAME/versions/VERSION."""
+    """Show a key's newest version. To show another version, give keys/NAME/versions/VERSION."""
     with connect(common) as pool:
         found = pool.get_key(resource(name, common["vault"]))
     show_key(found, common, "", "")
@@ -272,10 +282,10 @@ def versions(name: str, **common: Any) -> None:
 
 @key.command()
 @click.argument("name")
-@click.option("--enable/--disable", "enabled", default=None)
-@click.option("--clear-not-before", is_flag=True)
-@click.option("--clear-expires", is_flag=True)
-@click.option("--clear-tags", is_flag=True)
+@click.option("--enable/--disable", "enabled", default=None, help="Enable or disable the key version.")
+@click.option("--clear-not-before", is_flag=True, help="Remove the not-before time.")
+@click.option("--clear-expires", is_flag=True, help="Remove the expiry time.")
+@click.option("--clear-tags", is_flag=True, help="Remove all tags.")
 @release_policy_options
 @request_id_option
 @_attribute_options
@@ -351,7 +361,7 @@ def recover(name: str, request_id: str, **common: Any) -> None:
 
 @key.command()
 @click.argument("name")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @request_id_option
 @using_keys
 def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:
@@ -366,7 +376,7 @@ def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:
 
 @key.command("public-key")
 @click.argument("name")
-@click.option("--output", type=NEW_FILE, required=True, help="PEM; - for standard output.")
+@click.option("--output", type=NEW_FILE, required=True, help="PEM file to create, or - for standard output.")
 @using_keys
 def public_key(name: str, output: Path, **common: Any) -> None:
     """Write a key's public key as PEM."""
@@ -397,7 +407,7 @@ def public_key(name: str, output: Path, **common: Any) -> None:
 
 @key.command()
 @click.argument("name")
-@click.option("--output", type=NEW_FILE, required=True)
+@click.option("--output", type=NEW_FILE, required=True, help="File to create for the backup.")
 @using_keys
 def backup(name: str, output: Path, **common: Any) -> None:
     """Back up a key with all its versions, encrypted to the security domain."""
@@ -413,11 +423,15 @@ def backup(name: str, output: Path, **common: Any) -> None:
 
 
 @key.command()
-@click.option("--file", type=EXISTING_FILE, required=True)
+@click.option("--file", type=EXISTING_FILE, required=True, help="File that mhsm key backup wrote.")
 @request_id_option
 @using_keys
 def restore(file: Path, request_id: str, **common: Any) -> None:
-    """Restore a backed-up key, which must not exist, in a pool of the same security domain."""
+    """Restore a key from a backup file.
+
+    The pool must have the same security domain as the pool that made the backup, and must not already have
+    the key.
+    """
     blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
     with connect(common) as pool:
         found = pool.restore_key(blob, request_id, vault=common["vault"])

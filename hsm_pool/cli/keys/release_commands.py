@@ -50,21 +50,21 @@ _claim_option = click.option(
     multiple=True,
     required=True,
     callback=_claims,
-    help="NAME=VALUE; true, false and numbers are parsed as JSON; repeatable.",
+    help="Claim as NAME=VALUE; repeatable. The values true, false and numbers are parsed as JSON.",
 )
 
 
 @click.command("new-release-policy")
 @_claim_option
 @click.option("--authority", help="Attestation authority (iss); by default the pool's development authority.")
-@click.option("--output", type=NEW_FILE, required=True)
+@click.option("--output", type=NEW_FILE, required=True, help="File to create for the policy.")
 @json_option
 @data_directory_option
 @typed_errors
 def new_release_policy(
     claims: dict[str, Any], authority: str | None, output: Path, data_dir: Path, as_json: bool
 ) -> None:
-    """Write a release policy that requires all of these claims from one attestation authority."""
+    """Write a key release policy that requires a token with all the given claims from one authority."""
     refuse_existing(output)
     try:
         issuer = authority or development_authority(load_connection(data_dir))
@@ -138,7 +138,9 @@ def _nest_claims(claims: dict[str, Any]) -> dict[str, Any]:
         for part in outer:
             parent = parent.setdefault(part, {})
             if not isinstance(parent, dict):
-                raise click.UsageError(f"the claim {name} is nested in a claim that is not an object")
+                raise click.UsageError(
+                    f"cannot set the claim {name}: its parent claim {part} is not an object"
+                )
         parent[last] = value
     return nested
 
@@ -146,16 +148,25 @@ def _nest_claims(claims: dict[str, Any]) -> dict[str, Any]:
 @click.command()
 @click.argument("name")
 @click.option(
-    "--attestation-token", type=EXISTING_FILE, required=True, help="JWT of an attestation authority."
+    "--attestation-token",
+    type=EXISTING_FILE,
+    required=True,
+    help="File with a token (JWT) from an attestation authority.",
 )
 @click.option(
     "--encryption-algorithm",
     type=click.Choice(ENCRYPTION_ALGORITHMS),
     default=CKM_RSA_AES_KEY_WRAP,
     show_default=True,
+    help="Algorithm that wraps the released key.",
 )
 @click.option("--nonce", default="", help="Value to echo in the response.")
-@click.option("--output", type=NEW_FILE, required=True, help="File for the JWS.")
+@click.option(
+    "--output",
+    type=NEW_FILE,
+    required=True,
+    help="File to create for the signed response (JWS), which holds the encrypted key.",
+)
 @using_keys
 def release(
     name: str,

@@ -27,7 +27,9 @@ exportable_option = click.option(
 def release_policy_options(function: F) -> F:
     """Add --release-policy and --immutable."""
     for option in (
-        click.option("--immutable", is_flag=True, help="The release policy can never be replaced."),
+        click.option(
+            "--immutable", is_flag=True, help="Prevent the release policy from ever being replaced."
+        ),
         click.option("--release-policy", type=EXISTING_FILE, help="JSON file with the key's release policy."),
     ):
         function = option(function)

@@ -46,7 +46,11 @@ def show_policy(name: str, **common: Any) -> None:
 
 @rotation_policy.command("update")
 @click.argument("name")
-@click.option("--time-after-create", default="", help="Rotate a version of this age; ISO 8601, e.g. P90D.")
+@click.option(
+    "--time-after-create",
+    default="",
+    help="Rotate the key when its newest version reaches this age (ISO 8601, e.g. P90D).",
+)
 @click.option("--time-before-expiry", default="", help="Rotate this long before a version expires.")
 @click.option("--expiry-time", default="", help="Lifetime of each new version; ISO 8601, e.g. P2Y.")
 @click.option("--remove", is_flag=True, help="Remove the policy.")

@@ -19,7 +19,10 @@ from hsm_pool.common.key_kinds import KeyOperation
 from hsm_pool.limits import PAYLOAD_BYTES_MAX, TOKEN_BYTES_MAX
 
 _algorithm_option = click.option(
-    "--algorithm", type=AnyCase(algorithms.names(KeyOperation.SECURE_WRAP_KEY)), required=True
+    "--algorithm",
+    type=AnyCase(algorithms.names(KeyOperation.SECURE_WRAP_KEY)),
+    required=True,
+    help="Key wrapping algorithm.",
 )
 
 
@@ -49,9 +52,17 @@ def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
 @_algorithm_option
 @click.option("--file", type=EXISTING_FILE, required=True, help="A file written by secure-wrap.")
 @click.option(
-    "--attestation-token", type=EXISTING_FILE, required=True, help="JWT of an attestation authority."
+    "--attestation-token",
+    type=EXISTING_FILE,
+    required=True,
+    help="File with a token (JWT) from an attestation authority.",
 )
-@click.option("--output", type=NEW_FILE, required=True, help="File for the JWS.")
+@click.option(
+    "--output",
+    type=NEW_FILE,
+    required=True,
+    help="File to create for the signed response (JWS), which holds the encrypted key.",
+)
 @using_keys
 def secure_unwrap(
     name: str, algorithm: str, file: Path, attestation_token: Path, output: Path, **common: Any

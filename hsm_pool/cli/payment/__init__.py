@@ -1,1 +1,1 @@
-"""mhsm payment: the ceremonies and status of the Payment HSM, and a tool that sends one host command."""
+"""mhsm payment: manage the Payment HSM, show its status, and send it host commands."""

@@ -38,8 +38,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 def connect_admin(common: dict[str, Any]) -> Iterator[PaymentAdmin]:
     """Yield an administration client for the Payment HSM.
 
-    Errors in the block get payment hints. The default hints would refer to the key and security-domain
-    commands, which do not apply here.
+    If the ``with`` block fails, the error suggests ``mhsm payment`` commands as next steps. The default
+    suggestions are key and security-domain commands, which do not apply to the Payment HSM.
     """
     with connect(common) as pool:
         try:
@@ -54,15 +54,17 @@ def proposal_options(function: F) -> F:
     own_officers = click.option(
         "--own-officers",
         is_flag=True,
-        help="For testing: approve it at once with the officers that mhsm up --activate generated.",
+        help="For testing: approve the change at once, with the officer keys that mhsm up --activate "
+        "generated.",
     )
     return own_officers(request_id_option(as_administrator(function)))
 
 
 def propose(proposal: Proposal, common: dict[str, Any], next_steps: str = "mhsm payment status") -> None:
-    """Propose a change to the Payment HSM, which begins a ceremony, and print the ceremony's state.
+    """Propose a change to the Payment HSM, and print the state of its approval by the officers.
 
-    ``next_steps`` is shown if the ceremony needs no further approvals.
+    The proposal begins a ceremony, in which the officers approve the change. ``next_steps`` is shown if the
+    ceremony needs no further approvals.
     """
     keys = []
     if common.get("own_officers"):
@@ -70,7 +72,8 @@ def propose(proposal: Proposal, common: dict[str, Any], next_steps: str = "mhsm 
 
         if approvals.component_algorithm(proposal):
             raise click.UsageError(
-                "with --components each officer runs mhsm payment approve: omit --own-officers"
+                "--own-officers cannot be used when officers enter key components; "
+                "each officer must run mhsm payment approve"
             )
         keys = sorted((common["data_dir"] / development_officers.DIRECTORY).glob("officer-*.key"))
         if not keys:
@@ -101,8 +104,11 @@ def approve(
 ) -> None:
     """Approve the pending ceremony as an officer of the security domain.
 
-    The change is shown, and you confirm it before your key is read. The last approval applies the change.
-    With --yes, give the CEREMONY_ID that you reviewed: an administrator can replace the pending ceremony.
+    The change is shown, and you confirm it before your key is read. The change takes effect when the last
+    required officer approves it.
+
+    If you skip the confirmation with --yes, give the CEREMONY_ID that you reviewed. An administrator could
+    have replaced that ceremony with a different one in the meantime.
     """
     if (component_file is None) != (check_value is None) or len(check_value or "------") < 6:
         raise click.UsageError("give --component together with at least 6 digits of its --check-value")
@@ -128,7 +134,7 @@ def approve(
 @click.command()
 @as_administrator
 def cancel(**common: Any) -> None:
-    """Cancel the pending ceremony, and discard the components that officers have entered."""
+    """Cancel the pending ceremony, and discard the key components that officers have entered."""
     with connect_admin(common) as admin:
         ceremony = admin.cancel(_pending(admin).ceremony_id)
     _report(ceremony, common, "mhsm payment status")
@@ -137,7 +143,9 @@ def cancel(**common: Any) -> None:
 @click.command()
 @click.argument("ceremony_id", required=False)
 @click.option(
-    "--output", type=click.Path(dir_okay=False, path_type=Path), help="Write it to this file as JSON."
+    "--output",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Write the transcript to this file as JSON.",
 )
 @as_administrator
 def transcript(ceremony_id: str | None, output: Path | None, **common: Any) -> None:

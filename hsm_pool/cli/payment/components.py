@@ -24,7 +24,8 @@ algorithm_option = click.option(
     type=click.Choice(list(keys.SIZES)),
     default=LMK_ALGORITHM,
     show_default=True,
-    help="T2 or T3 for Triple DES; A1, A2 or A3 for AES-128, -192 or -256. An LMK is A3.",
+    help="Key algorithm: T2 or T3 for Triple DES; A1, A2 or A3 for AES-128, -192 or -256. A local "
+    "master key (LMK) uses A3.",
 )
 
 
@@ -34,12 +35,17 @@ def component_group() -> None:
 
 
 @component_group.command("create")
-@click.option("--output", type=click.Path(dir_okay=False, path_type=Path), required=True)
+@click.option(
+    "--output",
+    type=click.Path(dir_okay=False, path_type=Path),
+    required=True,
+    help="File to create for the component.",
+)
 @algorithm_option
 @json_option
 @typed_errors
 def create(output: Path, algorithm: str, as_json: bool) -> None:
-    """Write a random component to a file, and print its check value. It needs no pool."""
+    """Write a random key component to a file, and print its check value. No pool is needed."""
     refuse_existing(output)
     cipher, length = keys.SIZES[algorithm]
     component = CipherKey(cipher, keys.generate(cipher, length))

@@ -20,14 +20,16 @@ _lmk_id = click.option(
     type=click.IntRange(0, limits.LMKS_MAX - 1),
     default=0,
     show_default=True,
-    help="The LMK's id.",
+    metavar="ID",
+    help="Id of the local master key (LMK).",
 )
 _COMPONENTS = click.IntRange(limits.OFFICERS_REQUIRED, limits.COMPONENTS_MAX)
 _lmk_components = click.option(
     "--components",
     "count",
     type=_COMPONENTS,
-    help="Load it from the components of this many officers. By default the pool generates it.",
+    metavar="N",
+    help="Form the LMK from the key components of this many officers. By default the pool generates it.",
 )
 
 
@@ -80,12 +82,21 @@ def status(**common: Any) -> None:
 
 @lmk_group.command("create")
 @_lmk_id
-@click.option("--test", is_flag=True, help="Create a test LMK. A pool has either test LMKs or live ones.")
-@click.option("--variant", is_flag=True, help="Install the published variant test LMK; implies --test.")
+@click.option(
+    "--test", is_flag=True, help="Create a test LMK. A pool cannot have both test LMKs and live ones."
+)
+@click.option(
+    "--variant",
+    is_flag=True,
+    help="Install the publicly known test LMK of the variant scheme; implies --test.",
+)
 @_lmk_components
 @proposal_options
 def create_lmk(lmk_id: int, test: bool, variant: bool, count: int | None, **common: Any) -> None:
-    """Generate an LMK, or load it from components. Only generating a test LMK needs no officers."""
+    """Generate a local master key (LMK), or load it from officers' key components.
+
+    Officers must approve this, unless the pool generates a test LMK.
+    """
     wanted = payment_pb2.CreateLmk(test=test or variant, variant=variant, components=count or 0)
     propose(Proposal(lmk_id=lmk_id, create_lmk=wanted), common)
 
@@ -95,9 +106,10 @@ def create_lmk(lmk_id: int, test: bool, variant: bool, count: int | None, **comm
 @_lmk_components
 @proposal_options
 def change_lmk(lmk_id: int, count: int | None, **common: Any) -> None:
-    """Replace an LMK with a new one.
+    """Replace a local master key (LMK) with a new one.
 
-    Keys under the old LMK stop working until hosts translate them with the BW command.
+    Keys that are encrypted under the old LMK stop working until host applications re-encrypt them with the BW
+    host command.
     """
     with connect_admin(common) as admin:
         test = any(lmk.test for lmk in admin.status().lmks)
@@ -111,7 +123,7 @@ def change_lmk(lmk_id: int, count: int | None, **common: Any) -> None:
 @click.option("--old", is_flag=True, help="Delete only the old LMK that this one replaced.")
 @proposal_options
 def delete_lmk(lmk_id: int, old: bool, **common: Any) -> None:
-    """Delete an LMK. All keys under it become unusable."""
+    """Delete a local master key (LMK). All keys that are encrypted under it become unusable."""
     propose(Proposal(lmk_id=lmk_id, delete_lmk=payment_pb2.DeleteLmk(old_only=old)), common)
 
 
@@ -119,14 +131,20 @@ def delete_lmk(lmk_id: int, old: bool, **common: Any) -> None:
 @click.argument("activities", metavar="ACTIVITY...", nargs=-1, required=True)
 @_lmk_id
 @click.option(
-    "--minutes", type=click.IntRange(1, limits.AUTHORIZED_SECONDS_MAX // 60), default=60, show_default=True
+    "--minutes",
+    type=click.IntRange(1, limits.AUTHORIZED_SECONDS_MAX // 60),
+    default=60,
+    show_default=True,
+    metavar="MINUTES",
+    help="How long the authorization lasts.",
 )
 @proposal_options
 def authorize(activities: tuple[str, ...], lmk_id: int, minutes: int, **common: Any) -> None:
-    """Authorize activities for all hosts, for a limited time.
+    """Allow all host applications to perform sensitive activities for a limited time.
 
-    The activities are generate (A0 of a ZMK or TMK), form (A4), import (A6) and export (A8, and A0 with
-    export). Append a kind of key to limit one: export.ZPK.
+    Each activity enables host commands: "generate" enables A0 for a zone or terminal master key (ZMK or TMK),
+    "form" enables A4, "import" enables A6, and "export" enables A8 and the export mode of A0. To limit an
+    activity to one kind of key, append the kind, as in export.ZPK.
     """
     wanted = payment_pb2.Authorize(activities=activities, seconds=60 * minutes)
     propose(Proposal(lmk_id=lmk_id, authorize=wanted), common)
@@ -137,25 +155,46 @@ def authorize(activities: tuple[str, ...], lmk_id: int, minutes: int, **common: 
 @request_id_option
 @as_administrator
 def deauthorize(lmk_id: int, **common: Any) -> None:
-    """End all authorized activities of an LMK. It needs no officers."""
+    """End all authorized activities of a local master key (LMK). No officer has to approve this."""
     propose(Proposal(lmk_id=lmk_id, end_authorization=payment_pb2.EndAuthorization()), common)
 
 
 @payment_group.command("load-key")
 @_lmk_id
-@click.option("--usage", default="K1", show_default=True, help="The TR-31 key usage; K0 and K1 are ZMKs.")
+@click.option(
+    "--usage",
+    default="K1",
+    show_default=True,
+    help="The TR-31 key usage. K0 and K1 are zone master keys (ZMKs).",
+)
 @components.algorithm_option
-@click.option("--mode-of-use", default="N", show_default=True, help="The TR-31 mode of use; N allows all.")
-@click.option("--exportability", type=click.Choice(["N", "E", "S"]), default="N", show_default=True)
-@click.option("--components", "count", type=_COMPONENTS, default=2, show_default=True)
+@click.option(
+    "--mode-of-use", default="N", show_default=True, help="The TR-31 mode of use. N allows all operations."
+)
+@click.option(
+    "--exportability",
+    type=click.Choice(["N", "E", "S"]),
+    default="N",
+    show_default=True,
+    help="How the key may be exported: N never, E only in a key block, S in any form.",
+)
+@click.option(
+    "--components",
+    "count",
+    type=_COMPONENTS,
+    default=2,
+    show_default=True,
+    metavar="N",
+    help="Number of officers who each enter a key component.",
+)
 @request_id_option
 @as_administrator
 def load_key(
     lmk_id: int, usage: str, algorithm: str, mode_of_use: str, exportability: str, count: int, **common: Any
 ) -> None:
-    """Form a key, such as a ZMK shared with a partner, from officers' clear components.
+    """Form a key from officers' clear components, such as a zone master key shared with a partner.
 
-    The last approval prints the key block.
+    The resulting key block is printed when the last officer approves.
     """
     wanted = payment_pb2.LoadKey(
         usage=usage,
@@ -172,7 +211,10 @@ def load_key(
 @_lmk_id
 @proposal_options
 def encrypt_table(table: str, lmk_id: int, **common: Any) -> None:
-    """Encrypt a decimalization table of 16 digits. A live LMK accepts no clear tables."""
+    """Encrypt a 16-digit PIN decimalization table under a local master key (LMK).
+
+    Host commands that use a live (non-test) LMK accept only encrypted tables.
+    """
     propose(Proposal(lmk_id=lmk_id, encrypt_table=payment_pb2.EncryptTable(table=table)), common, "")
 
 

@@ -40,20 +40,30 @@ _HINTS = {
 @click.argument("request")
 # Suggested commands would inherit a parameter named "client", but they need an administrator.
 @click.option(
-    "--as", "host_name", metavar="NAME", default="", help="Client to send it as; by default payment-host."
+    "--as",
+    "host_name",
+    metavar="NAME",
+    default="",
+    help="Client to send the command as; by default payment-host.",
 )
-@click.option("--partition", type=click.IntRange(0, PARTITIONS - 1), help="Send it to this partition.")
+@click.option(
+    "--partition",
+    type=click.IntRange(0, PARTITIONS - 1),
+    metavar="INDEX",
+    help="Send the command to this partition.",
+)
 @json_option
 @data_directory_option
 @typed_errors
 def send(request: str, host_name: str, partition: int | None, data_dir: Path, as_json: bool) -> None:
     """Send one host command, and show the request and the response field by field.
 
-    REQUEST starts at the command code, without length and header: NC, or 'A00FFFS#P0T2B00E00'. Write binary
-    fields as hexadecimal digits in angle brackets: <1F00>. Use - to read it from standard input, which keeps
-    account numbers out of the process list.
+    REQUEST starts with the command code and omits the length prefix and the message header, for example NC or
+    'A00FFFS#P0T2B00E00'. Write binary fields as hexadecimal digits in angle brackets: <1F00>. Use - to read
+    the request from standard input, which keeps account numbers out of the process list.
 
-    Offsets count from the command code. The exit code is 1 unless the command succeeds.
+    The byte offsets in the output are counted from the start of the command code. The exit code is 1 unless
+    the command succeeds.
     """
     message = _decode(read_text(Path("-"), 3 * limits.MESSAGE_BYTES_MAX) if request == "-" else request)
     connection = load_running(data_dir)

@@ -114,14 +114,14 @@ def apply_at_start(connection: Connection, loaded: Seed, *, as_json: bool) -> No
     type=click.Choice(["extend", "replace", "keep"]),
     default="extend",
     show_default=True,
-    help="On a --testing pool, what mhsm reset returns to: earlier seeds and this one, only this one, or "
-    "only earlier ones.",
+    help="For a --testing pool, how this file changes the state that mhsm reset restores: it is "
+    "added to the earlier seed files, replaces them, or leaves that state unchanged.",
 )
 @data_directory_option
 @json_option
 @typed_errors
 def apply(file: Path, check: bool, baseline: Baseline, data_dir: Path, as_json: bool) -> None:
-    """Create the vaults, secrets, keys, certificates and role assignments of a YAML or JSON file.
+    """Create the vaults, secrets, keys, certificates and role assignments that a YAML or JSON file lists.
 
     The whole file is validated first. Applying it again changes nothing. See mhsm help seed.
     """

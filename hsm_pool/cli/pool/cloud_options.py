@@ -35,7 +35,7 @@ def identity_options(function: F) -> F:
         type=click.Choice(environment.CREDENTIALS),
         default="all",
         show_default=True,
-        help="Set the variables of this sign-in method only.",
+        help="Set only the environment variables for this sign-in method.",
     )
     principal = click.option(
         "--as",
@@ -44,7 +44,8 @@ def identity_options(function: F) -> F:
         default=development_client.NAME,
         show_default=True,
         callback=_checked_principal,
-        help="Sign in as this principal. Any other name than the default has only the roles assigned to it.",
+        help="Sign in as this principal. A principal other than the default has only the roles that "
+        "you assign to it.",
     )
     return principal(credential(function))
 
@@ -83,7 +84,7 @@ def _checked_patterns(_context: click.Context, _: click.Parameter, given: tuple[
 
 
 def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
-    """Return a running pool's connection and gateway, or exit with an error."""
+    """Return a running pool's connection settings and those of its gateway proxy, or exit with an error."""
     connection = load_running(data_dir)
     if connection.is_machine_directory:
         raise NotAClientDirectory

@@ -49,8 +49,16 @@ def _load_rest_connection(data_dir: Path) -> tuple[Connection, RestConnection]:
 
 @click.command("env")
 @click.option("--vault", default="", help="Point AZURE_KEYVAULT_URL at this vault, not the Managed HSM.")
-@click.option("--allow-missing", is_flag=True, help="Accept a vault that the program will create itself.")
-@click.option("--proxy", is_flag=True, help="Print the variables of mhsm run: for Azure's production URLs.")
+@click.option(
+    "--allow-missing",
+    is_flag=True,
+    help="Do not fail if the vault does not exist, for example because the program will create it.",
+)
+@click.option(
+    "--proxy",
+    is_flag=True,
+    help="Print the variables that mhsm run sets, which route Azure's production URLs to the pool.",
+)
 @cloud_options.identity_options
 @json_option
 @data_directory_option

@@ -38,7 +38,7 @@ _NEW_POOL_OPTIONS: Final = {
 
 @click.group("machines")
 def machines_group() -> None:
-    """Pools that run on three machines."""
+    """Set up a pool that runs on three machines."""
 
 
 def _new_pool_options(function: Any) -> Any:
@@ -56,14 +56,15 @@ def _new_pool_options(function: Any) -> Any:
     multiple=True,
     required=True,
     metavar="HOST",
-    help="IPv4 address or DNS name at which the other machines reach this one; give it three times.",
+    help="IPv4 address or DNS name at which a machine is reached by the others. Give it three "
+    "times, once for each machine.",
 )
 @click.option(
     "--output-dir",
     type=click.Path(path_type=Path),
     callback=reject_stdout,
     required=True,
-    help="New directory for machine-0, machine-1, machine-2 and operator.",
+    help="Directory to create. It gets the subdirectories machine-0, machine-1, machine-2 and operator.",
 )
 @click.option("--name", default="", help="DNS name that resolves to all three machines, for REST clients.")
 @click.option(
@@ -71,6 +72,7 @@ def _new_pool_options(function: Any) -> Any:
     type=click.IntRange(1024, FIRST_PORT_MAX),
     default=FIRST_PORT,
     show_default=True,
+    metavar="PORT",
     help="First of the consecutive ports used on each machine.",
 )
 @json_option
@@ -80,8 +82,8 @@ def create(
 ) -> None:
     """Create the certificates and settings of a pool for three machines.
 
-    Each machine gets a data directory with only its own secrets. The operator directory, for users of the
-    pool, holds the client certificates. Nothing is started.
+    Each machine gets a data directory with only its own secrets. A fourth directory, named operator, holds
+    the client certificates for the pool's users. Nothing is started.
     """
     from hsm_pool.node.provisioning import layout  # slow: it imports the X.509 library
 

@@ -64,10 +64,16 @@ def _describe_local_processes(directory: Path) -> str:
     type=click.Choice(["partition", "store", "node", "agent"]),
     default="partition",
     show_default=True,
-    help="The partition process, its store member, both, or the node agent (and so both).",
+    help="Process to signal: the partition, its etcd member (store), both of them (node), or the "
+    "node agent, which also affects both.",
 )
 @click.option(
-    "--signal", "signal_name", type=click.Choice(["KILL", "STOP", "CONT"]), default="KILL", show_default=True
+    "--signal",
+    "signal_name",
+    type=click.Choice(["KILL", "STOP", "CONT"]),
+    default="KILL",
+    show_default=True,
+    help="Signal to send.",
 )
 @data_directory_option
 @json_option

@@ -70,8 +70,9 @@ class PoolStart:
     Args:
         directory: The pool's data directory.
         on_progress: Called repeatedly with a description of the current wait.
-        attached: If true, this process must start the pool itself, and the pool stops when it exits.
-        delay_controller: If true, the fabric controller does not start until :meth:`starting_controller`.
+        attached: If true, the pool must not be running yet, and it stops when this process exits.
+        delay_controller: If true, the fabric controller does not start until :meth:`starting_controller` is
+            called.
     """
 
     def __init__(
@@ -155,8 +156,9 @@ class PoolStart:
     def await_ready(self, *, first_only: bool = False) -> list[PartitionState.ValueType]:
         """Wait, with a timeout, until every partition on this machine has reached a stable state.
 
-        In a three-machine pool, the first machine cannot become ready alone. The method then returns without
-        waiting and lists the other machines in :attr:`awaited`.
+        In a three-machine pool, a partition cannot become ready until a second machine is running. If no
+        other machine responds, the method returns without waiting and lists the other machines in
+        :attr:`awaited`.
 
         Args:
             first_only: Wait only for the first partition, and return only its state.
@@ -189,10 +191,11 @@ class PoolStart:
 
     @contextmanager
     def starting_controller(self) -> Iterator[None]:
-        """Start the fabric controller on entry, if its start was delayed, and wait for it on exit.
+        """Start the fabric controller, if its start was delayed, and let it come up while the block runs.
 
-        Enter the block only after a partition is ready. If the controller does not report in time, no error
-        is raised, because the pool can serve requests without it.
+        Enter the ``with`` block only after a partition is ready. Leaving the block waits for the controller's
+        first status report. If that wait times out, no error is raised, because the pool can serve requests
+        without the controller.
         """
         supervisor = self._process if self._delay_controller else None
         if supervisor:

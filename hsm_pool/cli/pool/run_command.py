@@ -63,18 +63,19 @@ def run(
     allowed_hosts: tuple[str, ...],
     command: tuple[str, ...],
 ) -> None:
-    """Run a program against the pool, with its production URLs: mhsm run -- terraform apply.
+    """Run a program so that its requests to Azure's production URLs go to the pool.
 
-    Its standard streams, signals and exit code pass through. See mhsm help run.
+    Example: mhsm run -- terraform apply. The program's standard streams, signals and exit code are passed
+    through. See mhsm help run.
     """
     if temporary and context.get_parameter_source("data_dir") is ParameterSource.COMMANDLINE:
         raise click.UsageError("--temporary and --data-dir cannot be combined")
     if name and not temporary:
-        raise click.UsageError("--name needs --temporary; name a stored pool with mhsm up --name")
+        raise click.UsageError("--name needs --temporary; to name a permanent pool, use mhsm up --name")
     if seed_file and not temporary:
-        raise click.UsageError("--seed-file needs --temporary; seed a stored pool with mhsm apply")
+        raise click.UsageError("--seed-file needs --temporary; to seed a permanent pool, use mhsm apply")
     if (strict is not None or strict_except) and not temporary:
-        raise click.UsageError("--strict needs --temporary; for a stored pool use mhsm up --strict")
+        raise click.UsageError("--strict needs --temporary; for a permanent pool, use mhsm up --strict")
     if shutil.which(command[0]) is None:
         exists = "/" in command[0] and Path(command[0]).exists()
         problem, code = ("not executable", _NOT_EXECUTABLE) if exists else ("command not found", _NOT_FOUND)

@@ -1,6 +1,6 @@
 """Reads the compatibility findings of one ``mhsm run``: the requests that Azure would have rejected.
 
-They are read over REST, because importing the gRPC client would add a noticeable delay to every run.
+The findings are read over REST, because importing the gRPC client would add a noticeable delay to every run.
 """
 
 from __future__ import annotations

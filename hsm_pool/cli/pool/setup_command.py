@@ -21,15 +21,19 @@ from hsm_pool.node.etcd import etcd_archive, etcd_binary, etcd_package
     "--package", type=EXISTING_FILE, help="Take etcd from this downloaded .deb file or tar archive."
 )
 @click.option(
-    "--sha256", metavar="HEX", help="Published checksum of --package, unless mhsm knows the package."
+    "--sha256",
+    metavar="HEX",
+    help="Published checksum of the --package file. It is not needed if mhsm already knows that "
+    "file's checksum.",
 )
 @json_option
 def setup(package: Path | None, sha256: str | None, as_json: bool) -> None:
-    """Install etcd, which a pool needs. Idempotent; needs no root.
+    """Install etcd, which a pool needs. This does not need root, and is safe to run again.
 
-    A usable etcd on the PATH is used. Otherwise it is fetched with apt or, if apt has no usable version, from
-    conda-forge with micromamba, mamba or conda. It is verified and unpacked, not installed, into
-    $XDG_DATA_HOME/mhsm or ~/.local/share/mhsm, so that no service starts.
+    If a usable etcd is on the PATH, it is used. Otherwise an etcd package is downloaded with apt or, if apt
+    has no usable version, from conda-forge with micromamba, mamba or conda. The package is verified and
+    unpacked into $XDG_DATA_HOME/mhsm or ~/.local/share/mhsm. It is not installed system-wide, so no etcd
+    service starts.
     """
     if sha256 is not None and package is None:
         raise click.UsageError("--sha256 needs --package")

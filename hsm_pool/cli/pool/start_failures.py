@@ -60,7 +60,10 @@ def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple
 
 
 def explain_lost_pool(connection: Connection) -> str | None:
-    """Return an error message if a majority of etcd members lost their data (unrecoverable), else None."""
+    """Return an error message if most etcd members have lost their data, and otherwise None.
+
+    A pool cannot be repaired after such a loss.
+    """
     lost = [str(entry.index) for entry in connection.partitions if entry.store_disk_lost]
     if 2 * len(lost) <= len(connection.partitions):
         return None

@@ -113,14 +113,17 @@ COLUMNS = (
 
 
 @click.command()
-@click.option("--watch", is_flag=True, help="Refresh until interrupted; with --json one object per line.")
+@click.option(
+    "--watch", is_flag=True, help="Refresh until interrupted. With --json, print one object per line."
+)
 @data_directory_option
 @json_option
 @click.pass_context
 def status(context: click.Context, watch: bool, data_dir: Path, as_json: bool) -> None:
     """Show the state of each partition.
 
-    Exit code 0: two or more are serving; 3: not activated, or locked; 5: fewer than two are serving.
+    The exit code is 0 if at least two partitions are serving, 3 if the pool is locked or not activated, and 5
+    if fewer than two are serving for another reason.
     """
     try:
         connection = load_running(data_dir)
@@ -161,7 +164,7 @@ def status(context: click.Context, watch: bool, data_dir: Path, as_json: bool) -
 
 
 def _reload(connection: Connection, data_dir: Path) -> Connection:
-    """Reload the connection file, because restarted processes have new ids.
+    """Reload the connection file, because it lists process ids, which change when a process restarts.
 
     If the file is missing because the pool is stopped or starting, the old connection is returned.
     """
@@ -286,7 +289,7 @@ def _print_next_steps(
 
 
 def _init_recovery(rows: list[dict[str, Any]]) -> str:
-    """Return the command that starts an unlock ceremony, addressed to a partition that still has its disk."""
+    """Return the command that starts unlocking the pool, on a partition that has not lost its data."""
     intact = [row["index"] for row in rows if row["state"] == "LOCKED" and not row["store_disk_lost"]]
     at = f" --partition {intact[0]}" if intact and intact[0] else ""
     return f"mhsm security-domain init-recovery{at} --output attempt.json"
@@ -410,9 +413,9 @@ def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
 def annotate_activation(
     rows: list[dict[str, Any]], found: Iterable[security_domain_pb2.Ceremony | str]
 ) -> None:
-    """If an activation is in progress, note in the rows how many shares are still missing.
+    """Add the number of officers' shares that an ongoing activation still needs to the status rows.
 
-    The note replaces the ``reason`` of each partition that is not activated yet.
+    The text replaces the ``reason`` field of each partition that is not activated yet.
     """
     for ceremony in found:
         if not isinstance(ceremony, str) and purpose(ceremony) == "activation":
@@ -426,8 +429,8 @@ def annotate_activation(
 def _hardening_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
     """Yield the active hardening measures of the nodes' processes.
 
-    Partitions with the same measures share one line, and so do node agents. The short-lived processes that
-    combine officers' shares during a ceremony come last.
+    Partitions that have the same measures are listed on one line. Node agents are grouped in the same way.
+    The last lines describe the short-lived processes that combine officers' shares during a ceremony.
     """
     for who, field in (("partition", "hardening"), ("node agent", "node_agent_hardening")):
         alike: dict[str, list[str]] = {}

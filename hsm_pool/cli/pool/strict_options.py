@@ -1,4 +1,4 @@
-"""The options that select strict mode, shared by mhsm up and mhsm run."""
+"""The options of ``mhsm up`` and ``mhsm run`` that make a pool reject what Azure rejects (strict mode)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def options(function: F) -> F:
         type=click.Choice(list(RULES)),
         metavar="RULE",
         multiple=True,
-        help="Like --strict, but only report violations of this rule; repeatable.",
+        help="Like --strict, but requests that violate this rule are reported and not rejected; repeatable.",
     )
     return strict(exceptions(function))
 
@@ -39,7 +39,7 @@ def is_strict(strict: bool | None, exceptions: Collection[str]) -> bool:
 
 
 def arguments(strict: bool | None, exceptions: Sequence[str]) -> list[str]:
-    """Return the arguments that pass the options on to mhsm up."""
+    """Return the --strict and --strict-except arguments that pass these settings on to ``mhsm up``."""
     if not is_strict(strict, exceptions):
         return []
     return ["--strict", *(f"--strict-except={name}" for name in exceptions)]

@@ -33,7 +33,7 @@ def serve_with_own_officers(
     Args:
         directory: The pool's data directory.
         states: The states of all partitions, or only that of partition 0 if the others may still be starting.
-        generated: Officer keys whose generation has already started.
+        generated: Officer keys that are already being generated, or None.
         await_all: Waits until all partitions have started, and returns their states.
         as_json: Whether to omit progress messages.
     """

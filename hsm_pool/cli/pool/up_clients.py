@@ -44,20 +44,22 @@ def options(function: F) -> F:
         click.option(
             "--client-secret-file",
             type=EXISTING_FILE,
-            help=f"File with the development client's secret, from now on; or set {_SECRET_VARIABLE}. "
-            "By default the secret is random.",
+            help="File with a secret for the development client, which is saved for later starts. You can "
+            f"set {_SECRET_VARIABLE} instead. By default the secret is random.",
         ),
         click.option(
             "--client-id",
             type=click.UUID,
-            help="Another client id with which the development client can sign in, from now on.",
+            help="Additional client id with which the development client can sign in. It is saved for "
+            "later starts.",
         ),
         click.option(
             "--tenant-id",
             "pool_id",
             type=click.UUID,
             callback=lambda _context, _parameter, value: value and value.hex,
-            help="Tenant id, subscription id and pool id of a new pool. By default it is random.",
+            help="GUID that a new pool uses as its tenant id, subscription id and pool id. By default it "
+            "is random.",
         ),
     ):
         function = option(function)
@@ -83,7 +85,10 @@ def chosen_credentials(
 
 
 def store_credentials(directory: Path, chosen: dict[str, str]) -> None:
-    """Store the result of :func:`chosen_credentials`, or exit if the pool cannot use it."""
+    """Save the client id and secret that the user chose, or exit if the pool cannot use them.
+
+    ``chosen`` is the result of :func:`chosen_credentials`.
+    """
     issuer = directory / "token-issuer"
     if chosen and not (issuer.is_dir() and (directory / "clients" / "administrator.crt").is_file()):
         fail("client credentials need a pool that runs on one machine and has the development issuer")
@@ -108,8 +113,8 @@ def check_export_directory(target: Path) -> None:
 def export_authorities(directory: Path, target: Path) -> None:
     """Export a running pool's CA certificates to three files in ``target``.
 
-    The first has only the pool's CAs. The second adds the system's CAs, and the third has the same
-    certificates as a Java trust store.
+    mhsm-ca.crt has only the pool's CAs. mhsm-ca-bundle.crt has the pool's and the system's CAs.
+    mhsm-truststore.p12 is that bundle in the form of a Java trust store.
     """
     from hsm_pool.client.azure_environment import write_authorities
     from hsm_pool.cloud.environment import java_trust_store

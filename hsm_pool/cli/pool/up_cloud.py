@@ -42,26 +42,31 @@ def options(function: F) -> F:
             type=click.IntRange(0, limits.MANAGED_HSMS_MAX),
             default=limits.MANAGED_HSMS_DEFAULT,
             show_default=True,
-            help="How many more Managed HSMs programs may create, each with a pool of its own.",
+            metavar="N",
+            help="Maximum number of additional Managed HSMs that programs may create through Resource "
+            "Manager. Each runs as a separate pool.",
         ),
-        cloud_options.allow_host_option("Replaces the stored list; none clears it."),
+        cloud_options.allow_host_option("Replaces the saved list; the value none clears it."),
         click.option(
             "--proxy-port",
             type=click.IntRange(1024, ports.PORT_MAX),
             metavar="PORT",
-            help="Port of the gateway, from now on. By default the pool chooses a free port and keeps it.",
+            help="Port of the gateway, the proxy for Azure's host names. It is saved for later starts. By "
+            "default the pool chooses a free port and keeps it.",
         ),
         click.option(
             "--listen",
             metavar="ADDRESS",
             callback=_checked_address,
-            help="IPv4 address on which the REST port and the gateway listen in addition to 127.0.0.1, from "
-            "now on; 0.0.0.0 for all. The gateway then forwards to no other host.",
+            help="IPv4 address on which the REST API and the gateway proxy listen in addition to "
+            "127.0.0.1; 0.0.0.0 for all. It is saved for later starts. The gateway then forwards no "
+            "requests to other hosts.",
         ),
         click.option(
             "--name",
             callback=cloud_options.checked_hsm_name,
-            help="Name of the Managed HSM, from now on: mhsm run serves it as NAME.managedhsm.azure.net.",
+            help="Name of the Managed HSM, which mhsm run serves as NAME.managedhsm.azure.net. It is saved "
+            "for later starts.",
         ),
     ):
         function = option(function)

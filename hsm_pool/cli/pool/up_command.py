@@ -57,10 +57,11 @@ _SILENT_SECONDS = 10.0
 def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool, **options: Any) -> None:
     """Start the pool in a data directory, creating it if the directory is new.
 
-    Options given for an existing pool are stored and apply from this start on. Options that only apply to a
-    new pool are rejected.
+    If the pool exists, the options that you give are saved, and apply to this start and later ones. Options
+    that can only be set when a pool is created are then rejected.
 
-    Each option can also be set by a variable: MHSM_PORT=8443 for --port, MHSM_ACTIVATE=true for --activate.
+    Each option can also be set by an environment variable: MHSM_PORT=8443 for --port, MHSM_ACTIVATE=true for
+    --activate.
     """
     directory = data_dir.absolute()
     seed = apply_command.seed_for_start(options.pop("seed_file"), directory, activate=activate)
@@ -217,9 +218,9 @@ def _start_and_activate(
 ) -> list[PartitionState.ValueType]:
     """Start the pool, activate or unlock it, and return the partition states.
 
-    A new pool's activation begins as soon as its first partition is ready. The activation is sequential and
-    leaves CPU time free. The fabric controller is therefore started during the activation, and not earlier,
-    when it would slow down the partitions' start.
+    A new pool's activation begins as soon as its first partition is ready. The fabric controller is started
+    during the activation, which runs one step at a time and so leaves CPU time free. Starting the controller
+    earlier would slow down the start of the partitions.
     """
     with _starting(start, as_json=as_json):
         start.begin()
@@ -237,7 +238,7 @@ def _start_and_activate(
 
 @contextmanager
 def _starting(start: pool_start.PoolStart, *, as_json: bool) -> Iterator[None]:
-    """Show the progress of a block that starts or waits for the pool, and report its failure.
+    """Show progress while the ``with`` block starts the pool or waits for it, and report any failure.
 
     After a permanent failure or an interruption, the processes that this command started are stopped.
     """

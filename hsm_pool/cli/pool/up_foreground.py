@@ -21,9 +21,10 @@ _FLUSH_SECONDS: Final = 2.0
 def attached(directory: Path, start: PoolStart) -> Iterator[None]:
     """Keep the pool in the foreground, and copy its logs to standard error.
 
-    The block starts the pool. After the block, wait until a signal arrives or the supervisor exits, and then
-    stop the pool. Use this inside ``interruptible``. A signal is the normal way to stop, so it does not fail
-    the command.
+    The caller starts the pool in the ``with`` block. When the block ends, this context manager waits until a
+    signal arrives or the pool's supervisor process exits, and then stops the pool. Use it inside
+    ``interruptible``, which turns signals into KeyboardInterrupt. A signal is the normal way to stop, so it
+    does not fail the command.
     """
     with _logs_on_standard_error(directory):
         try:

@@ -22,9 +22,18 @@ from hsm_pool.node.provisioning import ports
 F = TypeVar("F", bound=Callable[..., Any])
 _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
     click.option(
-        "--attended", is_flag=True, help="After all partitions stopped, a quorum must unlock the pool."
+        "--attended",
+        is_flag=True,
+        help="Require a quorum of officers to unlock the pool whenever all partitions have stopped.",
     ),
-    click.option("--recoverable-days", type=click.IntRange(7, 90), default=90, show_default=True),
+    click.option(
+        "--recoverable-days",
+        type=click.IntRange(7, 90),
+        default=90,
+        show_default=True,
+        metavar="DAYS",
+        help="Days for which deleted keys can be recovered.",
+    ),
     click.option(
         "--purge-protection",
         is_flag=True,
@@ -40,6 +49,7 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
         type=click.IntRange(1, KEYS_MAX),
         default=KEYS_MAX,
         show_default=True,
+        metavar="N",
         help="Maximum keys in a new pool, including soft-deleted ones.",
     ),
     click.option(
@@ -47,6 +57,7 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
         type=click.IntRange(1, VERSIONS_PER_KEY_MAX),
         default=VERSIONS_PER_KEY_MAX,
         show_default=True,
+        metavar="N",
         help="Maximum versions per key in a new pool.",
     ),
     click.option(
@@ -54,18 +65,20 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
         type=click.Choice(["stop", "continue"]),
         default="stop",
         show_default=True,
-        help="What happens to operations while the audit log cannot be written.",
+        help="Whether operations stop or continue while the audit log cannot be written.",
     ),
     click.option(
         "--etcd",
         "etcd_binary",
-        help="etcd binary to use from now on; by default, or if the stored one is missing, the one on PATH.",
+        help="Path of the etcd binary, which is saved for later starts. If none is saved or the saved "
+        "one is missing, the etcd on the PATH is used.",
     ),
     click.option(
         "--external-store",
         type=EXISTING_FILE,
-        help="JSON file with endpoints, ca_file, certificate_file and key_file of an etcd cluster. For an "
-        "existing pool, it updates how its cluster is reached.",
+        help="Use an existing etcd cluster, described by a JSON file with the fields endpoints, "
+        "ca_file, certificate_file and key_file. For an existing pool, this updates the settings "
+        "for connecting to its cluster.",
     ),
     click.option(
         "--token-issuer",
@@ -81,7 +94,7 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
         "administrators",
         type=click.UUID,
         multiple=True,
-        help="Object id of an initial administrator in that issuer's tokens; repeatable.",
+        help="Object id that an initial administrator has in tokens from --token-issuer; repeatable.",
     ),
     click.option(
         "--attestation-authority",
@@ -102,6 +115,7 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
         type=click.IntRange(FIRST_USER_ID_MIN, FIRST_USER_ID_MAX),
         default=FIRST_USER_ID,
         show_default=True,
+        metavar="UID",
         help="First of the six user ids that the pool's processes run as when root starts it.",
     ),
     click.option(
@@ -121,16 +135,16 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
         "rest_port",
         type=click.IntRange(1024, ports.PORT_MAX),
         metavar="PORT",
-        help="Port of the pool's REST URL, from now on. By default a new pool chooses a free port and "
-        "keeps it.",
+        help="Port of the pool's REST URL, which is saved for later starts. By default a new pool "
+        "chooses a free port and keeps it.",
     ),
     strict_options.options,
     up_cloud.options,
     click.option(
         "--payment/--no-payment",
         default=None,
-        help="Accept payShield host commands, from now on (mhsm help payment). With --activate, a pool "
-        "without LMKs gets test LMKs.",
+        help="Accept payShield host commands (mhsm help payment). The choice is saved for later "
+        "starts. With --activate, a pool that has no local master keys (LMKs) gets test LMKs.",
     ),
     click.option(
         "--payment-port",
@@ -147,12 +161,14 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
     click.option(
         "--payment-header-bytes",
         type=click.IntRange(0, 255),
+        metavar="BYTES",
         help="Length of the header of host commands; 4 by default.",
     ),
     click.option(
         "--payment-pin-failures-max",
         type=click.IntRange(3, 1_000_000),
-        help="Failed PIN verifications per minute above which all are rejected; 300 by default.",
+        metavar="N",
+        help="Reject all PIN verifications once more than this many fail in a minute; 300 by default.",
     ),
     up_clients.options,
     click.option(

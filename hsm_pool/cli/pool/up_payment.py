@@ -1,4 +1,4 @@
-"""Applies the ``--payment`` options of ``mhsm up``. It is imported only if they are in use."""
+"""Applies the ``--payment`` options of ``mhsm up``. This module is imported only if they are used."""
 
 from __future__ import annotations
 

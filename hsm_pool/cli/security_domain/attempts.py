@@ -47,7 +47,12 @@ attempt_option = click.option(
 )
 
 partition_option = click.option(
-    "--partition", type=click.IntRange(0, PARTITIONS - 1), default=0, show_default=True
+    "--partition",
+    type=click.IntRange(0, PARTITIONS - 1),
+    default=0,
+    show_default=True,
+    metavar="INDEX",
+    help="Partition to send the request to. A ceremony runs on the partition that started it.",
 )
 azure_output_option = click.option(
     "--azure-output", type=NEW_FILE, help="Also write the security domain to this file, in Azure's format."
@@ -72,10 +77,10 @@ class Attempt:
 
     @property
     def detail(self) -> bytes:
-        """The digest of the new officers and the new quorum size.
+        """A hash of the officers that the ceremony appoints, and of their quorum size.
 
-        Each submitted share is bound to this digest, so it cannot be used to appoint other officers. The
-        result is empty for a ceremony that does not appoint officers.
+        Each submitted share is bound to this hash, so the share cannot be reused to appoint different
+        officers. The result is empty for a ceremony that does not appoint officers.
         """
         if self.purpose not in submission.WITH_OFFICERS:
             return b""
@@ -83,7 +88,7 @@ class Attempt:
 
 
 def write_attempt(path: Path, ceremony: security_domain_pb2.Ceremony, data_dir: Path) -> None:
-    """Write the attempt file of a ceremony; it holds no secret.
+    """Write the attempt file, which tells the officers how to take part in a ceremony. It has no secrets.
 
     Args:
         path: The file to create.
@@ -110,7 +115,7 @@ def write_attempt(path: Path, ceremony: security_domain_pb2.Ceremony, data_dir: 
 
 
 def read_attempt(path: Path) -> Attempt:
-    """Read an attempt file, or exit with an error."""
+    """Read the file that describes one run of a ceremony (an attempt file), or exit with an error."""
     with fail_on_parse_error(path, "is not an attempt file", "begin a ceremony: mhsm security-domain --help"):
         content = read_value(path, container.FILE_BYTES_MAX)
         partition = int(content["partition"])
@@ -138,17 +143,19 @@ def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver:
     Args:
         source: The attempt file.
         attempt: The contents of that file.
-        anchors: The root certificates and admission policy that this machine trusts.
+        anchors: The trusted root certificates, and the admission policy (the code that partitions may run).
         receiver: The exchange public key or the exchange certificate of the attempt.
 
     Raises:
-        EvidenceRefused: The evidence is missing or expired, or does not prove that the key is held, for
-            this attempt, by a partition of the trusted pool that satisfies the admission policy.
+        EvidenceRefused: The evidence is missing or expired, or is not for this key and this run of the
+            ceremony. Also raised if the partition is not in the trusted pool or violates the admission
+            policy.
     """
     if not receiver:
         raise EvidenceRefused(
-            "this attempt has no such exchange key, so nothing can be encrypted to it (a recovery started "
-            "without a security-domain file needs a restore blob; other ceremonies do not accept one)"
+            "this attempt has no such exchange key, so this command cannot be used with it: use restore-blob "
+            "for a recovery that was started without a security-domain file, and submit-share for any other "
+            "ceremony"
         )
     expected = Expected(
         nonce=attempt.attempt_id,
@@ -172,12 +179,15 @@ def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver:
 
 
 def exchange_certificate(ceremony: security_domain_pb2.Ceremony) -> bytes:
-    """Return the certificate (DER) that a restore blob is encrypted to; b"" if the ceremony accepts none."""
+    """Return the DER certificate to which a restore blob (Azure's recovery format) must be encrypted.
+
+    The result is b"" if the ceremony does not accept a restore blob.
+    """
     return transfer_key.parse_transfer_key(ceremony.transfer_key) if ceremony.transfer_key else b""
 
 
 def require_own_pool(source: Path, attempt: Attempt, data_dir: Path) -> None:
-    """Exit if an attempt file belongs to a different pool than the data directory."""
+    """Exit if a ceremony's attempt file was written for a pool other than the one in ``data_dir``."""
     claimed, own = claimed_pool_id(attempt.evidence), load_connection(data_dir).pool_id
     if claimed and claimed != own:
         fail(f"{source} names pool {claimed}, but {data_dir} belongs to pool {own}; check --data-dir")

@@ -31,7 +31,9 @@ _FILE_BYTES_MAX = 64 * 1024
 
 
 @click.command()
-@click.option("--partition", type=click.IntRange(0, PARTITIONS - 1), help="Attest only this partition.")
+@click.option(
+    "--partition", type=click.IntRange(0, PARTITIONS - 1), metavar="INDEX", help="Attest only this partition."
+)
 @click.option("--output", type=NEW_FILE, help="Write the evidence to this new file.")
 @click.option(
     "--verify", "evidence_file", type=EXISTING_FILE, help="Verify a file written by --output, offline."

@@ -1,7 +1,7 @@
 """mhsm security-domain plan, download, init-recovery, verify, rotate-shares, new-generation.
 
-The commands that start a ceremony. All except plan write an attempt file, which tells the officers where to
-submit their shares.
+The ``plan`` command previews a ceremony. Each of the others starts one and writes an attempt file, which
+tells the officers where to submit their shares.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ from security_domain.azure.items import DOCUMENT_BYTES_MAX
 from security_domain.fingerprints import words
 
 _attempt_output = click.option(
-    "--output", type=NEW_FILE, required=True, help="The attempt file to create for the officers."
+    "--output",
+    type=NEW_FILE,
+    required=True,
+    help="Attempt file to create. The officers need it to submit their shares.",
 )
 _officers = click.option(
     "--officer",
@@ -58,7 +61,13 @@ _officers = click.option(
     required=True,
     help="Certificate of an officer, PEM or DER; repeat for 3 to 10 officers.",
 )
-_required = click.option("--required", type=click.IntRange(2, 10), required=True, help="Quorum.")
+_required = click.option(
+    "--required",
+    type=click.IntRange(2, 10),
+    required=True,
+    metavar="N",
+    help="Number of officers needed to decrypt the security domain (the quorum).",
+)
 
 
 @click.command("plan")
@@ -67,7 +76,7 @@ _required = click.option("--required", type=click.IntRange(2, 10), required=True
 @json_option
 @typed_errors
 def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> None:
-    """Show what a download or share rotation with these officers would do; works offline."""
+    """Preview creating a security domain, or rotating its shares, with these officers. No pool is needed."""
     found = new_officers(certificate_files, required)
     spare = len(found) - required
     warnings = [] if spare else ["every officer is needed: one lost key loses the security domain"]
@@ -109,7 +118,12 @@ def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> N
 @_officers
 @_required
 @click.option("--output", type=NEW_FILE, required=True, help="The security-domain file to create.")
-@click.option("--attempt-output", type=NEW_FILE, required=True, help="The attempt file to create.")
+@click.option(
+    "--attempt-output",
+    type=NEW_FILE,
+    required=True,
+    help="Attempt file to create. The officers need it to submit their shares.",
+)
 @azure_output_option
 @click.option("--request-id", default="", help="Retry an interrupted download with its request id.")
 @partition_option
@@ -226,8 +240,9 @@ def rotate_shares(
 ) -> None:
     """Start a ceremony that splits the existing security domain secret among new officers.
 
-    It takes effect when a quorum of the old officers, and then a quorum of the new ones, have
-    submitted. It revokes nothing: an old quorum can still recover the secret from an old file.
+    The change takes effect after a quorum of the old officers, and then a quorum of the new ones, have
+    submitted their shares. The old shares are not revoked: a quorum of the old officers can still recover the
+    secret from an old security-domain file.
     """
     found = _certificates(certificate_files, required)
     _begin(common, partition, output, lambda pool: pool.rotate_shares(found, required, partition))
@@ -244,8 +259,9 @@ def new_generation(
 ) -> None:
     """Start replacing the security domain. This is the only ceremony that revokes old shares.
 
-    It needs a serving pool but no old officer, and takes effect when every new officer has submitted a share.
-    Old shares cannot decrypt anything written after that. Take a new backup afterwards.
+    The pool must be serving, but the old officers do not have to take part. The change takes effect when
+    every new officer has submitted a share. Old shares cannot decrypt anything written after that. Take a new
+    backup afterwards.
     """
     found = _certificates(certificate_files, required)
     next_steps = fetch_file(partition)
@@ -297,7 +313,8 @@ def _awaited(ceremony: security_domain_pb2.Ceremony) -> str:
 def require_no_ceremony(pool: Pool, partitions: Iterable[int]) -> None:
     """Exit if one of ``partitions`` has a ceremony in progress.
 
-    Callers may omit the partition that will run the new ceremony, because it rejects a second one itself.
+    Callers may omit the partition that will run the new ceremony, because a partition rejects a new ceremony
+    while it is running another.
     """
     for index in partitions:
         try:

@@ -91,9 +91,9 @@ def list_plans(as_json: bool) -> None:
     "output_file",
     type=click.Path(path_type=Path),
     callback=reject_stdout,
-    help="The transcript to write.",
+    help="File to create for the transcript.",
 )
-@click.option("--dry-run", is_flag=True, help="Print every step; run nothing, write nothing.")
+@click.option("--dry-run", is_flag=True, help="Print the steps without running them or writing any file.")
 @click.option(
     "--answers",
     "answers_file",
@@ -114,9 +114,10 @@ def run(
 ) -> None:
     """Run the ceremony PLAN: a file, or the name of a plan that `mhsm ceremony list` shows.
 
-    At a terminal, a failed step can be retried. Exit code 0: completed; 1: a step failed; 130: aborted. In
-    each case the transcript is written and signed with the administrator's key. A security-domain ceremony
-    that the plan started but did not finish stays open, and is reported at the end.
+    At a terminal, a failed step can be retried. The exit code is 0 if the plan completed, 1 if a step failed,
+    and 130 if it was aborted. In each case the transcript is written and signed with the administrator's key.
+    A security-domain ceremony that the plan started but did not finish stays open, and is reported at the
+    end.
     """
     try:
         plan = _find_plan(plan_name)
@@ -238,7 +239,8 @@ def _run(
 def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...], as_json: bool) -> None:
     """Verify a transcript offline: its signature, hash chain, plan and recorded file digests.
 
-    Exit code 0: the transcript is authentic, even if the ceremony failed; 6: it does not verify.
+    The exit code is 0 if the transcript is authentic, even if the ceremony failed, and 6 if it does not
+    verify.
     """
     journal = transcript.journal_path(transcript_file)
     if not transcript_file.exists() and journal.exists():
@@ -293,7 +295,7 @@ def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...],
 
 
 def _active_attempts(connection: Connection) -> dict[int, bytes]:
-    """Return the attempt id of each security-domain ceremony in progress, by partition index.
+    """Return the id of each security-domain ceremony in progress, by partition index.
 
     Partitions that do not respond are omitted.
     """
@@ -303,9 +305,9 @@ def _active_attempts(connection: Connection) -> dict[int, bytes]:
 
 
 def _match(path: Path, verified: verification.Verified) -> tuple[str, str]:
-    """Return a file's path, and a description of the place in the transcript that has its digest.
+    """Find a file's digest in a ceremony transcript, or exit if it is not there.
 
-    Exit if the transcript does not contain the file's digest.
+    Return the file's path and a description of where the transcript records the digest.
     """
     seen = transcript.evidence(str(path))["sha256"]
     digests = {seen: ""}

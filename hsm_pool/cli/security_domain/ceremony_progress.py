@@ -104,9 +104,10 @@ def submit_share(
 
 
 def officer_key(certificates: Sequence[Path]) -> Path | str:
-    """Return the first officer's key file for a suggested command.
+    """Return the path of the first officer's private key, to show in a suggested command.
 
-    It is the .key file with the same name as the certificate, or a placeholder if there is no such file.
+    This is the first certificate's path with the extension .key, or a placeholder if that file does not
+    exist.
     """
     beside = certificates[0].with_suffix(".key")
     return beside if beside.is_file() else OFFICER_KEY

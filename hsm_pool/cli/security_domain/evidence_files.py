@@ -38,15 +38,18 @@ def anchor_options(function: F) -> F:
     """Add --platform-root, --owner-root, --policy and --firmware-repository."""
     text = "A copy of the publisher's firmware repository; the images in it are also trusted."
     function = click.option("--firmware-repository", type=_DIRECTORY, help=text)(function)
-    text = "Admission policy (JSON); by default the data directory's, else only the installed code."
+    text = (
+        "JSON admission policy, which says what code a partition may run. By default the data directory's "
+        "policy is used; if it has none, only the installed code is accepted."
+    )
     return root_options(click.option("--policy", type=EXISTING_FILE, help=text)(function))
 
 
 def root_options(function: F) -> F:
     """Add --platform-root and --owner-root."""
     for option, text in (
-        ("--owner-root", "The pool owner's root, PEM; by default the data directory's."),
-        ("--platform-root", "The platform's root, PEM; by default the data directory's."),
+        ("--owner-root", "Pool owner's root certificate (PEM); by default the one in the data directory."),
+        ("--platform-root", "Platform's root certificate (PEM); by default the one in the data directory."),
     ):
         function = click.option(option, type=EXISTING_FILE, help=text)(function)
     return function
@@ -54,7 +57,10 @@ def root_options(function: F) -> F:
 
 @dataclass(frozen=True, slots=True)
 class Anchors:
-    """The root certificates and the admission policy against which this machine verifies evidence."""
+    """The trusted root certificates, and the admission policy that says what code a partition may run.
+
+    This machine verifies attestation evidence against them.
+    """
 
     verifier: Verifier
     words: dict[str, str]
@@ -136,7 +142,10 @@ def _load_root(path: Path) -> x509.Certificate:
 
 
 def root_words(data_dir: Path) -> dict[str, str]:
-    """Return the fingerprints, spelled as words, of the pool's root certificates; {} if unreadable."""
+    """Return the fingerprints of the pool's root certificates, as words that people can read aloud.
+
+    The result is {} if the certificates cannot be read.
+    """
     directory = _directory(data_dir)
     try:
         return _root_words(
@@ -179,7 +188,10 @@ def _pool_id(directory: Path) -> str:
 
 
 def _pool_of(roots: TrustAnchors) -> str:
-    """Return the pool id prefix in the subjects of both root certificates, or "" if there is none."""
+    """Return the abbreviated pool id that both root certificates have in their subject names.
+
+    The result is "" if either certificate names no pool, or if they name different pools.
+    """
     found = {
         _ROOT_NAME.search(root.subject.rfc4514_string()) for root in (roots.platform_root, roots.owner_root)
     }
@@ -214,7 +226,8 @@ def _images(directory: Path, floor: int) -> frozenset[bytes]:
 def _published_versions(repository: Path) -> dict[bytes, int]:
     """Map the code digest of each image in a firmware repository to its firmware version.
 
-    The repository's TUF metadata is verified against the root metadata in that same repository.
+    The repository's TUF metadata is verified against the repository's own root metadata, not against a
+    separately trusted copy.
 
     Raises:
         FirmwareRefused: The repository's metadata does not verify or has expired.

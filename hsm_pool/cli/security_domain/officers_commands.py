@@ -18,12 +18,25 @@ _IGNORED_BY_GIT = b"# Private keys are here.\n*\n"
 
 @click.group("officers")
 def officers_group() -> None:
-    """Officers of the security domain: each holds one RSA key."""
+    """Create test keys for officers, who each protect a share of the security domain with an RSA key."""
 
 
 @officers_group.command("create")
-@click.option("--count", type=click.IntRange(1, 10), default=3, show_default=True)
-@click.option("--output-dir", type=click.Path(path_type=Path), callback=reject_stdout, required=True)
+@click.option(
+    "--count",
+    type=click.IntRange(1, 10),
+    default=3,
+    show_default=True,
+    metavar="N",
+    help="Number of officers.",
+)
+@click.option(
+    "--output-dir",
+    type=click.Path(path_type=Path),
+    callback=reject_stdout,
+    required=True,
+    help="Directory for the keys and certificates.",
+)
 @json_option
 def create(count: int, output_dir: Path, as_json: bool) -> None:
     """Create officers' keys and certificates, for rehearsals.

@@ -38,7 +38,7 @@ from security_domain.errors import SubmissionRefused
     "--azure-file",
     type=EXISTING_FILE,
     required=True,
-    help="The security domain in Azure's format (download --azure-output).",
+    help="Security-domain file in Azure's format, such as one written by download --azure-output.",
 )
 @attempt_option
 @click.option(
@@ -65,11 +65,12 @@ def restore_blob(
 ) -> None:
     """Create a restore blob offline from an Azure-format security domain file and a quorum of keys.
 
-    The security domain is decrypted on this ONE machine and re-encrypted to the pool's exchange certificate
-    from the attempt file. That certificate's attestation evidence is verified before any share is decrypted.
+    The security domain is decrypted on this ONE machine. It is then re-encrypted to the pool's exchange
+    certificate, which is in the attempt file that init-recovery wrote. That certificate's attestation
+    evidence is verified before any share is decrypted.
 
-    Anyone who controls this machine can get the security domain, because it holds a quorum of private keys.
-    Prefer submit-share, where each officer decrypts their share on their own machine.
+    Anyone who controls this machine can get the security domain, because the machine holds a quorum of
+    private keys. Prefer submit-share, where each officer decrypts their share on their own machine.
     """
     refuse_existing(output)
     click.echo("warning: a quorum of officers' keys is on this machine; prefer submit-share", err=True)
@@ -106,7 +107,9 @@ def restore_blob(
 
 @click.command("upload")
 @attempt_option
-@click.option("--restore-blob", "blob_file", type=EXISTING_FILE, required=True)
+@click.option(
+    "--restore-blob", "blob_file", type=EXISTING_FILE, required=True, help="File with the restore blob."
+)
 @common_options
 def upload(attempt_file: Path, blob_file: Path, **common: Any) -> None:
     """Complete a recovery with a restore blob from mhsm or from an Azure client."""

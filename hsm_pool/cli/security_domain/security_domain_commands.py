@@ -44,7 +44,8 @@ def security_domain_group() -> None:
 def rotate_kek(partition: int, **common: Any) -> None:
     """Replace the key that encrypts the pool's stored records from now on. No officers are needed.
 
-    Not allowed during a ceremony: the ceremony would then fail when its last share is submitted.
+    The command is rejected while a ceremony is in progress, because changing the key would make that ceremony
+    fail when its last share is submitted.
     """
     with connect(common, client="administrator") as pool:
         begin_ceremony_commands.require_no_ceremony(pool, range(PARTITIONS))
@@ -58,9 +59,13 @@ def rotate_kek(partition: int, **common: Any) -> None:
 
 
 @security_domain_group.command("fetch-file")
-@click.option("--output", type=NEW_FILE, required=True)
+@click.option("--output", type=NEW_FILE, required=True, help="The security-domain file to create.")
 @azure_output_option
-@click.option("--attempt-output", type=NEW_FILE, help="The attempt file again, if it was lost.")
+@click.option(
+    "--attempt-output",
+    type=NEW_FILE,
+    help="Also write the ceremony's attempt file, in case the original was lost.",
+)
 @partition_option
 @common_options
 def fetch_file(
@@ -68,8 +73,8 @@ def fetch_file(
 ) -> None:
     """Write the security-domain file from which officers decrypt their shares in the ongoing ceremony.
 
-    In a share rotation, this is the existing file until a quorum of the old officers has submitted, and the
-    new file after that.
+    During a share rotation, the command writes the old file until a quorum of the old officers has submitted
+    shares. After that, it writes the new file.
     """
     for path in (output, azure_output, attempt_output):
         if path:
@@ -114,7 +119,7 @@ def fetch_file(
 def status(**common: Any) -> None:
     """Show the ceremonies in progress, the accepted shares, and the next step.
 
-    Exit code 5 if a partition did not respond, because it may be in a ceremony.
+    The exit code is 5 if a partition did not respond, because the output may then be missing a ceremony.
     """
     with connect(common, client="administrator") as pool:
         found = ceremony_progress.active_ceremonies(pool)
@@ -143,7 +148,10 @@ def status(**common: Any) -> None:
 
 
 def _fingerprint_inputs(ceremony: security_domain_pb2.Ceremony) -> dict[str, bytes]:
-    """Return the file and keys of a ceremony by display name. Officers compare their fingerprints."""
+    """Return the data whose fingerprints the officers compare during a ceremony, keyed by display name.
+
+    This is the security-domain file, and the public key or certificate to which shares are encrypted.
+    """
     file = "new security-domain file" if ceremony.new_file else "security-domain file"
     named = {
         file: ceremony.security_domain_file,
@@ -158,6 +166,7 @@ def _fingerprint_inputs(ceremony: security_domain_pb2.Ceremony) -> dict[str, byt
 @click.option(
     "--partition",
     type=click.IntRange(0, PARTITIONS - 1),
+    metavar="INDEX",
     help="Cancel this partition's ceremony, if the attempt file is lost.",
 )
 @common_options

@@ -58,12 +58,13 @@ _RIGHT_FILE = (
     type=EXISTING_FILE,
     help="The security-domain file, in the native or Azure format.",
 )
-@click.option("--officer-key", "key_file", type=EXISTING_FILE)
+@click.option("--officer-key", "key_file", type=EXISTING_FILE, help="File with the officer's private key.")
 @click.option(
     "--officer-certificate",
     "certificate_file",
     type=EXISTING_FILE,
-    help="Required with a file in Azure's format, which holds no certificates.",
+    help="The officer's certificate. Required if the security-domain file is in Azure's format, "
+    "which holds no certificates.",
 )
 @click.option("--output", type=NEW_FILE, help="Write the submission to this file; works offline.")
 @click.option(
@@ -93,10 +94,11 @@ def submit_share(
 ) -> None:
     """Decrypt one officer's share, encrypt it to the ceremony's exchange key, then sign and submit it.
 
-    The exchange key's attestation evidence is verified first. It must prove that the key is held by a
-    partition of the pool whose root certificates you trust (--platform-root and --owner-root, or those in
-    --data-dir). Before anything is decrypted or sent, the ceremony's purpose and any new officers are shown,
-    and at a terminal you confirm them. You are prompted for the passphrase of an encrypted key.
+    The exchange key is the public key with which a partition receives the shares. Its attestation evidence is
+    verified first. The evidence must prove that the key is held by a partition of the pool whose root
+    certificates you trust (--platform-root and --owner-root, or those in --data-dir). Before anything is
+    decrypted or sent, the ceremony's purpose and any new officers are shown, and at a terminal you confirm
+    them. You are prompted for the passphrase of an encrypted key.
 
     An officer on an offline machine writes the submission to a file with --output, and an administrator
     submits that file later with --submission.
@@ -105,7 +107,8 @@ def submit_share(
     if submission_file:
         if domain_file or key_file or certificate_file or output:
             raise click.UsageError(
-                "--submission needs only --attempt: omit the domain, officer and output options"
+                "--submission needs only --attempt: omit --security-domain, --officer-key, "
+                "--officer-certificate and --output"
             )
         submitted = read_json(submission_file, submission.SUBMISSION_BYTES_MAX)
         require_own_pool(attempt_file, attempt, common["data_dir"])
@@ -144,7 +147,7 @@ def submit_share(
 def _make_submission(
     attempt: Attempt, domain_file: Path, key_file: Path, certificate_file: Path | None, *, yes: bool
 ) -> bytes:
-    """Decrypt the officer's share and return it as a signed submission, encrypted to the exchange key.
+    """Decrypt the officer's share, re-encrypt it for the partition that runs the ceremony, and sign it.
 
     The officer is asked for confirmation before the private key is loaded.
     """

@@ -1,4 +1,4 @@
-"""mhsm clock: show and advance the clock by which a testing pool's keys, secrets and certificates expire."""
+"""mhsm clock: show and advance the clock that decides when a testing pool's objects expire."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 @click.group("clock")
 def clock_group() -> None:
-    """Move the time of keys, secrets and certificates. Requires a pool created with --testing."""
+    """Show or advance the clock that decides when keys, secrets and certificates expire.
+
+    The pool must have been created with --testing.
+    """
 
 
 @clock_group.command("show")

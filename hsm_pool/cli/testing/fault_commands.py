@@ -32,11 +32,25 @@ def fault_group() -> None:
     type=click.Choice(["before", "after"]),
     help="Reset the connection before the request runs, or after its change is committed.",
 )
-@click.option("--count", type=click.IntRange(1), help="Requests to affect; by default all, until cleared.")
 @click.option(
-    "--rate", type=click.FloatRange(0, 1, min_open=True), help="Share of matching requests to affect."
+    "--count",
+    type=click.IntRange(1),
+    metavar="N",
+    help="Number of requests to affect. By default there is no limit.",
 )
-@click.option("--seed", type=click.IntRange(0), default=0, help="Seed that selects the requests for --rate.")
+@click.option(
+    "--rate",
+    type=click.FloatRange(0, 1, min_open=True),
+    metavar="FRACTION",
+    help="Fraction of the matching requests to affect.",
+)
+@click.option(
+    "--seed",
+    type=click.IntRange(0),
+    default=0,
+    metavar="N",
+    help="Random seed that decides which requests --rate selects.",
+)
 @click.option(
     "--operation",
     "operations",
@@ -49,7 +63,7 @@ def fault_group() -> None:
 @request_id_option
 @as_administrator
 def add(**options: Any) -> None:
-    """Add a fault. A request gets at most one fault: the oldest that selects it."""
+    """Add a fault to inject into requests. If several faults match a request, only the oldest applies."""
     fields = ("latency", "connection_reset", "count", "rate", "seed", "operations", "vault", "request_id")
     with connect(options) as pool:
         fault = pool.add_fault(

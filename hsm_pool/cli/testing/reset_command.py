@@ -1,4 +1,4 @@
-"""mhsm reset: return a testing pool to its seeded state."""
+"""mhsm reset: return a testing pool to the state that its seed files declare."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ from hsm_pool.cli.common.terminal import echo
 
 
 @click.command("reset")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @request_id_option
 @as_administrator
 def reset(yes: bool, request_id: str, **common: Any) -> None:
-    """Return a pool that was created with --testing to its seeded state, or empty it if it has no seed.
+    """Return a pool that was created with --testing to the state that its seed files declare.
 
-    All other vaults, objects and role assignments are destroyed, even with purge protection. Faults and the
-    clock are reset too. The audit log and all credentials stay.
+    If no seed file was applied, the pool is emptied. Vaults, objects and role assignments that the seed files
+    do not declare are destroyed, even if they have purge protection. Injected faults and the clock are also
+    reset. The audit log and all credentials are kept.
     """
 
     def on_progress(remaining_objects: int) -> None:

@@ -67,22 +67,44 @@ def _names(given: tuple[str, ...]) -> tuple[str, ...]:
     "--workload", "workloads", multiple=True, metavar="NAME", help="Client workload to run; repeatable."
 )
 @click.option("--program", default="", metavar="COMMAND", help="Run a program of yours as the workload.")
-@click.option("--faults", multiple=True, metavar="NAME", help="Faults to inject: all, none, or names.")
-@click.option("--time", "seconds", type=float, default=60.0, show_default=True, help="Seconds under load.")
-@click.option("--every", type=float, default=3.0, show_default=True, help="Seconds between two faults.")
-@click.option("--rate", type=float, default=150.0, show_default=True, help="Operations a second.")
+@click.option(
+    "--faults",
+    multiple=True,
+    metavar="NAME",
+    help="Faults to inject: all, none, or names from --list, separated by commas.",
+)
+@click.option(
+    "--time",
+    "seconds",
+    type=float,
+    default=60.0,
+    show_default=True,
+    metavar="SECONDS",
+    help="How long to run the load.",
+)
+@click.option(
+    "--every", type=float, default=3.0, show_default=True, metavar="SECONDS", help="Time between faults."
+)
+@click.option(
+    "--rate", type=float, default=150.0, show_default=True, metavar="N", help="Operations per second."
+)
 @click.option(
     "--idle",
     type=float,
     default=0.0,
     metavar="SECONDS",
-    help="Alternate the load with pauses of 1 to 3 times this length (at least 12), so the pool sleeps.",
+    help="Pause the load repeatedly, for one to three times this many seconds (at least 12), to "
+    "test how the pool sleeps and wakes.",
 )
-@click.option("--seed", type=int, help="Random seed, to reproduce a run.")
+@click.option("--seed", type=int, metavar="N", help="Random seed, to reproduce a run.")
 @click.option(
-    "--data-dir", type=click.Path(path_type=Path), help="A running pool to test; by default a temporary one."
+    "--data-dir",
+    type=click.Path(path_type=Path),
+    help="Data directory of a running pool to test. By default a temporary pool is created.",
 )
-@click.option("--hosts", is_flag=True, help="Run the new pool on three hosts with separate networks.")
+@click.option(
+    "--hosts", is_flag=True, help="Run the temporary pool on three simulated hosts with separate networks."
+)
 @click.option("--output", type=click.Path(path_type=Path), help="New directory for the report.")
 @click.option("--list", "listed", is_flag=True, help="List the workloads and faults.")
 @click.option("--judge", type=EXISTING_FILE, help="Only check the recorded history of an earlier run.")
@@ -107,8 +129,9 @@ def chaos(
 ) -> None:
     """Inject faults into a pool under load, and check that its guarantees hold.
 
-    Exit codes: 0 valid (the guarantees held), 1 invalid (one was violated), 7 unknown (inconclusive), 8 the
-    command itself failed. With --json, the last line contains the verdict.
+    The exit code is 0 if the guarantees held (verdict "valid"), 1 if one was violated ("invalid"), 7 if the
+    run was inconclusive ("unknown"), and 8 if the command itself failed. With --json, the last line contains
+    the verdict.
     """
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # connections break here; before the first use of gRPC
     from hsm_pool.tools.chaos.hosts import NoHosts
@@ -166,7 +189,11 @@ def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: boo
         with interruptible():
             result = run(plan, data_dir, directory, log, began)
     except KeyboardInterrupt:
-        raise Failure("interrupted; the pool was healed or removed", plan.command(), INTERRUPTED) from None
+        raise Failure(
+            "interrupted; the injected faults were undone, or the temporary pool was removed",
+            plan.command(),
+            INTERRUPTED,
+        ) from None
     except RuntimeError as error:
         fail(str(error), "mhsm setup")
     finally:
@@ -177,7 +204,7 @@ def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: boo
 
 
 def _new_directory(given: Path | None, seed: int) -> Path:
-    """Create the given directory, or an unused one named after the seed."""
+    """Create and return the report directory. By default, its name contains the run's random seed."""
     if given:
         try:
             given.mkdir(parents=True)

@@ -23,10 +23,14 @@ def compat_group() -> None:
 
 
 @compat_group.command("report")
-@click.option("--check", is_flag=True, help="Exit with 1 if there are findings, or 5 if some may be missing.")
+@click.option(
+    "--check",
+    is_flag=True,
+    help="Exit with 1 if Azure would have rejected any request, or with 5 if the report may be incomplete.",
+)
 @as_administrator
 def report_(check: bool, **options: Any) -> None:
-    """List the findings, each with a count and a remedy."""
+    """List the requests that Azure would have rejected, with how often each occurred and how to fix it."""
     with connect(options) as pool:
         found = pool.compat_report()
     lines = summary_lines(found.findings, per_rule_max=None) or ["no findings"]
@@ -49,7 +53,7 @@ def report_(check: bool, **options: Any) -> None:
 @compat_group.command("clear")
 @as_administrator
 def clear(**options: Any) -> None:
-    """Remove all findings."""
+    """Clear the record of requests that Azure would have rejected."""
     with connect(options) as pool:
         missing = pool.clear_compat_findings()
     if missing:

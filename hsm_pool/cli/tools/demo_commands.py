@@ -13,9 +13,15 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.limits import KEYS_MAX
 from hsm_pool.node.etcd import etcd_binary
 
-_json = click.option("--json", "as_json", is_flag=True, help="Print the last line only: one JSON object.")
-_seed = click.option("--seed", type=int, help="Random seed, to reproduce a run.")
-_keep = click.option("--keep", type=click.Path(path_type=Path), help="A new directory to keep everything in.")
+_json = click.option(
+    "--json", "as_json", is_flag=True, help="Print only the final result, as one JSON object."
+)
+_seed = click.option("--seed", type=int, metavar="N", help="Random seed, to reproduce a run.")
+_keep = click.option(
+    "--keep",
+    type=click.Path(path_type=Path),
+    help="Keep the run's files in this new directory instead of deleting them.",
+)
 
 
 @click.command()
@@ -24,7 +30,8 @@ _keep = click.option("--keep", type=click.Path(path_type=Path), help="A new dire
     type=click.FloatRange(0, 3600),
     default=8.0,
     show_default=True,
-    help="Total seconds under load.",
+    metavar="SECONDS",
+    help="Total time under load.",
 )
 @_seed
 @_keep
@@ -42,6 +49,7 @@ def demo(seconds: float, seed: int | None, keep: Path | None, as_json: bool) -> 
     type=click.IntRange(1, KEYS_MAX),
     default=2000,
     show_default=True,
+    metavar="N",
     help="Number of keys in the pool that is destroyed.",
 )
 @_seed

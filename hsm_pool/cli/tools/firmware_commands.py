@@ -31,7 +31,9 @@ if TYPE_CHECKING:
     from hsm_pool.tools.firmware_repository import Repository
 
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
-_repository = click.option("--repository", type=_DIRECTORY, required=True)
+_repository = click.option(
+    "--repository", type=_DIRECTORY, required=True, help="Directory of the firmware repository."
+)
 _keys = click.option(
     "--keys", type=_DIRECTORY, required=True, help="Key directory created by new-repository."
 )
@@ -39,7 +41,7 @@ _keys = click.option(
 
 @click.group("firmware")
 def firmware_group() -> None:
-    """Build and publish firmware images. mhsm-fabric patch makes partitions fetch and verify them."""
+    """Build and publish firmware images. To install a published image, run mhsm-fabric patch."""
 
 
 @firmware_group.command("new-repository")
@@ -80,18 +82,26 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
 
 
 @firmware_group.command("build")
-@click.option("--version", type=click.IntRange(1, VERSION_MAX), required=True)
+@click.option(
+    "--version",
+    type=click.IntRange(1, VERSION_MAX),
+    required=True,
+    metavar="N",
+    help="Version number of the image.",
+)
 @click.option(
     "--security-version",
     type=click.IntRange(1, SECURITY_VERSION_MAX),
     default=SECURITY_VERSION,
     show_default=True,
-    help="Raise it to prevent older images from running.",
+    metavar="N",
+    help="Anti-rollback version. Raise it to prevent older images from running.",
 )
 @click.option(
     "--sources",
     type=_DIRECTORY,
-    help="A checkout, or a directory of the packages; the installed distribution by default.",
+    help="Source checkout, or directory of Python packages, to build from. By default the "
+    "installed packages are used.",
 )
 @click.option("--output", type=NEW_FILE, required=True, help="The image file to create.")
 @json_option
@@ -122,15 +132,22 @@ def build(version: int, security_version: int, sources: Path | None, output: Pat
 
 @firmware_group.command("publish")
 @_repository
-@click.option("--image", "image_file", type=EXISTING_FILE, required=True)
+@click.option(
+    "--image",
+    "image_file",
+    type=EXISTING_FILE,
+    required=True,
+    help="Image file that mhsm firmware build wrote.",
+)
 @_keys
 @json_option
 @typed_errors
 def publish(repository: Path, image_file: Path, keys: Path, as_json: bool) -> None:
-    """Publish an image, signed with two offline keys. Version and security version never decrease.
+    """Sign a firmware image with two offline keys, and publish it in the repository.
 
-    The key directory must hold two offline keys, snapshot.key and timestamp.key. If the command is
-    interrupted, run it again.
+    The image's version must be higher than that of every published image, and its security version must not
+    be lower. The key directory must hold two of the offline keys, as well as snapshot.key and timestamp.key.
+    If the command is interrupted, run it again.
     """
     from hsm_pool.partition.firmware.published_images import Published
     from hsm_pool.tools.firmware_repository import Repository
@@ -162,8 +179,8 @@ def renew(repository: Path, keys: Path, as_json: bool) -> None:
     """Re-sign the repository's TUF timestamp, which expires after a week so that stale copies are detected.
 
     The key directory must hold timestamp.key. The snapshot metadata is also re-signed if it expires within 60
-    days and the directory holds snapshot.key. So is the targets metadata, if the directory holds two offline
-    keys.
+    days and the directory holds snapshot.key. The targets metadata is re-signed if it expires within 60 days
+    and the directory also holds two offline keys.
     """
     from hsm_pool.tools.firmware_repository import Repository
 
@@ -227,7 +244,7 @@ def _expiry_times(repo: Repository) -> dict[str, str]:
 @json_option
 @typed_errors
 def list_images(repository: Path, as_json: bool) -> None:
-    """List the published images without verifying them; partitions do that."""
+    """List the published images. They are not verified; a partition verifies an image when it fetches it."""
     from hsm_pool.tools.firmware_repository import Repository
 
     repo = Repository(repository)

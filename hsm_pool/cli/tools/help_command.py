@@ -17,7 +17,7 @@ _FORMER = {"operations": "pools"}
 
 
 def pages() -> dict[str, Path]:
-    """Return the pages by topic, from the source checkout if there is one, else the installed ones."""
+    """Return the documentation pages by topic, from the source checkout or else the installed package."""
     if (_CHECKOUT / "pyproject.toml").is_file():
         return {path.stem: path for path in sorted((_CHECKOUT / "docs").glob("*.md"))}
     files = metadata.files("mhsm-pool-simulator") or []

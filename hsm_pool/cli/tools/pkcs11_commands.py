@@ -55,7 +55,7 @@ def pkcs11_group() -> None:
 @data_directory_option
 @typed_errors
 def serve(path: Path | None, public_client: str | None, data_dir: Path, as_json: bool) -> None:
-    """Serve PKCS #11 until stopped. The Managed HSM and each vault are one token each."""
+    """Run the PKCS #11 server until stopped. The Managed HSM and each vault appear as separate tokens."""
     from hsm_pool.pkcs11.server import Server
     from hsm_pool.pkcs11.tokens import Tokens
 
@@ -93,7 +93,10 @@ def serve(path: Path | None, public_client: str | None, data_dir: Path, as_json:
 @data_directory_option
 @typed_errors
 def stdio(public_client: str | None, data_dir: Path) -> None:
-    """Serve one program over standard input and output. p11-kit starts this from its module file."""
+    """Serve PKCS #11 to one program over standard input and output.
+
+    p11-kit runs this command itself, as configured by mhsm pkcs11 setup --module-file.
+    """
     from hsm_pool.pkcs11.server import Connection as Served
     from hsm_pool.pkcs11.server import Stream
     from hsm_pool.pkcs11.tokens import Tokens
@@ -113,7 +116,10 @@ def stdio(public_client: str | None, data_dir: Path) -> None:
 @data_directory_option
 @typed_errors
 def pin(client: str, data_dir: Path, as_json: bool) -> None:
-    """Print the PIN that logs a program in as CLIENT, with its roles. The PIN is created if needed."""
+    """Print CLIENT's PKCS #11 PIN, creating it if necessary.
+
+    A program that logs in with this PIN has CLIENT's roles.
+    """
     from hsm_pool.pkcs11 import pins
 
     connection = load_running(data_dir)
@@ -141,9 +147,11 @@ def setup(
 ) -> None:
     """Print environment variables for PKCS #11 programs: eval "$(mhsm pkcs11 setup)".
 
-    The tokens are available while mhsm pkcs11 serve runs; this command waits for a server that is starting.
-    With --module-file, every p11-kit program finds them until you delete the file, and p11-kit starts a
-    server for each program.
+    By default, the tokens are available only while mhsm pkcs11 serve is running. If that server is still
+    starting, this command waits for it.
+
+    If you give --module-file, p11-kit starts a separate server for each program instead. Every program that
+    uses p11-kit then finds the tokens, until you delete the module file.
     """
     from hsm_pool.pkcs11 import pins
     from hsm_pool.pkcs11.waiting import await_server

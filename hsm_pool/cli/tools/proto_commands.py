@@ -32,8 +32,8 @@ def proto_group() -> None:
 def export(output_dir: Path, as_json: bool) -> None:
     """Write the client-facing .proto files and their imports; no pool needs to run.
 
-    Generate code for the files below mhsm/. The others are standard files, whose code comes with the
-    protobuf and gRPC libraries of each language.
+    You need to generate code only for the files below mhsm/. The other files are standard imports, whose
+    generated code comes with the protobuf and gRPC libraries of each language.
     """
     from hsm_pool.tools.proto_sources import proto_sources
 

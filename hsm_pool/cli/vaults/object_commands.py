@@ -99,7 +99,7 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
 
     @group.command("purge", help=f"Permanently delete a soft-deleted {word}.")
     @click.argument("name")
-    @click.option("--yes", is_flag=True, help="Do not ask.")
+    @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
     @request_id_option
     @in_vault
     def purge(name: str, vault: str, yes: bool, request_id: str, **common: Any) -> None:
@@ -116,7 +116,7 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
 
     @group.command("backup", help=kind.help["backup"])
     @click.argument("name")
-    @click.option("--output", type=NEW_FILE, required=True)
+    @click.option("--output", type=NEW_FILE, required=True, help="File to create for the backup.")
     @in_vault
     def backup(name: str, vault: str, output: Path, **common: Any) -> None:
         refuse_existing(output)
@@ -126,7 +126,7 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
         report({"output": str(output)}, as_json=common["as_json"], text=text, next_steps=next_steps)
 
     @group.command("restore", help="Restore a backup into any vault of the pool.")
-    @click.option("--file", type=EXISTING_FILE, required=True)
+    @click.option("--file", type=EXISTING_FILE, required=True, help="File with the backup.")
     @request_id_option
     @in_vault
     def restore(vault: str, file: Path, request_id: str, **common: Any) -> None:

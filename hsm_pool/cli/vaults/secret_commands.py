@@ -44,8 +44,18 @@ _CHANGES = ("content_type", "enabled", "not_before", "expires")
 def _attribute_options(function: F) -> F:
     for option in (
         tag_option,
-        click.option("--not-before", type=TIME, metavar="TIME", help="UTC; informational only."),
-        click.option("--expires", type=TIME, metavar="TIME", help="UTC; informational only."),
+        click.option(
+            "--not-before",
+            type=TIME,
+            metavar="TIME",
+            help="Time (UTC) from which the secret is valid. It is stored but not enforced.",
+        ),
+        click.option(
+            "--expires",
+            type=TIME,
+            metavar="TIME",
+            help="Time (UTC) at which the secret expires. It is stored but not enforced.",
+        ),
         click.option("--content-type", help="Type of the value, e.g. text/plain."),
     ):
         function = option(function)
@@ -69,7 +79,7 @@ def secret_group() -> None:
     type=click.Path(exists=True, dir_okay=False, allow_dash=True, path_type=Path),
     help="Text file, or - for standard input. The trailing newline of a single line is removed.",
 )
-@click.option("--disabled", is_flag=True)
+@click.option("--disabled", is_flag=True, help="Create the secret in the disabled state.")
 @request_id_option
 @_attribute_options
 @in_vault
@@ -118,7 +128,7 @@ def get(name: str, vault: str, version: str, output: Path | None, **common: Any)
 @secret_group.command("update")
 @click.argument("name")
 @version_option
-@click.option("--enable/--disable", "enabled", default=None)
+@click.option("--enable/--disable", "enabled", default=None, help="Enable or disable the version.")
 @request_id_option
 @_attribute_options
 @in_vault

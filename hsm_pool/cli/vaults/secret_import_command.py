@@ -35,7 +35,8 @@ from security_domain.errors import UnreadableFile
     "--format",
     "file_format",
     type=click.Choice(["dotenv", "json", "yaml"], case_sensitive=False),
-    help="By default from the extension; otherwise JSON if the file starts with {, or dotenv.",
+    help="File format. By default it is taken from the extension. Failing that, a file that starts "
+    "with { is read as JSON, and any other as dotenv.",
 )
 @click.option(
     "--no-shell-check",
@@ -89,7 +90,10 @@ def import_(
 
 
 def _check_names(pool: Pool, vault: str, entries: list[Entry], source: str) -> set[str]:
-    """Return the vault's secret names in lower case. Exit if an entry's name is unavailable."""
+    """Return the vault's secret names in lower case, after checking that all entries can be imported.
+
+    Exit if an entry has the name of a certificate or of a soft-deleted secret.
+    """
     active = {plain_name(secret.name).lower(): secret for secret in pool.list_secrets(vault)}
     deleted = {plain_name(item.secret.name).lower(): item.secret for item in pool.list_deleted_secrets(vault)}
     for entry in entries:

@@ -45,13 +45,19 @@ def vault_group() -> None:
     type=click.IntRange(RECOVERABLE_DAYS_MIN, RECOVERABLE_DAYS_MAX),
     default=RECOVERABLE_DAYS_MAX,
     show_default=True,
+    metavar="DAYS",
     help="Days for which deleted objects can be recovered.",
 )
-@click.option("--purge-protection", is_flag=True, help="Forbid early purges. Cannot be turned off.")
+@click.option(
+    "--purge-protection",
+    is_flag=True,
+    help="Forbid purging before the scheduled purge date. Cannot be turned off.",
+)
 @click.option(
     "--sku",
     type=click.Choice(["standard", "premium"]),
-    help="Azure's pricing tier. HSM keys in a standard vault break a rule (mhsm help compatibility).",
+    help="Azure's pricing tier. Azure rejects HSM keys in a standard vault, so the pool reports "
+    "them (mhsm help compatibility).",
 )
 @request_id_option
 @as_administrator
@@ -112,11 +118,18 @@ def show(name: str, **common: Any) -> None:
     default=None,
     help="Authorize with access policies or RBAC.",
 )
-@click.option("--purge-protection", is_flag=True, help="Forbid early purges. Cannot be turned off.")
 @click.option(
-    "--allow-network", "networks", multiple=True, help="Network allowed over REST, e.g. 203.0.113.0/24."
+    "--purge-protection",
+    is_flag=True,
+    help="Forbid purging before the scheduled purge date. Cannot be turned off.",
 )
-@click.option("--allow-all-networks", is_flag=True)
+@click.option(
+    "--allow-network",
+    "networks",
+    multiple=True,
+    help="Allow REST requests only from this network, e.g. 203.0.113.0/24; repeatable.",
+)
+@click.option("--allow-all-networks", is_flag=True, help="Allow REST requests from any network.")
 @request_id_option
 @as_administrator
 def update(name: str, networks: tuple[str, ...], **options: Any) -> None:
@@ -141,12 +154,17 @@ def update(name: str, networks: tuple[str, ...], **options: Any) -> None:
 
 @vault_group.command("set-policy")
 @click.argument("name")
-@click.option("--assignee", required=True, help="client/NAME, or the object ID (GUID) in a token.")
+@click.option(
+    "--assignee",
+    required=True,
+    help="Principal whose policy to set: client/NAME, or the object ID (GUID) in its token.",
+)
 @click.option(
     "--permission",
     "permissions",
     multiple=True,
-    help="Such as secrets/get, keys/sign or certificates/all; repeatable. Omit it to remove the policy.",
+    help="Permission to grant, such as secrets/get, keys/sign or certificates/all; repeatable. "
+    "Omit it to remove the policy.",
 )
 @request_id_option
 @as_administrator
@@ -188,7 +206,7 @@ def recover(name: str, request_id: str, **common: Any) -> None:
 
 @vault_group.command("purge")
 @click.argument("name")
-@click.option("--yes", is_flag=True, help="Do not ask.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @request_id_option
 @as_administrator
 def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:

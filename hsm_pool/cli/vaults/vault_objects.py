@@ -14,8 +14,10 @@ if TYPE_CHECKING:
     from google.protobuf.message import Message
 
 F = TypeVar("F", bound=Callable[..., Any])
-tag_option = click.option("--tag", "tags", multiple=True, callback=tags_of, help="NAME=VALUE; repeatable.")
-version_option = click.option("--version", default="", help="The newest one by default.")
+tag_option = click.option(
+    "--tag", "tags", multiple=True, callback=tags_of, help="Tag as NAME=VALUE; repeatable."
+)
+version_option = click.option("--version", default="", help="Version to use; by default the newest.")
 
 
 def in_vault(function: F) -> F:

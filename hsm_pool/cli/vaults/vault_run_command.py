@@ -1,7 +1,8 @@
 """mhsm vault run: run a program with vault host names that this machine cannot otherwise resolve.
 
-Programs resolve kv1.vault.localhost through the system resolver. If that fails, the program gets a private
-hosts file in a mount namespace, which needs no root and affects no other process.
+A vault has a host name such as kv1.vault.localhost. If the system resolver cannot resolve these names, the
+program is run in a mount namespace with a private hosts file. This does not need root and affects no other
+process.
 """
 
 from __future__ import annotations
