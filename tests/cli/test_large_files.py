@@ -24,7 +24,7 @@ from tests.in_process.pool import InProcessPool
 
 _LARGE_BYTES = 320 * 1024 * 1024
 """More than the largest limit, which is that of an etcd package."""
-_START_PROCESSES = {"up", "demo", "rehearse", "pkcs11"}
+_START_PROCESSES = {"up", "demo", "rehearse", "pkcs11", "console"}
 """Commands that would start a pool or a server if they got past their files."""
 _VALUES = {
     "required": "2",
