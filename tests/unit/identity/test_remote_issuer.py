@@ -53,7 +53,7 @@ def test_a_stored_pool_switches_between_a_file_and_a_url(tmp_path: Path) -> None
         ({"keys": "", "issuer": "name"}, "issuer must be an https URL"),
         ({"keys_refresh_seconds": 0}, "from 5 to 1800"),
         ({"keys_refresh_seconds": "60"}, "must be an integer"),
-        ({"keys": "/keys.json", "keys_refresh_seconds": 60}, "only to remote"),
+        ({"keys": "/keys.json", "keys_refresh_seconds": 60}, "fetched from a remote URL"),
     ],
 )
 def test_invalid_descriptions_are_rejected(fields: dict[str, Any], message: str) -> None:
