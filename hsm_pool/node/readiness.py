@@ -37,7 +37,7 @@ def problem_in(metrics: str) -> str:
 
 
 def problems(directory: Path) -> list[str]:
-    """Return why the partitions on this machine are not ready; empty if at least one of them is."""
+    """Return the reasons why this machine's partitions are not ready, or nothing if any of them is ready."""
     try:
         connection = load_running(directory)
     except NoConnection as error:
@@ -62,7 +62,7 @@ def _metrics(endpoint: str) -> str:
 
 
 def main() -> int:
-    """Print the result in one line, which Kubernetes shows in the pod's events."""
+    """Run the readiness probe, and print the result as one line for Kubernetes to show in pod events."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--data-dir", type=Path, required=True)
     found = problems(parser.parse_args().data_dir)

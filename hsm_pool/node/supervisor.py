@@ -95,9 +95,9 @@ def parse_agent_report(line: bytes) -> AgentReport:
     try:
         event = json.loads(line)
     except RecursionError:
-        raise ValueError("the event is nested too deeply") from None
+        raise ValueError("the JSON in the node agent's status line is nested too deeply") from None
     if not isinstance(event, dict) or event.get("event") != "processes":
-        raise ValueError("the line must be a JSON object whose event is 'processes'")
+        raise ValueError("the node agent's status line must be a JSON object with 'event' set to 'processes'")
     ids, hardening = event.get("process_ids"), event.get("hardening")
     if not isinstance(ids, dict) or not isinstance(hardening, list) or len(hardening) > _MEASURES_MAX:
         raise ValueError(
@@ -121,14 +121,17 @@ def parse_agent_report(line: bytes) -> AgentReport:
 
 
 class Supervisor:
-    """One pool's processes on this machine. Main thread only."""
+    """Starts and supervises a pool's processes on this machine. Use it on the main thread only."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._pool = pool_settings(directory)
         self._indexes = local_nodes(self._pool)
         if not self._indexes:
-            raise DirectoryRefused(f"{directory} is an operator's directory: it has no node to run")
+            raise DirectoryRefused(
+                f"cannot start a pool from {directory}: it is an operator's directory, "
+                "which is for managing a pool that runs on other machines"
+            )
         # Read once: the disk of a node may be lost while the other two serve.
         files = (self._node(index) / "partition.json" for index in self._indexes)
         self._partitions = [settings_module.load(PartitionSettings, file) for file in files]
@@ -191,7 +194,10 @@ class Supervisor:
         self._selector = selectors.DefaultSelector()
 
     def _agent_command(self, indexes: list[int]) -> list[str]:
-        """Return the command line of one node's agent, or of the launcher that forks several."""
+        """Return the command line that starts the node agents with the given node indexes.
+
+        If there are several indexes, the command starts a launcher process that forks one agent for each.
+        """
         command = [sys.executable, "-m", "hsm_pool.node"]
         for index in indexes:
             command += ["--settings", str(self._node(index) / "node.json")]
@@ -234,7 +240,7 @@ class Supervisor:
         return Child(name, command, directory, _BACKOFF_SECONDS, pipe_output=not why, run_as=run_as), why
 
     def _create_key_fetcher(self, command: list[str]) -> Child:
-        """Return the process that copies a remote token issuer's keys for the partitions."""
+        """Create the child process that fetches an external token issuer's public keys for the partitions."""
         cache, run_as = KeyCache(self._directory), None
         if self._users:
             cache.give_to(self._users.token_issuer)
@@ -258,7 +264,10 @@ class Supervisor:
         self._controller, self._not_sandboxed = self._create_controller()
 
     def delay_controller(self) -> None:
-        """Start the controller only on SIGUSR1 or after a timeout. Call it before :meth:`run`."""
+        """Postpone starting the fabric controller until SIGUSR1 arrives or a timeout expires.
+
+        Call this method before :meth:`run`.
+        """
         controller = self._controller
         if controller is None:
             return
@@ -438,11 +447,18 @@ class Supervisor:
         return {"payment": payment}
 
     def _pool_url(self, rest: RestSettings) -> str:
-        """Return the URL of the shared REST port, or of this partition's port if none is shared."""
+        """Return the pool's REST URL.
+
+        The URL uses the port that all partitions share. If there is no shared port, it uses the port in
+        ``rest``.
+        """
         return f"https://{(self._shared_port or rest).endpoint}"
 
     def _write_connection(self) -> bool:
-        """Write connection.json and return whether that succeeded; a full disk must not stop the pool."""
+        """Write connection.json and return whether that succeeded.
+
+        A write error is not raised, because a full disk must not stop the pool.
+        """
         content = json.dumps(self._connection(), indent=2) + "\n"
         try:
             write_atomically(self._directory / "connection.json", content.encode())
@@ -451,7 +467,10 @@ class Supervisor:
         return True
 
     def _entries(self) -> list[dict[str, Any]]:
-        """Return the connection file's partition entries; remote partitions have only their endpoints."""
+        """Return the list of partitions for connection.json.
+
+        The entry of a partition on another machine contains only its endpoints.
+        """
         here = {
             settings.index: remote_entry(settings) | self._local_fields(position, settings)
             for position, settings in enumerate(self._partitions)

@@ -24,9 +24,11 @@ this long without a restart.
 
 
 def renew(directory: Path, pool_id: str, nodes: Iterable[int], address: str = "") -> None:
-    """Reissue each partition certificate that lacks the vault host names or ``address``, or expires soon.
+    """Reissue the partitions' server certificates that expire soon or do not cover all required names.
 
-    Machines of a three-machine pool do not have the CA key, so they keep their certificates.
+    The required names are the vault host names and ``address``.
+
+    If the pool runs on three machines, nothing is reissued, because those machines do not have the CA key.
     """
     authority: Authority | None = None
     key = directory / "pki/client-ca.key"

@@ -120,11 +120,17 @@ def _external_store(stored: _Stored, wanted: NewPool) -> None:
 
 
 def _firmware_repository(stored: _Stored, wanted: NewPool) -> None:
-    """Update the firmware repository's path. Partitions still verify it against their stored TUF root."""
+    """Update the stored path of the firmware repository.
+
+    The partitions still verify the repository at the new path against the trusted root metadata (The Update
+    Framework, TUF) that they already have.
+    """
     assert wanted.firmware_repository
     for settings in (*stored.agents, *stored.partitions):
         if settings["firmware"] is None:
-            raise ImmutableOption("--firmware-repository", "this pool was created without one")
+            raise ImmutableOption(
+                "--firmware-repository", "this pool was created without a firmware repository"
+            )
         settings["firmware"]["repository"] = str(wanted.firmware_repository.resolve())
 
 
@@ -157,9 +163,9 @@ def _attestation_authorities(stored: _Stored, wanted: NewPool) -> None:
 
 
 def _first_user_id(stored: _Stored, wanted: NewPool) -> None:
-    """Store the first of the Unix user ids that the pool's processes run as.
+    """Store the lowest id of the range of Unix user ids that the pool's processes run as.
 
-    The supervisor updates file ownership at each start.
+    File ownership does not have to be changed here, because the supervisor sets it at each start.
     """
     stored.pool["first_user_id"] = wanted.first_user_id
 
@@ -172,12 +178,17 @@ def _administrators(stored: _Stored, wanted: NewPool) -> None:
 
 
 def _tokens(stored: _Stored, wanted: NewPool) -> None:
-    """Update the location of the issuer's key set; the issuer and audience cannot change."""
+    """Update where the token issuer's public keys are loaded from.
+
+    The token issuer and the token audience cannot be changed after the pool is created.
+    """
     known = stored.partitions[0]["tokens"]
     current = "none" if known is None else "development" if stored.has_own_issuer else known["issuer"]
     if not isinstance(wanted.tokens, ExternalIssuer):
         if current != (wanted.tokens or "none"):
-            raise ImmutableOption("--token-issuer", f"this pool was created with {current}")
+            raise ImmutableOption(
+                "--token-issuer", f"this pool was created with {current} as its token issuer"
+            )
         return
     own = wanted.tokens
     if (
@@ -185,7 +196,7 @@ def _tokens(stored: _Stored, wanted: NewPool) -> None:
         or known is None
         or (known["issuer"], known["audience"]) != (own.issuer, own.audience)
     ):
-        raise ImmutableOption("--token-issuer", f"this pool was created with {current}")
+        raise ImmutableOption("--token-issuer", f"this pool was created with {current} as its token issuer")
     if source := own.key_source():
         stored.pool[POOL_FIELD] = asdict(source)
     else:

@@ -48,7 +48,10 @@ START_SECONDS = 60.0
 
 
 def partition_command(settings: NodeSettings) -> list[str]:
-    """Return the command that starts the partition from the active firmware image or the installed code."""
+    """Return the command line that starts the partition.
+
+    The partition runs the active firmware image if there is one. Otherwise it runs the installed package.
+    """
     command = [sys.executable, "-m", "hsm_pool.partition", "--settings", settings.partition_settings_file]
     image = None
     if settings.firmware:
@@ -61,7 +64,10 @@ def partition_command(settings: NodeSettings) -> list[str]:
 
 
 def hangs(settings: NodeSettings, partition: Child) -> bool:
-    """Return whether the partition's firmware image has failed to finish starting within START_SECONDS."""
+    """Return whether the partition was started from a firmware image and is stuck in startup.
+
+    It counts as stuck if it has not finished starting after START_SECONDS.
+    """
     if not settings.firmware or not partition.process:
         return False
     if time.monotonic() - partition.started_at < START_SECONDS:
@@ -194,7 +200,10 @@ def _replace(
     member: Child | None,
     users: NodeUsers | None,
 ) -> None:
-    """Stop both children and schedule them to restart with empty data directories."""
+    """Replace this node's partition: stop it and the etcd member, and restart both with empty data.
+
+    The restarts are only scheduled; this function does not wait for them.
+    """
     partition.stop(_PARTITION_STOP_SECONDS)
     if member and settings.store_member:
         member.stop(_STORE_STOP_SECONDS)
@@ -205,7 +214,7 @@ def _replace(
 
 
 def _start_store(settings: NodeSettings, member: Child, disk: StoreDisk, users: NodeUsers | None) -> None:
-    """Prepare the store member's directory and start the member, unless its data was lost."""
+    """Prepare the etcd member's directory and start the member, unless the member has lost its data."""
     if settings.store_member is None:
         return
     directory = Path(settings.store_member.data_directory)

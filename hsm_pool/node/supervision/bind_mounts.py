@@ -26,7 +26,10 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class PathNotReachable(Exception):
-    """Other users cannot access the path named in the message."""
+    """A path that the pool's processes need cannot be made accessible to their Unix users.
+
+    The exception's message names the path.
+    """
 
 
 class _MountState(NamedTuple):
@@ -90,7 +93,10 @@ def expose_paths(needed: Iterable[Path]) -> None:
 
 
 def _check(path: Path) -> None:
-    """Raise PathNotReachable if the path's own mode denies access to other users."""
+    """Raise PathNotReachable if the path's permission bits deny access to other users.
+
+    The permissions of its parent directories are not checked.
+    """
     wanted = _OTHERS_SEARCH if path.is_dir() else _OTHERS_READ
     if not path.stat().st_mode & wanted:
         raise PathNotReachable(str(path))

@@ -23,7 +23,10 @@ def incarnation(settings: NodeSettings) -> int:
 
 
 def partition_is_dead(settings: NodeSettings) -> bool:
-    """Return whether no process holds the partition's lock. A suspended process still holds it."""
+    """Return whether the partition process has exited, by checking that its lock file is not locked.
+
+    A suspended process still holds the lock, so it does not count as dead.
+    """
     try:
         descriptor = os.open(settings.partition_lock_file, os.O_RDONLY)
     except FileNotFoundError:
@@ -38,7 +41,10 @@ def partition_is_dead(settings: NodeSettings) -> bool:
 
 
 class ExitNotices:
-    """Sends exit notices in background threads, each with a timeout; :meth:`close` joins them."""
+    """Tells the other partitions that this node's partition process has exited.
+
+    Each notice is sent from a background thread and has a timeout. :meth:`close` waits for those threads.
+    """
 
     def __init__(self, settings: NodeSettings) -> None:
         self._endpoints = settings.peer_node_endpoints
@@ -46,9 +52,10 @@ class ExitNotices:
         self._threads: list[threading.Thread] = []
 
     def send(self, exited: int) -> None:
-        """Tell the other partitions, in parallel, that this partition's run number ``exited`` has ended.
+        """Tell the other partitions that this node's partition process has exited. Does not block.
 
-        Does not block.
+        ``exited`` identifies the process: it is the value of the partition's start counter when that process
+        was started.
         """
         self._threads = [thread for thread in self._threads if thread.is_alive()]
         for endpoint in self._endpoints:

@@ -63,7 +63,10 @@ def start_together(children: Sequence[Child], command: Sequence[str]) -> None:
 
 
 def release(child: Child) -> None:
-    """Let a forked child continue. This has no effect if it has exited or was started on its own."""
+    """Signal a forked child, which is waiting for the supervisor, that it may continue.
+
+    This has no effect if the child has exited, or if it was started directly rather than forked.
+    """
     if isinstance(child.process, _Adopted) and child.process.stdout:
         with suppress(OSError):
             os.write(child.process.stdout.fileno(), b"\0")

@@ -42,7 +42,10 @@ _log = structlog.get_logger()
 
 
 class _Observer:
-    """Derives a starting pool's provisioning status from its fabric controller's status file."""
+    """Tracks the provisioning status of a Managed HSM while its pool is starting.
+
+    The status is derived from the partition states that the pool's fabric controller writes to a file.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -63,7 +66,7 @@ class _Observer:
 
 
 class _HostedPool:
-    """The supervisor process of one Managed HSM."""
+    """Manages the child process that runs the pool of one Managed HSM created through Resource Manager."""
 
     def __init__(self, first_pool: Path, name: str) -> None:
         self._directory = cloud_settings.hosted_directory(first_pool, name)
@@ -154,7 +157,7 @@ class LocalCloud:
         routes.write(directory / routes.FILE, self._routes)
 
     def run_gateway_as(self, user_id: int) -> None:
-        """Run the gateway as its own user."""
+        """Make the gateway process run as the Unix user ``user_id``."""
         self._gateway.run_as = RunAs(user_id)
 
     def children(self) -> list[Child]:
@@ -166,7 +169,10 @@ class LocalCloud:
         return [pool.child for pool in self._hosted.values() if pool.kill_at is not None]
 
     def reconcile(self) -> None:
-        """Start, stop and remove pools as Resource Manager asks, and update the routing table."""
+        """Start, stop and remove pools so that they match the Managed HSM resources in Resource Manager.
+
+        Then update the gateway's routing table.
+        """
         try:
             current = self._reconciled()
             if current != self._routes:

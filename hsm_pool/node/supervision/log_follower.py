@@ -16,7 +16,10 @@ _READ_BYTES_MAX: Final = 256 * 1024
 
 
 class LogFollower:
-    """Follows the logs in a data directory from now on, across rotations. Not thread-safe."""
+    """Reads the new lines that are appended to the log files in a data directory. Not thread-safe.
+
+    Lines written before this object was created are skipped. A log is still followed after it is rotated.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory

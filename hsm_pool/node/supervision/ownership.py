@@ -41,7 +41,7 @@ class NodeUsers:
 
 
 def claim_directory(directory: Path, users: NodeUsers) -> None:
-    """Make the agent the owner and only writer of a child's directory.
+    """Make the node agent the owner of a child process's directory, and remove all other users' access.
 
     Raises:
         OSError: The path is a symlink; it is not followed.
@@ -50,7 +50,7 @@ def claim_directory(directory: Path, users: NodeUsers) -> None:
 
 
 def claim_tree(directory: Path, users: NodeUsers) -> None:
-    """Make the agent the owner of a child's directory tree, so that it can remove the tree.
+    """Make the node agent the owner of a child process's directory tree, so that it can delete the tree.
 
     Ownership is changed from the top down. Once the agent owns a directory, the child process can no longer
     replace an entry in it with a symlink.
@@ -98,7 +98,9 @@ def set_file_owner(file: Path, mode: int, user: int, group: int) -> None:
 
 
 def create_if_missing(directory: Path, mode: int, user: int | None) -> bool:
-    """Recreate a child's directory if it is missing, as after a disk loss; return whether it was created.
+    """Create a child process's directory if it is missing, and return whether it was created.
+
+    The directory can be missing after a disk loss.
 
     Args:
         directory: A path in the node's directory, where only the agent creates entries.

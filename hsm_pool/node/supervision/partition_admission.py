@@ -52,7 +52,10 @@ _FILE = "admission.json"
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """The pool's approval to replace this node's partition. ``number`` is 0 if there has been none."""
+    """The pool's approval to replace this node's partition with a new, empty one.
+
+    ``number`` is 0 if the pool has never approved a replacement.
+    """
 
     number: int
     incarnation: int
@@ -129,9 +132,11 @@ def _write(settings: NodeSettings, admission: Admission) -> None:
 
 
 class AdmissionWatch:
-    """Waits for an approval to replace this node's partition, with one thread for each other partition.
+    """Waits for the pool to approve replacing this node's partition.
 
-    ``reader`` becomes readable when one arrives.
+    It polls each of the other partitions from a separate thread.
+
+    The file descriptor ``reader`` becomes readable when an approval arrives.
     """
 
     def __init__(self, settings: NodeSettings, known: int) -> None:
@@ -151,7 +156,7 @@ class AdmissionWatch:
             thread.start()
 
     def take(self) -> Admission | None:
-        """Return the newest approval to replace this partition, or None if it was already returned."""
+        """Return the newest approval to replace this partition, or None if no new approval has arrived."""
         try:
             data = os.read(self.reader, 4096)
         except BlockingIOError:

@@ -1,4 +1,4 @@
-"""The partitions' states as the fabric controller last observed them; reading them needs no RPC."""
+"""Reads the partitions' states from the fabric controller's status file, without making an RPC."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ _STATUS_BYTES_MAX: Final = 1024 * 1024
 
 
 def last_observed(controller_directory: Path, since: float = 0.0) -> list[str]:
-    """Return each partition's state by index, or [] if none was written after ``since`` (Unix seconds)."""
+    """Return the partitions' states from the fabric controller's status file, in partition order.
+
+    Return [] if the file is unreadable, or was last written before ``since`` (Unix seconds).
+    """
     file = controller_directory / "status.json"
     try:
         if file.lstat().st_mtime < since:

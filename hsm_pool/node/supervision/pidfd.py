@@ -35,7 +35,8 @@ def send_signal(descriptor: int, number: int) -> None:
 
 def _system_call(*arguments: int) -> int:
     if any(not -(2**31) <= argument < 2**31 for argument in arguments):
-        raise OverflowError("the argument must fit in a C int")  # the kernel would truncate it
+        # The kernel would truncate the value.
+        raise OverflowError("each system call argument must fit in a signed 32-bit integer")
     result: int = ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, arguments))
     if result < 0:
         code = ctypes.get_errno()

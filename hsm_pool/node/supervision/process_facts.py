@@ -52,7 +52,10 @@ def supervisor_process_id(directory: Path) -> int | None:
 
 
 def startup_message(connection: Connection) -> str:
-    """Return a status message if the pool is still starting, or "" if it should be responding."""
+    """Return a message that tells the user that the pool is still starting.
+
+    Return "" if the pool is not starting, for example because it has already had enough time to start.
+    """
     directory = Path(connection.data_directory)
     failed = any(count for entry in connection.partitions for count in entry.failures.values())
     try:

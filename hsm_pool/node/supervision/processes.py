@@ -195,7 +195,10 @@ class Child:
         return self.start_at is not None and time.monotonic() >= self.start_at
 
     def settle(self) -> bool:
-        """Reset the failure count once the process has stayed up long enough; return whether it was reset."""
+        """Reset the process's failure count if it has run for long enough to be considered stable.
+
+        Return whether the count was reset.
+        """
         stable = self.process is not None and time.monotonic() - self.started_at > _STABLE_SECONDS
         if not self.failures or not stable:
             return False
@@ -226,7 +229,10 @@ class Child:
         self.process = None
 
     def open_log(self) -> int | None:
-        """Rotate the logs and return a descriptor of a new one; None if there is no log directory."""
+        """Rotate the process's log files, open a new log file and return its file descriptor.
+
+        Return None if the process has no log directory.
+        """
         if self.log_directory is None:
             return None
         logs = self._logs(self.log_directory)
@@ -278,7 +284,7 @@ def next_wait_seconds(children: Sequence[Child], longest_seconds: float) -> floa
 
 
 class SignalPipe:
-    """Makes SIGCHLD and the stop signals readable by a selector. Main thread only."""
+    """A pipe that wakes a selector when SIGCHLD, SIGTERM or SIGINT arrives. Main thread only."""
 
     def __init__(self) -> None:
         self.reader, self._writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)

@@ -34,7 +34,9 @@ _WAITING_SECONDS: Final = 0.25
 
 
 class RestartPolicy:
-    """Detects that the agent's Landlock rules prevent its partition from starting.
+    """Decides when the node agent must restart because its Landlock rules are out of date.
+
+    Out-of-date rules prevent the agent from starting its partition.
 
     Args:
         settings: The node's settings.
@@ -51,7 +53,10 @@ class RestartPolicy:
         self._member = settings.store_member
 
     def needed(self, partition: Child) -> bool:
-        """Return whether the partition keeps failing and files that it needs were replaced."""
+        """Return whether the agent needs a restart to get up-to-date Landlock rules.
+
+        It does if the partition keeps failing, and files that the rules refer to have been replaced.
+        """
         if self._held is None or partition.process:
             return False
         # With an external store, restarting the agent stops no store member.
@@ -77,9 +82,10 @@ class RestartPolicy:
         return True
 
     def _in_time_slot(self) -> bool:
-        """Return whether the current time is in the first half of this agent's time slot for restarting.
+        """Return whether it is this agent's turn to restart.
 
-        The second half is left for its processes to stop before the next agent's slot begins.
+        The agents take turns in fixed time slots. An agent may begin a restart only in the first half of its
+        slot. The second half gives its processes time to stop before the next agent's slot begins.
         """
         slots, elapsed = divmod(self._clock(), _SLOT_SECONDS)
         return int(slots) % PARTITIONS == self._index and elapsed < _SLOT_SECONDS / 2

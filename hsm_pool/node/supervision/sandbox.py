@@ -91,7 +91,7 @@ def _probe(command: Sequence[str], run_as: RunAs | None) -> None:
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise NoSandbox("bwrap timed out") from None
+        raise NoSandbox("bwrap timed out while creating a test sandbox") from None
     if result.returncode:
         lines = result.stderr.decode(errors="replace").strip().splitlines() or ["it failed"]
-        raise NoSandbox(f"bwrap does not work here ({lines[-1][:200]})")
+        raise NoSandbox(f"bwrap failed to create a sandbox on this machine ({lines[-1][:200]})")

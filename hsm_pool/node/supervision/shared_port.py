@@ -75,7 +75,10 @@ class SharedPort:
         return self._sockets[partition].fileno()
 
     def stop_listening(self, partition: int) -> None:
-        """Shut down a partition's socket and drop its queue; the partition listens again when it recovers."""
+        """Shut down a partition's socket on the shared port, which drops the connections queued on it.
+
+        The partition starts listening again when it recovers.
+        """
         with suppress(OSError):  # it does not listen
             self._sockets[partition].shutdown(socket.SHUT_RDWR)
 

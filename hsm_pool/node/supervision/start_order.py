@@ -24,7 +24,7 @@ Waiting longer would take more time than starting in order saves.
 
 
 class StartOrder:
-    """Releases the waiting node agents one at a time.
+    """Lets the node agents, which wait after they are forked, continue their startup one at a time.
 
     The supervisor's loop must call :meth:`poll`. Not thread-safe.
 
@@ -39,7 +39,7 @@ class StartOrder:
         self._deadline = 0.0
 
     def poll(self) -> None:
-        """Release the agents whose turn it is."""
+        """Let the next waiting node agents continue their startup, if their turn has come."""
         while self._waiting:
             directory, release = self._waiting[0]
             if _is_new(directory) and _is_new(self._previous) and time.monotonic() < self._deadline:

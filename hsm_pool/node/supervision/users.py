@@ -79,7 +79,7 @@ def separate(directory: Path, first: int, etcd: str, partitions: Sequence[Partit
         NotSeparated: The processes cannot run as separate users on this machine.
     """
     if os.geteuid() != 0:
-        raise NotSeparated("not root")
+        raise NotSeparated("the user who started the pool is not root")
     users = Users.beginning_at(first)
     if conflict := _find_id_conflict(users):
         raise NotSeparated(conflict)
@@ -87,7 +87,7 @@ def separate(directory: Path, first: int, etcd: str, partitions: Sequence[Partit
         with_parent_death_signal(["true"], users.agent_runs_as), capture_output=True, cwd="/", check=False
     )
     if result.returncode:  # root in a container may lack the capabilities
-        raise NotSeparated("root may not start processes of other users here")
+        raise NotSeparated("this environment does not allow root to start processes as another user")
     before = directory.stat().st_mode
     directory.chmod(_SEARCHABLE)
     try:
@@ -124,7 +124,10 @@ def _external_paths(etcd: str, partitions: Sequence[PartitionSettings]) -> Itera
 
 
 def _find_id_conflict(users: Users) -> str:
-    """Describe the first id that an existing user or group already has; return "" if all are free."""
+    """Check whether an existing Unix user or group already has one of the ids in ``users``.
+
+    Return a description of the first conflict, or "" if there is none.
+    """
     for number in (getattr(users, name) for name in Users.__slots__):
         for kind, find in (("user", pwd.getpwuid), ("group", grp.getgrgid)):
             try:

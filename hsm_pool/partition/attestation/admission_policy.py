@@ -57,10 +57,12 @@ def default_document(
 
 
 def own_policy(path: Path) -> ReleasePolicy | None:
-    """Read the pool's custom policy, or return None if the file does not exist.
+    """Read the pool's custom admission policy, or return None if the file does not exist.
+
+    The admission policy lists the conditions that a partition's attestation evidence must meet.
 
     Raises:
-        InvalidField: The file is not a valid policy. Only equals and greaterOrEquals are supported.
+        InvalidField: The file is not a valid policy. Its operators must be equals or greaterOrEquals.
         OSError: The file cannot be read.
     """
     try:
@@ -78,7 +80,7 @@ def own_policy(path: Path) -> ReleasePolicy | None:
 def default_policy(
     security_version_floor: int | None = None, measurements: frozenset[bytes] = frozenset()
 ) -> ReleasePolicy:
-    """Return :func:`default_document` as a policy."""
+    """Return the default policy for attestation evidence: :func:`default_document` in parsed form."""
     document = default_document(security_version_floor, measurements)
     return release_policy.parse(document, release_policy.ADMISSION_OPERATORS)
 

@@ -1,8 +1,8 @@
 """The claims in attestation evidence: an entity attestation token (EAT, RFC 9711) in deterministic CBOR.
 
 Each claim has an integer label. The negative labels are private claims of this project, and are below -65536
-as RFC 8392 requires. All other labels are registered claims. The token's ``eat_profile`` claim names the
-token format, which is defined by this docstring and the labels below.
+as RFC 8392 requires. All other labels are registered claims. The token's ``eat_profile`` claim identifies the
+token format. This module is the specification of that format.
 """
 
 from __future__ import annotations

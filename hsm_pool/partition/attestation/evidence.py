@@ -1,11 +1,13 @@
 """Creates a partition's attestation evidence.
 
-Two keys sign it: the simulated hardware's platform key, and a key that the pool owner's CA certified.
+The evidence is signed with two keys: the platform key, which belongs to the simulated hardware, and a key
+that is certified by the pool owner's CA.
 
-This is the RATS attester (RFC 9334); :mod:`hsm_pool.partition.attestation.verifier` is the verifier. As in
-Managed HSM, both certificate chains must verify: the platform root proves that the partition is an HSM, and
-the owner root proves that it belongs to this pool. The platform is simulated, so the software measures
-itself; see docs/threat-model.md for the consequences.
+In the terms of RFC 9334 (remote attestation), this module is the attester, and
+:mod:`hsm_pool.partition.attestation.verifier` is the verifier. As in Managed HSM, both certificate chains
+must verify: the platform root proves that the partition is an HSM, and the owner root proves that it belongs
+to this pool. There is no real hardware, so the partition computes the digest of its own code. See
+docs/threat-model.md for the consequences.
 """
 
 from __future__ import annotations
@@ -75,10 +77,10 @@ def exchange_key_report_data(
 
 
 def client_report_data(nonce: bytes) -> bytes:
-    """Return the report data for evidence that a client requested with this nonce.
+    """Return the report data for attestation evidence that a client requested with ``nonce``.
 
-    Report data is a digest in the evidence that states its purpose. This value prevents evidence that was
-    issued to a client from being used for anything else.
+    Report data is a digest in the evidence that binds the evidence to one purpose. Evidence that was issued
+    to a client therefore cannot be reused for another purpose.
     """
     return report_data("client", nonce)
 
@@ -175,7 +177,10 @@ class Attester:
         return self._settings.index
 
     def certify(self, statement: bytes) -> bytes:
-        """Sign ``statement`` with the partition's key that the pool owner's CA certified."""
+        """Sign ``statement`` and return it as a CBOR Web Token.
+
+        The signing key is this partition's key that is certified by the pool owner's CA.
+        """
         return self._owner.token(statement)
 
     def certify_key(self, claims: bytes) -> bytes:

@@ -85,7 +85,10 @@ class KeyAttestation:
 
 
 def attest(version: ObjectVersion, attester: Attester) -> KeyAttestation:
-    """Create an attestation of a key version. A partition always returns the same bytes for that version."""
+    """Create an attestation of a key version.
+
+    The result is deterministic: a partition always returns the same bytes for the same key version.
+    """
     claims = KeyClaims.of(version, Part.PRIVATE, attester.pool_id, attester.partition_index)
     public = dataclasses.replace(claims, part=Part.PUBLIC)
     return KeyAttestation(

@@ -1,7 +1,7 @@
 """The claims of a key attestation: a CBOR Web Token (RFC 8392) about a private or public key.
 
 Each claim has an integer label, and the negative labels are private claims of this project. The token's
-``eat_profile`` claim names the token format, which is defined by this docstring and the labels below.
+``eat_profile`` claim identifies the token format. This module is the specification of that format.
 
 The claims cover only properties of a key that cannot change, so an attestation never becomes out of date.
 They do not include attributes, allowed operations, tags, policies or timestamps.
@@ -36,7 +36,10 @@ _PUBLIC_KEY, _EXPORTABLE, _ORIGIN = -70105, -70106, -70107
 
 
 class Part(StrEnum):
-    """Whether the private or the public key is attested. A symmetric key has only a private part."""
+    """The part of a key that an attestation describes: the private key or the public key.
+
+    A symmetric key has only a private part.
+    """
 
     PRIVATE = "private"
     PUBLIC = "public"
@@ -69,7 +72,7 @@ class KeyClaims:
 
     @staticmethod
     def of(version: ObjectVersion, part: Part, pool_id: str, partition_index: int) -> KeyClaims:
-        """Build the claims with which a partition attests a key version's private or public key."""
+        """Build the attestation claims for the private or the public part of a key version."""
         key = version.key
         return KeyClaims(
             pool_id=pool_id,
@@ -171,4 +174,6 @@ def _enum_member(names: dict[K, str], value: Any) -> K:
     for member, name in names.items():
         if name == value and isinstance(value, str):
             return member
-    raise ValueError(f"a claim must be one of {sorted(names.values())}")
+    raise ValueError(
+        f"a claim in the key attestation has an unknown value: expected one of {sorted(names.values())}"
+    )

@@ -129,7 +129,7 @@ class Verifier:
             )
         self._check_expected(claims, expected)
         if claims.security_version < self._security_version_floor:
-            raise EvidenceRefused("the evidence is for firmware below the pool's security version")
+            raise EvidenceRefused("the attested firmware's security version is below the pool's minimum")
         try:
             release_policy.require(self._policy, admission.AUTHORITY, claims.as_dict())
         except PolicyNotMet as unmet:
@@ -144,12 +144,15 @@ class Verifier:
             raise EvidenceRefused("the evidence is from another partition")
         if claims.boot_count < expected.boot_count_min:
             raise EvidenceRefused(
-                "the evidence is from an earlier start of the partition than the last one seen"
+                "the attestation evidence is out of date: it is from an earlier start of the partition, "
+                "which has since restarted"
             )
         if claims.nonce != expected.nonce:
             raise EvidenceRefused("the evidence is not fresh: it was issued for another nonce")
         if claims.exchange_key != _digest(expected.exchange_key):
-            raise EvidenceRefused("the evidence is for another exchange key")
+            raise EvidenceRefused(
+                "the attestation evidence was issued for another exchange key than the expected one"
+            )
         if expected.peer_tls_key and claims.peer_tls_key != _digest(expected.peer_tls_key):
             raise EvidenceRefused("the evidence does not match the TLS key of the connected peer")
         if claims.report_data != expected.report_data:
@@ -189,7 +192,9 @@ def open_token(
 
 
 def claimed_pool_id(evidence: evidence_pb2.Evidence) -> str:
-    """Return the unverified pool id in evidence, for use in error messages only.
+    """Return the pool ID that attestation evidence claims, without verifying the evidence.
+
+    Use the result only in error messages.
 
     Returns "" if the evidence cannot be parsed.
     """

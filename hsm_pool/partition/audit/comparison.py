@@ -1,4 +1,4 @@
-"""Compares an audit log's records with its checkpoints, as stored by other partitions or in backups.
+"""Compares an audit log's records with copies of its checkpoints from other partitions or backups.
 
 Changing one record changes the root hash of every later checkpoint. To avoid repetition, only the first
 mismatch is reported for each source of checkpoints, such as a peer or a backup.
@@ -32,7 +32,10 @@ class Comparison:
             self._agreed[anchor.source] = anchor.checkpoint.size
 
     def beyond(self, anchor: Anchor, size: int) -> None:
-        """Record a truncation: the log has ``size`` records, but ``anchor``'s checkpoint covers more."""
+        """Record that the log was truncated: it has only ``size`` records, but a checkpoint covers more.
+
+        ``anchor`` holds that checkpoint and the place where it was found.
+        """
         self._beyond[anchor.source] = (
             f"the log was truncated: it has {size} records, but a checkpoint that {anchor.source} holds "
             f"covers {anchor.checkpoint.size}"
@@ -44,7 +47,10 @@ class Comparison:
         return [*differing, *self._beyond.values()]
 
     def sources_beyond(self) -> set[str]:
-        """Return the sources, such as peers or backups, whose checkpoints show the log was truncated."""
+        """Return the sources, such as peers or backups, that have a checkpoint beyond the end of the log.
+
+        Such a checkpoint shows that the log was truncated.
+        """
         return set(self._beyond)
 
     def _differs(self, source: str, checkpoints: list[Checkpoint]) -> str:

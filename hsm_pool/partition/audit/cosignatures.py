@@ -13,14 +13,20 @@ from hsm_pool.partition.audit.checkpoint import Checkpoint, SignerKey
 
 
 class Cosignatures:
-    """Collects the cosignatures in a pool's audit logs, to check them against each cosigner's files."""
+    """Collects the cosignatures on a pool's audit log checkpoints.
+
+    They are used to check that each partition still stores the checkpoints that it cosigned.
+    """
 
     def __init__(self) -> None:
         self._newest: dict[tuple[SignerKey, str], int] = {}
         self._signers: dict[int, set[SignerKey]] = {}
 
     def signed(self, partition: int, key: SignerKey) -> None:
-        """Record that the verified ``key`` signed checkpoints of the partition's current log."""
+        """Record that ``partition`` used ``key`` to sign checkpoints of its own current audit log.
+
+        The caller must already have verified the key.
+        """
         self._signers.setdefault(partition, set()).add(key)
 
     def cosigned(self, checkpoint: Checkpoint, key: SignerKey) -> None:
@@ -31,9 +37,9 @@ class Cosignatures:
     def forgotten(self, witness: int, known: Iterable[Checkpoint]) -> list[str]:
         """Report each log for which partition ``witness`` cosigned a checkpoint that it no longer stores.
 
-        Only the newest cosigned checkpoint of each log is checked. A cosignature counts only if its key also
-        signed the witness's current audit log. Any other key dates from before the witness's disk was
-        replaced, so the checkpoints that it cosigned were legitimately lost with the old disk.
+        Only the newest cosigned checkpoint of each log is checked. Cosignatures from before the witness's
+        disk was replaced are ignored, because those checkpoints were legitimately lost with the old disk.
+        They are recognized by their signing key, which has not signed the witness's current audit log.
 
         Args:
             witness: The partition index of the witness.

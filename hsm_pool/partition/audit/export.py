@@ -15,7 +15,7 @@ _TOKEN = re.compile(r"(checkpoints-\d{16}\.jsonl|records-\d{16}\.jsonl|peers\.js
 
 @dataclass(frozen=True, slots=True)
 class ExportPage:
-    """A chunk of one file, and the token for the next page."""
+    """One page of an audit log export: a chunk of one file, and the token for the next page."""
 
     file_name: str
     content: bytes

@@ -78,7 +78,8 @@ class Header:
             raise Unreadable(f"{name} does not begin with a header") from None
         if len(frontier) != first.bit_count() or any(len(root) != HASH_BYTES for root in frontier):
             raise Unreadable(
-                f"{name}: the Merkle frontier in the header does not match the first record's index"
+                f"{name} has an invalid header: its Merkle subtree hashes ('frontier') "
+                "have the wrong size or count for the index of its first record"
             )
         return header
 
@@ -152,11 +153,10 @@ def read_lines(path: Path, *, skip_header: bool = False) -> Iterator[bytes]:
 
 
 def sequence_of(record: bytes) -> tuple[int, int]:
-    """Return the sequence number of the transaction that an audit record describes, and its record count.
+    """Return (sequence number, record count) for the transaction that an audit record belongs to.
 
-    The record count is the number of audit records that the transaction produced.
-
-    The result is (0, 0) for a record that does not belong to a committed transaction.
+    The record count is the total number of audit records that the transaction produced. The result is (0, 0)
+    for a record that does not belong to a committed transaction.
     """
     # Most records have no sequence, so avoid parsing them.
     if b'"sequence":' not in record:

@@ -60,10 +60,10 @@ class CheckpointHistory:
             self.newest = self.newest_cosigned = self.newest.with_cosignatures(value["cosignatures"])
 
     def newest_and_signers(self) -> tuple[Note | None, list[SignerKey]]:
-        """Return the newest checkpoint with the keys that signed it.
+        """Return the newest checkpoint and the public keys of its signers.
 
-        A signer's key can be missing from the result just after a new checkpoint file has been started. The
-        key is then stored only in the previous file, because the new file has no checkpoint yet.
+        Just after a new checkpoint file has been started, a signer's key can be missing from the result. This
+        is because the newest checkpoint and its signers' keys are then still in the previous file.
         """
         with self._lock:
             if self.newest is None:

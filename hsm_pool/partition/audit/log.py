@@ -114,7 +114,7 @@ class AuditLog:
 
     @property
     def refuses(self) -> bool:
-        """Whether operations must be rejected because they cannot be audited."""
+        """Whether operations must currently be rejected because their audit records cannot be written."""
         return bool(self._failure) and self._on_failure == "stop"
 
     @property
@@ -363,7 +363,7 @@ class AuditLog:
         return self._proof(index, lambda tree: tree.inclusion_proof(index, size))
 
     def root_of(self, size: int) -> bytes:
-        """Return the root hash at any log size, reading the files if necessary.
+        """Return the Merkle root hash of the log's first ``size`` records, reading from disk if necessary.
 
         Raises:
             Forgotten: The records for that size were removed.
@@ -406,11 +406,11 @@ class AuditLog:
 
 
 def _complete_records(path: Path) -> list[bytes]:
-    """Return the audit records in a file, omitting the last transaction's if only some were written.
+    """Return the audit records in a file. If the last transaction is incomplete, omit its records.
 
-    A transaction's records are written together. If a crash interrupted that write, this partition had not
-    applied the transaction yet. It will read the transaction from etcd again and write all of its records
-    then.
+    A crash can interrupt the write of a transaction's records. It is safe to omit them, because the partition
+    had not applied that transaction yet. The partition will read the transaction from etcd again, and will
+    then write all of its records.
     """
     records = list(files.read_lines(path, skip_header=True))
     last, count = 0, 0

@@ -1,4 +1,4 @@
-"""Detects lost audit logs, by finding checkpoints elsewhere that refer to a log that no longer exists.
+"""Detects audit logs that were lost, by finding surviving checkpoints of logs that no longer exist.
 
 A partition that is replaced on an empty disk starts a log with a new id. The old log is lost with its disk,
 but its last checkpoint survives at both peers, in the pool's shared store, in backups and in ceremony
@@ -23,7 +23,7 @@ class Anchor:
 
 @dataclass(frozen=True, slots=True)
 class LostLog:
-    """A lost log, identified by its newest surviving checkpoint."""
+    """An audit log that no longer exists, and the newest of its checkpoints that survives elsewhere."""
 
     checkpoint: Checkpoint
     held_by: tuple[str, ...]
@@ -59,7 +59,9 @@ def log_id_of(checkpoint: Checkpoint) -> str:
 def find(
     anchors: Iterable[Anchor], present: Mapping[int, str | None], known: Collection[str]
 ) -> list[LostLog]:
-    """Return the audit logs that have a surviving checkpoint but no longer exist, by partition and ID.
+    """Return the lost audit logs: those that no longer exist, but have a checkpoint that survives.
+
+    The result is ordered by partition and log ID.
 
     Args:
         anchors: Checkpoints that are stored outside their logs.

@@ -47,7 +47,7 @@ class Mutations:
         return LogMutations(self._add_finding, self._known, partition, before)
 
     def compare_spans(self, spans: Iterable[tuple[int, int]]) -> None:
-        """Report mutations that have no record in any log.
+        """Report committed transactions that are missing from all of the audit logs.
 
         Args:
             spans: The first and last transaction sequence number in each log that contains mutations.
@@ -66,7 +66,7 @@ class Mutations:
 
 
 class LogMutations:
-    """Checks the order and completeness of the mutations in one log."""
+    """Checks that one audit log has all records of each committed transaction, in the correct order."""
 
     def __init__(
         self, add_finding: ReportFinding, known: dict[int, tuple[int, bytes]], partition: int, before: int
@@ -81,14 +81,14 @@ class LogMutations:
         return self._first, self._last
 
     def add_record(self, record: bytes, size: int) -> int:
-        """Process the next record of the log, whether or not it is a mutation.
+        """Check the next record of the audit log. Pass every record, including those that change no state.
 
         Args:
             record: The record.
             size: The log size including this record.
 
         Returns:
-            The sequence number of the record's transaction, or 0 if the record is not a mutation.
+            The sequence number of the record's transaction, or 0 if it has no transaction.
         """
         sequence, expected = files.sequence_of(record)
         if not sequence:

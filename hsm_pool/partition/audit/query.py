@@ -15,7 +15,7 @@ _TIME = re.compile(r"(\d{4}-\d\d-\d\d)(?:T(\d\d)(?::(\d\d)(?::(\d\d)(?:\.(\d{1,3
 
 
 def normalize_time(text: str) -> str:
-    """Normalize a time to the format of audit records. Omitted components default to 0.
+    """Convert a time to the timestamp format of audit records. Omitted time fields default to 0.
 
     Args:
         text: ISO 8601 in UTC: a day, or a time down to milliseconds, with or without Z.

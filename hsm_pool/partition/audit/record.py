@@ -87,7 +87,10 @@ class RoleChange:
 
 @dataclass(slots=True, eq=False)
 class Operation:
-    """Audit details of a request in progress. Handlers set only validated values, never raw input."""
+    """The details of a request in progress, from which its audit record is built.
+
+    Request handlers must store only validated values in it, never raw input.
+    """
 
     name: str
     identity: str
@@ -212,11 +215,11 @@ def _serialize(
     injected_status: int,
     more: Mapping[str, Any] | None,
 ) -> tuple[str, str]:
-    """Serialize the fields of an audit record that are the same for every repetition of a request.
+    """Serialize the fields of an audit record that stay the same when a request is repeated.
 
-    The result can therefore be cached. It consists of two JSON fragments, because a record's fields are
-    sorted by name and the changing fields fall between them. The first fragment precedes ``correlationId``,
-    and the second goes between ``durationMs`` and ``time``.
+    Serializing these fields separately allows the result to be cached. The result is two JSON fragments,
+    because a record's fields are sorted by name, so the constant fields are not all adjacent. The first
+    fragment goes before ``correlationId``, and the second goes between ``durationMs`` and ``time``.
     """
     first = {"callerIpAddress": address} if address else {}
     first["category"] = "AuditEvent"

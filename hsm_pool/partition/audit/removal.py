@@ -1,7 +1,8 @@
 """Removes the oldest files of a partition's log when it exceeds its retention size.
 
-Before files are removed, the removal is committed to the pool's shared store and must appear in another
-partition's audit log; see :mod:`hsm_pool.partition.audit.retention` for the reason.
+Before files are removed, the planned removal must be committed to etcd and recorded in another partition's
+audit log. This lets a verifier tell a legitimate removal from tampering (see
+:mod:`hsm_pool.partition.audit.retention`).
 
 Nothing is removed unless each file starts exactly where the previous one ends. Without this check, an
 attacker with disk access could add a large file to push the log over its size limit, and so have real records
@@ -30,7 +31,7 @@ _FILES_MIN = 2
 
 @dataclass(frozen=True, slots=True)
 class _Removal:
-    """A removal of old audit files that is committed to the shared store but not yet carried out."""
+    """A planned removal of old audit log files that is recorded in etcd but has not been carried out yet."""
 
     boundary: RetentionBoundary
     sequence: int

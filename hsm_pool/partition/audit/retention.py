@@ -19,7 +19,10 @@ from hsm_pool.partition.audit import files
 
 @dataclass(frozen=True, slots=True)
 class RetentionBoundary:
-    """The oldest retained record and checkpoint of a log. Earlier ones may have been removed."""
+    """The oldest record and checkpoint that an audit log must still contain.
+
+    Earlier records and checkpoints may have been removed to limit the log's size.
+    """
 
     log_id: str
     first_record: int = 0
@@ -53,9 +56,10 @@ def boundaries_to_commit(
 
 
 def boundaries_in(record: bytes) -> list[RetentionBoundary]:
-    """Return the retention boundaries (each log's oldest retained record) that an audit record states.
+    """Return the retention boundaries that an audit record contains.
 
-    Only the record of a NoteCheckpoint operation states them; the result is [] for any other record.
+    A boundary identifies the oldest record that a log must still contain. Only the audit record of a
+    NoteCheckpoint operation has boundaries. For any other record, the result is [].
     """
     if b'"keptFrom":' not in record:
         return []
@@ -76,7 +80,10 @@ def boundaries_in(record: bytes) -> list[RetentionBoundary]:
 
 
 class Claims:
-    """Collects what a pool's audit logs state about the oldest record that each log must retain."""
+    """Collects the retention boundaries recorded in a pool's audit logs.
+
+    A boundary identifies the oldest record that a log must still contain.
+    """
 
     def __init__(self) -> None:
         self._claims: list[tuple[int, int, int, RetentionBoundary]] = []
@@ -98,7 +105,8 @@ class Claims:
     def cover(self, partition: int, size: int, sequence: int) -> None:
         """Record how many of a log's records are covered by signed checkpoints.
 
-        Records after that point are unsigned, so what they state about the removal of old records is ignored.
+        Later records are unsigned and could be forged. If one of them says that old records were removed, it
+        is ignored.
 
         Args:
             partition: The partition that owns the log.

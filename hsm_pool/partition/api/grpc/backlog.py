@@ -25,7 +25,9 @@ _Inbox = queue.SimpleQueue[Callable[[], None]]
 
 
 class Backlog(ThreadPoolExecutor, grpc.ServerInterceptor):
-    """Limits the number of unfinished calls on a gRPC server, as both its executor and first interceptor.
+    """Limits the number of unfinished calls on a gRPC server.
+
+    Pass the same object to the server as its executor and as its first interceptor.
 
     Calls beyond the limit are rejected with the error reason OVERLOADED.
 
@@ -51,7 +53,7 @@ class Backlog(ThreadPoolExecutor, grpc.ServerInterceptor):
         return continuation(handler_call_details) if self._calls < self._calls_max else _REJECTION
 
     def submit(self, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
-        """Run a call, and count it until its handler has returned."""
+        """Run a gRPC call on a worker thread. The call counts against the limit until its handler returns."""
         future: Future[Any] = Future()
         task = partial(_run, future, function, arguments, named)
         with self._lock:
@@ -98,7 +100,10 @@ def _run(future: Future[Any], function: Callable[..., Any], arguments: Any, name
 
 
 class _Inline(ThreadPoolExecutor):
-    """Runs a handler in the server's own thread; gRPC accepts only subclasses of ThreadPoolExecutor."""
+    """An executor that runs a handler directly on the calling thread, which is the gRPC server's thread.
+
+    It subclasses ThreadPoolExecutor only because gRPC accepts no other kind of executor.
+    """
 
     def submit(self, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
         future: Future[Any] = Future()

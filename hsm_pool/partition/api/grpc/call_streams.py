@@ -56,7 +56,10 @@ class _Method:
 
 
 class CallStreams:
-    """The StreamCalls streams of a partition, on all of its client listeners. Thread-safe."""
+    """Serves a partition's StreamCalls RPC, which carries many unary calls on one stream. Thread-safe.
+
+    One instance is shared by all of the partition's listeners for clients.
+    """
 
     def __init__(self, services: Services, crypto: CryptoService, observer: CallObserver) -> None:
         self._queues = services.queues
@@ -127,7 +130,10 @@ class CallStreams:
 
     @contextmanager
     def _auditing_errors(self, opening: IncomingRequest) -> Iterator[None]:
-        """Audit an error that ends the stream, such as an invalid message (guarantee G7, audit)."""
+        """Write an audit record if the ``with`` block raises an error that ends the stream.
+
+        An invalid message is one such error. Guarantee G7 requires these errors to be audited.
+        """
         try:
             yield
         except MHSMError as error:
@@ -135,9 +141,9 @@ class CallStreams:
 
     @contextmanager
     def _counted(self, principal: str, context: grpc.ServicerContext) -> Iterator[None]:
-        """Count a stream as open during the block.
+        """Count a stream against the limit on open streams while the ``with`` block runs.
 
-        Open streams are limited because each occupies a thread.
+        The number of open streams is limited because each one occupies a thread.
         """
         if not self._quotas.take(principal, 1):
             raise Overloaded("too many streams are open at this partition; send unary calls").retry_after(
@@ -153,7 +159,7 @@ class CallStreams:
             self._quotas.release(principal, 1)
 
     def _run_message(self, caller: Caller, address: str, data: bytes) -> crypto_pb2.StreamCallsResponse:
-        """Run the calls of one message, and write their audit records (guarantee G7, audit)."""
+        """Run the calls that one stream message contains, and write their audit records (guarantee G7)."""
         now, calls = boot_time(), self._parse(data)
         response = crypto_pb2.StreamCallsResponse()
         if not calls:

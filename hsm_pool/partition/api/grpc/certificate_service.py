@@ -326,7 +326,10 @@ class CertificateService:
     # -- shared --------------------------------------------------------------------------
 
     def _mutation(self, call: Call, request: Message, response: type[R]) -> Request[R]:
-        """Build a mutation request whose response contains a certificate or a deleted certificate."""
+        """Wrap a gRPC request that changes a certificate, so that the service can commit it idempotently.
+
+        ``response`` is the type of the response message, which holds a certificate or a deleted certificate.
+        """
 
         def render(reply: Reply) -> R:
             if isinstance(reply, DeletedKeyReply):

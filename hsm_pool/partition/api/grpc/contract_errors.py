@@ -1,4 +1,7 @@
-"""Rewrites the API-neutral field and enum names in service errors to the names in the .proto files."""
+"""Rewrites error messages for gRPC clients, so that they use the names from the .proto files.
+
+The services are shared by the gRPC and REST APIs, so their errors use generic field and enum names.
+"""
 
 from __future__ import annotations
 
@@ -68,7 +71,10 @@ def _field(path: str, request: Message) -> str:
 
 @cache
 def _field_names(message: Descriptor) -> frozenset[str]:
-    """Return the names of a message's fields and of those nested in it, without map keys and values."""
+    """Return the names of all fields of a protobuf message type, including those of its nested messages.
+
+    The contents of map fields are not included.
+    """
     nested = (field.message_type for field in message.fields if field.message_type)
     inner = (_field_names(kind) for kind in nested if not kind.GetOptions().map_entry)
     return frozenset(message.fields_by_name).union(*inner)

@@ -49,7 +49,7 @@ def key(call: Call, name: str, *, version_allowed: bool = True) -> KeyReference:
     if version_allowed and len(parts) == 4 and parts[0] == "keys" and parts[2] == "versions":
         if not parts[3]:
             raise InvalidField(
-                "the version in name must be 32 hexadecimal digits, got an empty string", field="name"
+                "the key version in 'name' must be 32 hexadecimal digits, got an empty string", field="name"
             )
         return call.key(parts[1], parts[3])
     raise InvalidField("name must have the form keys/{key} or keys/{key}/versions/{version}", field="name")
@@ -102,7 +102,9 @@ def request_key(call: Call, request: Message) -> bytes:
 
 
 def mutation(call: Call, request: Message, response: type[R], render: Callable[[Reply], R]) -> Request[R]:
-    """Build an idempotent mutation request whose response is stored as a serialized gRPC message.
+    """Wrap a gRPC request that changes state, so that a service can commit it idempotently.
+
+    The response is stored as a serialized gRPC message, so that a retry gets the same response.
 
     Args:
         call: The current call.
@@ -126,7 +128,7 @@ def mutation(call: Call, request: Message, response: type[R], render: Callable[[
 
 
 def empty_mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
-    """Build an idempotent mutation request whose stored response is an empty message."""
+    """Like :func:`mutation`, for a gRPC request whose response is an empty message."""
     return mutation(call, request, response, lambda _: response())
 
 
@@ -173,7 +175,7 @@ def key_operations(given: Iterable[int]) -> tuple[KeyOperation, ...]:
 
 
 def time_ms(attributes: keys_pb2.KeyAttributes | secrets_pb2.SecretAttributes, field: str) -> int | None:
-    """Return a timestamp of the attributes in Unix milliseconds; None when it is absent."""
+    """Return the timestamp ``field`` of ``attributes`` in Unix milliseconds, or None if it is not set."""
     if not attributes.HasField(field):  # type: ignore[arg-type]
         return None
     given: Timestamp = getattr(attributes, field)
@@ -209,12 +211,18 @@ _PAGE_TOKEN_LENGTH_MAX = 512
 
 
 def page_token(position: str) -> str:
-    """Encode the last position of a page as the next page's token. An empty position gives ""."""
+    """Return the token for the next page of a list, or "" if ``position`` is empty.
+
+    ``position`` identifies the last item of the current page.
+    """
     return base64.urlsafe_b64encode(position.encode()).decode()
 
 
 def page_position(token: str) -> str:
-    """Decode a page token to the position after which the page starts. An empty token gives ""."""
+    """Decode a page token into the position of the previous page's last item.
+
+    Return "" if the token is empty, which requests the first page.
+    """
     try:
         if len(token) > _PAGE_TOKEN_LENGTH_MAX:
             raise ValueError

@@ -140,10 +140,13 @@ class CryptoService:
         response: crypto_pb2.StreamOperationsResponse,
         call: Call,
     ) -> None:
-        """Run one stream message as the matching unary method, and audit it under that method's name."""
+        """Run the operation in one stream message by calling the unary method for that operation.
+
+        The audit record uses the name of that unary method.
+        """
         kind = request.WhichOneof("operation")
         if kind is None:
-            raise InvalidField("operation is missing", field="operation")
+            raise InvalidField("the stream message must have its 'operation' field set", field="operation")
         method = "".join(word.capitalize() for word in kind.split("_"))
         call.record.name = audit_name(_SERVICE + method)
         result = getattr(self, method)(getattr(request, kind), call)
@@ -151,7 +154,10 @@ class CryptoService:
 
 
 class _Converted(Generic[M, I]):
-    """A lazily converted sequence, so that an oversized batch is rejected before any conversion."""
+    """A sequence of a batch request's items that converts each protobuf message only when it is read.
+
+    The batch's length can therefore be checked, and an oversized batch rejected, before any conversion.
+    """
 
     def __init__(self, messages: Sequence[M], convert_one: Callable[[M], I]) -> None:
         self._messages = messages

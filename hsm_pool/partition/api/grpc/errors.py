@@ -41,7 +41,10 @@ def error_status(error: MHSMError) -> status_pb2.Status:
 
 
 def final_status(error: MHSMError) -> Any:
-    """Convert a typed error to a call's final status. Overload statuses are frequent, so they are cached."""
+    """Convert an MHSMError to the gRPC status that ends the call.
+
+    Statuses for Overloaded errors are cached, because an overloaded partition sends many of them.
+    """
     if isinstance(error, Overloaded):
         retry_ms = math.ceil(error.retry_seconds * 1000)
         return _with_pushback(error, retry_ms) if error.metadata else _overloaded(error.message, retry_ms)

@@ -1,4 +1,4 @@
-"""The open health ``Watch`` streams of one partition. An idle stream holds no thread."""
+"""Manages a partition's open gRPC health ``Watch`` streams, without using a thread for each idle stream."""
 
 from __future__ import annotations
 

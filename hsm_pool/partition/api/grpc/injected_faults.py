@@ -1,4 +1,4 @@
-"""Helpers that apply a testing pool's injected faults to gRPC calls."""
+"""Applies faults that a test has injected, such as errors and lost responses, to gRPC calls."""
 
 from __future__ import annotations
 

@@ -41,10 +41,10 @@ class GrpcCall(Call):
 
 @dataclass(slots=True)
 class _UnaryCall:
-    """The gRPC-specific steps of a unary call.
+    """Performs the steps of a unary call that are specific to gRPC.
 
-    This class reads the request and runs the handler. It then counts the size of the response against the
-    limit on response data that clients have not read yet.
+    It reads the request and runs the handler. It then adds the response's size to the total of response bytes
+    that clients have not read yet, because that total is limited.
     """
 
     reader: RequestReader

@@ -46,7 +46,10 @@ class _Descriptors:
 
 @cache
 def _descriptors(*optional: ServiceDescriptor) -> _Descriptors:
-    """Return the descriptors of the client API and optional services. The client listeners share them."""
+    """Return the descriptors that gRPC reflection serves: the client API and the ``optional`` services.
+
+    The result is shared by all listeners for clients.
+    """
     pool = descriptor_pool.DescriptorPool()
     for file in client_files(*(service.file for service in optional)):
         pool.AddSerializedFile(file.serialized_pb)

@@ -36,7 +36,9 @@ class TestingService:
         try:
             fault = decode_fault(request.fault)
         except ValueError:
-            raise InvalidField("connection_reset has an unknown value", field="connection_reset") from None
+            raise InvalidField(
+                "the fault's 'connection_reset' field has an unknown value", field="connection_reset"
+            ) from None
         response = testing_pb2.AddFaultResponse
         mutation = convert.mutation(call, request, response, lambda reply: response(fault=_faults(reply)[0]))
         return self._services.faults.add(call, fault, mutation)

@@ -108,7 +108,7 @@ def _mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
 
 
 def _resource(sku: str) -> str:
-    """Return the Resource Manager properties of a new vault."""
+    """Return the Resource Manager properties of a new vault as JSON, or "" if ``sku`` is empty."""
     if sku not in {"", "standard", "premium"}:
         raise InvalidField("sku must be standard or premium", field="sku")
     return json.dumps({"properties": {"sku": {"family": "A", "name": sku}}}) if sku else ""

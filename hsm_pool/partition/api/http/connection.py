@@ -217,7 +217,10 @@ class Connection(asyncio.Protocol):
             self._transport.write(_CONTINUE)
 
     def on_chunk_header(self) -> None:
-        """Apply the header size limits again, because trailer fields may follow this chunk header."""
+        """Make the header size limits apply to the data that follows a chunk header.
+
+        If this is the last chunk, that data can be trailer fields, which are limited like headers.
+        """
         self._in_head = True
 
     def on_body(self, data: bytes) -> None:

@@ -41,6 +41,9 @@ class Application(Protocol):
     def handle(self, request: HttpRequest, *, inline: bool = False, alone: bool = False) -> HttpResponse:
         """Handle a request and return its response.
 
+        If ``inline`` is true, the call is made on the event loop thread and must not block. ``alone`` is true
+        if no other request is waiting for that thread.
+
         Raises:
             WouldBlock: ``inline`` is set and the request would block.
         """

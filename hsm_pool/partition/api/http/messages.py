@@ -34,7 +34,10 @@ class HttpRequest(NamedTuple):
 
     @property
     def parts(self) -> Sequence[str]:
-        """The decoded path segments. Empty ones are dropped, as clients send double and trailing slashes."""
+        """The percent-decoded segments of the URL path.
+
+        Empty segments are dropped, because clients send paths with double or trailing slashes.
+        """
         path = self.target.partition("?")[0]
         if "%" not in path:
             return [part for part in path.split("/") if part]
@@ -82,7 +85,10 @@ _cached_query = lru_cache(maxsize=256)(_query)
 
 
 class HttpResponse(NamedTuple):
-    """An HTTP response. Its creator must validate any request data that it copies into the headers."""
+    """An HTTP response.
+
+    Code that copies data from the request into the response headers must validate that data first.
+    """
 
     status: int
     headers: Mapping[str, str]

@@ -43,11 +43,10 @@ class SharedListener:
     def refresh(self) -> None:
         """Start or stop listening, according to whether this partition should accept connections.
 
-        Another process creates the socket and keeps it open across partition restarts, so the socket's state
-        may differ from what this object last set. For example, the socket may already be listening, with
-        clients that have been queued since the previous partition process exited. The process that created
-        the socket may also have stopped it from listening, because this partition left queued clients
-        waiting.
+        The socket's actual state may differ from the state that this object last set, because the supervisor
+        process creates the socket and keeps it open across partition restarts. For example, the socket may
+        still be listening from before a restart, with clients queued on it. Or the supervisor may have shut
+        the socket down, because this partition was not accepting the queued clients.
         """
         if not self._should_accept():
             if self._accepting:

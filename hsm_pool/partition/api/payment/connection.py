@@ -113,7 +113,10 @@ class Connection(asyncio.Protocol):
         return request
 
     def respond(self, responses: Sequence[Response]) -> None:
-        """Send responses, then schedule the next buffered request or close a connection that has ended."""
+        """Send responses to the host application, and schedule its next buffered request.
+
+        If the connection's input has ended and no request is left, close the connection instead.
+        """
         if self._transport.is_closing():
             return
         if responses:

@@ -15,7 +15,11 @@ has its maximum length.
 
 
 def _schema(fields: Fields) -> Schema:
-    """Return a schema that accepts ``fields`` and rejects their camelCase and Azure CLI spellings."""
+    """Return a request schema that accepts the names in ``fields``.
+
+    The schema rejects the camelCase and Azure CLI spellings of those names, with an error that gives the
+    correct name.
+    """
     spellings = {name.replace("_", ""): name for name in fields if "_" in name}
     spellings |= {other: name for other, name in certificate_policy_fields.AZ_NAMES.items() if name in fields}
     nested: dict[str, Schema | Unsupported] = {

@@ -126,10 +126,10 @@ class CryptoRoutes:
 def _additional_data(body: JsonFields) -> bytes:
     """Return the request's additional authenticated data (``aad``).
 
-    Azure's SDKs also send it with AES-CBC, where Azure ignores it.
+    Only AES-GCM uses this data. With AES-CBC it is ignored, as in Azure, because Azure's SDKs send it anyway.
 
     Raises:
-        InvalidField: ``aad`` is set for an algorithm that would not authenticate it.
+        InvalidField: ``aad`` is set for an algorithm other than AES-GCM or AES-CBC.
     """
     algorithm = body.string("alg")
     if algorithm.endswith("GCM"):
@@ -141,7 +141,7 @@ def _additional_data(body: JsonFields) -> bytes:
 
 def _reject_additional_data(body: JsonFields) -> None:
     if body.string("aad"):
-        raise body.field_error("must not be set: only encryption with AES-GCM authenticates it", "aad")
+        raise body.field_error("must not be set: only AES-GCM supports additional authenticated data", "aad")
 
 
 def _use(request: RestCall, body: JsonFields) -> Use:

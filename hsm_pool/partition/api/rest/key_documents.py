@@ -153,7 +153,10 @@ def key_url(request: RestCall, version: ObjectVersion) -> str:
 
 
 def release_format(request: RestCall) -> ReleaseFormat:
-    """Return the details that a signed key release response needs: the API version and a key URL builder."""
+    """Return the request-specific values that are needed to build a signed key release response.
+
+    These are the request's API version and a function that returns the URL of a key version.
+    """
     return ReleaseFormat(request.api_version, lambda version: key_url(request, version))
 
 

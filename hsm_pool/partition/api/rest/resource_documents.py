@@ -37,7 +37,11 @@ def is_for_azure_host(request: RestCall) -> bool:
 
 
 def role_based(request: RestCall, properties: JsonFields) -> bool:
-    """Return whether a new vault uses RBAC. Older API versions default to access policies."""
+    """Return whether a new vault uses RBAC rather than access policies.
+
+    If the request does not specify this, the default depends on its API version: older versions default to
+    access policies.
+    """
     given = properties.flag("enableRbacAuthorization")
     return request.api_version >= _ROLES_BY_DEFAULT_SINCE if given is None else given
 
@@ -263,10 +267,11 @@ def role_definition(request: RestCall, role: VaultRole) -> dict[str, Any]:
 
 
 def _networks(vault: VaultRecord, stored: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return a vault's current network rules if its ``stored`` Resource Manager properties are out of date.
+    """Return the network properties to report for a vault in place of those in ``stored``.
 
-    That happens if the vault's allowed networks were changed through another API. Otherwise the result is
-    empty.
+    The stored Resource Manager properties become out of date if the vault's allowed networks are changed
+    through another API. In that case, return properties that describe the current networks. Otherwise, return
+    an empty mapping.
     """
     if checked_networks(addresses(JsonFields(stored))) == vault.addresses:
         return {}

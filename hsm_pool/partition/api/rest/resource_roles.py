@@ -72,7 +72,10 @@ class ResourceRoleRoutes:
         return vault_definition(request, self._roles)
 
     def _list(self, request: RestCall) -> Response:
-        """List the assignments at, above and below a scope; ``atScope()`` omits those below it."""
+        """List the role assignments at the request's scope, at its parent scopes and at its child scopes.
+
+        The filter ``atScope()`` omits the assignments at child scopes.
+        """
         query, subscription = request.parameter("$filter"), request.names["subscription"]
         named = _PRINCIPAL_FILTER.search(query)
         principal = values.principal_id(named[1]) if named else ""

@@ -92,7 +92,7 @@ class ResourceRoutes:
         )
 
     def _none(self, request: RestCall) -> Response:
-        """Return an empty list, because this API does not expose Managed HSM resources."""
+        """Handle a request to list Managed HSMs. The list is always empty, as this API serves only vaults."""
         return request.page("", [], "")
 
     # -- vaults --------------------------------------------------------------------------
@@ -203,7 +203,7 @@ class ResourceRoutes:
         return self._change(request, change)
 
     def _change(self, request: RestCall, change: Callable[[VaultRecord], VaultChange]) -> Response:
-        """Update an existing vault with a change that is built from its stored record."""
+        """Update an existing vault. ``change`` receives the stored vault and returns the change to apply."""
         name, mutation = request.names["name"], self._mutation(request)
         return Response(
             self._vaults.modify(

@@ -143,7 +143,9 @@ def vault_definition(request: RestCall, service: Roles) -> Response:
     found = service.definition(request.call, definition_id(request))
     role = VAULT_ROLES.get(found.role_definition_id)
     if role is None:
-        raise RoleDefinitionNotFound(f"role definition {found.role_definition_id} is not a vault role")
+        raise RoleDefinitionNotFound(
+            f"role definition {found.role_definition_id} is not a built-in Key Vault role"
+        )
     return Response(resource_documents.role_definition(request, role))
 
 
@@ -183,7 +185,7 @@ def new_assignment(request: RestCall, scope: str, url_scope: str) -> NewAssignme
     properties = request.fields(restrictions.ROLE_ASSIGNMENT).nested("properties")
     given = properties.string("scope")
     if given and given.strip("/").lower() != url_scope.strip("/").lower():
-        raise properties.field_error("must be the scope in the request's URL", "scope")
+        raise properties.field_error("must match the scope in the request's URL", "scope")
     role = properties.string("roleDefinitionId").rpartition("/")[2]
     condition, version = properties.find("condition", str), properties.string("conditionVersion")
     if condition and version not in {"", conditions.VERSION}:

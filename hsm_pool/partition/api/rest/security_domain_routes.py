@@ -82,9 +82,10 @@ class SecurityDomainRoutes:
         )
 
     def _download_pending(self, request: RestCall) -> Response:
-        """Report the status of a security domain download. The first poll activates the pool.
+        """Report the status of a security domain download to a polling client.
 
-        The first poll always returns InProgress.
+        A poll shows that the client has received the security domain, so the first poll activates the pool.
+        That poll always returns InProgress, and polls after the activation return Success.
         """
         pending = self._status_url(request, f"{_DOWNLOAD}/pending")
         if self._domain.confirm_download(request.call, request.number("generation")):
@@ -110,7 +111,10 @@ class SecurityDomainRoutes:
             raise InvalidField("value must be valid Unicode", field="value") from None
         recovery = self._domain.uploadable()
         if recovery is None:
-            raise CeremonyState("no transfer key was requested from this partition, or it has expired")
+            raise CeremonyState(
+                "cannot upload the security domain: no transfer key was requested from this partition, "
+                "or the transfer key has expired"
+            )
         pending = self._status_url(request, f"{_UPLOAD}/pending")
         self._domain.upload_restore_blob(request.call, recovery.attempt_id, data, "value")
         return _status("InProgress", "The Security Domain is being restored.", pending, 202)

@@ -1,6 +1,7 @@
-"""Rejects vault create, update and recover requests with security settings that would have no effect.
+"""Rejects vault requests that contain a security setting that would silently have no effect.
 
-These checks apply only to the fields of a request, never to a vault's stored settings.
+The checks cover create, update and recover requests. They apply only to the fields of a request, never to a
+vault's stored settings.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ def check_request(given: JsonFields, result: JsonFields) -> None:
     has_rules = rules.objects("ipRules") or rules.objects("virtualNetworkRules")
     if has_rules and not result.nested("networkAcls").string("defaultAction"):
         raise rules.field_error(
-            "must be set, because network rules restrict access only if it is Deny", "defaultAction"
+            "must be set when there are network rules: they restrict access only if 'defaultAction' is Deny",
+            "defaultAction",
         )
     if given.objects("accessPolicies"):
         check_tenants(given, result.string("tenantId"))
@@ -93,7 +95,7 @@ def check_recovery(given: JsonFields, vault: VaultRecord) -> None:
     for name, would_be_dropped in dropped.items():
         if would_be_dropped:
             raise given.field_error(
-                "cannot be changed by a recovery: recover the vault, then update it", name
+                "cannot be changed while recovering a deleted vault: recover the vault, then update it", name
             )
 
 

@@ -56,7 +56,10 @@ def test_a_root_that_may_not_change_users_is_not_separated(tmp_path: Path) -> No
             check=False,
             timeout=300,
         )
-    assert "NotSeparated: root may not start processes of other users here" in ended["-setuid"].stderr
+    assert (
+        "NotSeparated: this environment does not allow root to start processes as another user"
+        in ended["-setuid"].stderr
+    )
     assert ended["+setuid"].returncode == 0, ended["+setuid"].stderr
 
 

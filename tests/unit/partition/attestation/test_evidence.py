@@ -483,7 +483,7 @@ def test_security_version_floor_overrides_the_policy(attested: TestPool, node: N
     verifier = Verifier(attested.anchors, admission.load(None))
     verifier.verify(good, EXPECTED)
     verifier.replace_policy(admission.load(None), SECURITY_VERSION + 1)
-    with pytest.raises(EvidenceRefused, match="below the pool's security version"):
+    with pytest.raises(EvidenceRefused, match="security version is below the pool's minimum"):
         verifier.verify(good, EXPECTED)
     verifier.verify(node.changed(good, security_version=SECURITY_VERSION + 1), EXPECTED)
 

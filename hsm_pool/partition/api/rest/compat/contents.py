@@ -66,7 +66,10 @@ def _hsm_key(request: RestCall, compatibility: Compatibility, label: str) -> Ite
 
 
 def _is_standard(request: RestCall, compatibility: Compatibility) -> bool:
-    """Return whether the vault was given the standard SKU. A vault without a SKU has no restrictions."""
+    """Return whether the request's vault has the standard SKU.
+
+    Return False for a vault without a SKU, so that the standard SKU's restrictions do not apply to it.
+    """
     vault = compatibility.stored_vault(request.call.vault)
     resource = JsonFields(json.loads(vault.resource) if vault and vault.resource else {})
     return resource.nested("properties").nested("sku").string("name").lower() == "standard"
@@ -84,9 +87,10 @@ def _key_exchange_key(
 
 
 def with_import_key_expiry(new: NewVersion, compatibility: Compatibility) -> NewVersion:
-    """In strict mode, set Azure's default expiry on a new key exchange key in a vault, if it has no expiry.
+    """In strict mode, give a vault's new key exchange key Azure's default expiry date, unless it has one.
 
-    A key exchange key has the ``import`` operation, and is used to import other keys (bring your own key).
+    A key exchange key is a key with the ``import`` operation. It is used to import other keys (bring your own
+    key). Strict mode is the mode in which the simulator enforces Azure's restrictions.
     """
     needs_expiry = (
         new.key.object_id.vault and KeyOperation.IMPORT in new.key_operations and not new.expires_ms

@@ -63,9 +63,11 @@ class _Guard:
         self._kind = _KINDS.get(route.path.split("/")[1]) if is_object else None
 
     def _collect(self, request: RestCall, check: Iterator[Violation]) -> tuple[Violation, ...]:
-        """Run a compatibility check and return its violations. Raise if strict mode enforces one of them.
+        """Run an Azure compatibility check and return the violations that it finds.
 
-        The check may read stored state, so the caller is authorized before any violation is revealed.
+        If strict mode enforces one of the violated rules, raise that violation's error instead.
+
+        A violation can reveal stored state, so the caller is authorized before any violation is reported.
         """
         found: list[Violation] = []
         with suppress(RequestError):  # the handler rejects a malformed request with its own message
@@ -107,7 +109,7 @@ class _ResourceGuard(_Guard):
 
 
 class _DataPlaneGuard(_Guard):
-    """Applies the rules that the Managed HSM and vaults share."""
+    """Checks data plane requests against the Azure compatibility rules common to Managed HSM and vaults."""
 
     def __init__(self, services: Services, route: Route) -> None:
         super().__init__(services, route)
@@ -151,7 +153,11 @@ class _DataPlaneGuard(_Guard):
 
 
 class _VaultGuard(_DataPlaneGuard):
-    """Adds the rules that apply only to vaults: asynchronous operations, throttling and empty list pages."""
+    """Checks a vault's data plane requests against the Azure compatibility rules.
+
+    In addition to the common rules, it applies those that only vaults have: asynchronous operations,
+    throttling and empty list pages.
+    """
 
     def __init__(self, services: Services, route: Route) -> None:
         super().__init__(services, route)

@@ -88,21 +88,24 @@ class InProgress:
             yield _not_found(Phase.ISSUING, f"{did} before its certificate was issued", object_id)
 
     def note_failure(self, request: RestCall, error: MHSMError) -> None:
-        """End a simulated purge once a client's poll has shown that the deleted object is gone."""
+        """Mark a simulated purge as finished if ``error`` tells a polling client that the object is gone."""
         if self._action == "GetDeleted" and isinstance(error, DeletedKeyNotFound):
             object_id = self._named(request)
             if self._compatibility.phase(object_id) is Phase.PURGING:
                 self._compatibility.set_phase(request.call, object_id, None)
 
     def start(self, request: RestCall, response: Response) -> None:
-        """Mark the object of a successful request as still being deleted, recovered, purged or issued."""
+        """Start the simulated delay that follows a successful delete, recover, purge or certificate request.
+
+        During the delay, the object is treated as if Azure were still working on it.
+        """
         if self._issues and response.value and response.value["issuer"]["name"].lower() == "unknown":
             return  # the request really is pending, until a certificate is merged
         phase = Phase.ISSUING if self._issues else _STARTS[self._action]
         self._compatibility.set_phase(request.call, self._named(request), phase)
 
     def poll(self, request: RestCall, response: Response) -> Response:
-        """Adjust the response to a successful read, to show an operation that Azure would still be running.
+        """Adjust a successful read's response to what Azure would return while still working on the object.
 
         Raises:
             MHSMError: The object would not exist yet on Azure.
@@ -140,7 +143,7 @@ class InProgress:
         return False
 
     def _hides(self, request: RestCall, item: Mapping[str, Any]) -> bool:
-        """Return whether a list must omit an object that Azure would not list yet."""
+        """Return whether to omit ``item`` from a list response, because Azure would not list it yet."""
         name = (item.get("id") or item["kid"]).rpartition("/")[2]
         object_id = ObjectId(request.call.vault, self._kind, name)
         phase = self._compatibility.phase(object_id)
