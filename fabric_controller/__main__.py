@@ -1,4 +1,4 @@
-"""``python -m fabric_controller`` is ``mhsm-fabric``."""
+"""Runs the ``mhsm-fabric`` command when the package is executed with ``python -m fabric_controller``."""
 
 from fabric_controller.cli import main
 

@@ -69,7 +69,7 @@ for command in (*operator_commands.COMMANDS, *goal_commands.COMMANDS):
 @cli.command()
 @with_settings
 def serve(settings: FabricSettings) -> None:
-    """Run the controller until SIGTERM; logs are JSON lines on standard error."""
+    """Run the controller until it receives SIGTERM. It writes its log to standard error as JSON lines."""
     from fabric_controller import controller
 
     try:

@@ -76,7 +76,9 @@ def _add_pool_option(lines: str) -> list[str]:
 def fail(
     message: str, suggestion: str, code: int = EXIT_FAILED, *, reason: str = "", definite: bool = True
 ) -> NoReturn:
-    """Print an error and suggestions (see :func:`suggest`), as one JSON object if --json is given, and exit.
+    """Print an error with suggested next steps, and exit.
+
+    If --json is given, the output is one JSON object. Otherwise the steps are printed by :func:`suggest`.
 
     Args:
         message: The error message.

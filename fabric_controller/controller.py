@@ -81,10 +81,11 @@ def status_document(pool_id: str, snapshot: PoolSnapshot, work: dict[str, Any]) 
 
 
 def read_status_file(data_directory: Path) -> dict[str, Any]:
-    """Return the last status document, or {} if it is unreadable or contains non-printable text.
+    """Read the status.json file that the controller writes, and return it as a dict.
 
-    The document also has a ``controller`` field with ``process_id`` (in the controller's own PID namespace),
-    ``user_id`` and ``hardening``.
+    Return {} if the file cannot be read or parsed, or if it contains non-printable text. In addition to the
+    pool's status, the file has a ``controller`` field that describes the controller process: its
+    ``process_id`` (in its own PID namespace), its ``user_id`` and its active ``hardening`` measures.
     """
     try:
         with os.fdopen(open_own_file(data_directory / STATUS_FILE, os.O_RDONLY), "rb") as file:
@@ -176,9 +177,10 @@ def lock_data_directory(data_directory: Path) -> Iterator[None]:
 
 
 class StatusFile:
-    """Writes status.json whenever the status changes. Not thread-safe.
+    """Writes the pool's status to status.json whenever that status changes. Not thread-safe.
 
-    An unchanged file is rewritten every REWRITE_SECONDS, to show that the controller is alive.
+    If the status does not change, the file is still rewritten every REWRITE_SECONDS, so that readers can tell
+    that the controller is alive.
     """
 
     def __init__(self, settings: FabricSettings, logger: JsonLog) -> None:

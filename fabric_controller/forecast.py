@@ -45,7 +45,7 @@ def format_command(verb: str, partition: int, argument: int | None = None) -> st
 
 
 def _apply_command(snapshot: PoolSnapshot, act: Act, goal: Goal) -> PoolSnapshot:
-    """Return the pool's state after the command succeeds."""
+    """Predict the pool's state after the command ``act`` has succeeded. No command is sent."""
     changed = act.argument if act.verb is Verb.HEAL and act.argument is not None else act.partition
     views = (
         PartitionView(view.index, _status(view, act, goal)) if view.index == changed else view

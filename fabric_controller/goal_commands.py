@@ -167,7 +167,11 @@ def replace(
 
 
 def _ask_before_replacing(settings: FabricSettings, view: PartitionView, *, dry_run: bool) -> None:
-    """Prompt before discarding a partition that may only need to be resumed or restarted."""
+    """Ask the user for confirmation before replacing a partition that still responds.
+
+    Such a partition may only need to be resumed or restarted. The user is not asked if its data failed
+    verification (it is quarantined), or if an earlier replacement of it is incomplete.
+    """
     from fabric_controller.observe import State
     from fabric_controller.report import half_replaced
 
@@ -184,7 +188,7 @@ def _ask_before_replacing(settings: FabricSettings, view: PartitionView, *, dry_
 
 
 def _last_incarnation(settings: FabricSettings, view: PartitionView) -> int:
-    """Return a partition's incarnation (start count).
+    """Return a partition's incarnation, a number that increases each time the partition starts.
 
     If the partition is unreachable, return the last value that the controller saw, or 0 if there is none.
     """
@@ -206,7 +210,10 @@ def _poll_pool(settings: FabricSettings) -> PoolSnapshot:
 
 
 def _incarnations(snapshot: PoolSnapshot, partitions: tuple[int, ...]) -> dict[int, int]:
-    """Return each partition's incarnation (start count), or exit if one does not respond."""
+    """Return each partition's incarnation, a number that increases each time the partition starts.
+
+    Exit with an error if one of the partitions does not respond.
+    """
     incarnations = {}
     for partition in partitions:
         status = snapshot.view(partition).status
@@ -383,7 +390,10 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
 
 
 def _reason(settings: FabricSettings) -> str:
-    """Return what the controller was waiting for in its last polling round, or "" if it was not waiting."""
+    """Return the reason why the controller is waiting, as of its last poll of the partitions.
+
+    Return "" if the controller was not waiting.
+    """
     from fabric_controller.controller import read_status_file
 
     work = read_status_file(Path(settings.data_directory)).get("work")

@@ -1,4 +1,7 @@
-"""Sends a command with write-ahead logging: journal it, send it, then journal the result."""
+"""Sends a maintenance command to a partition, with write-ahead logging.
+
+The command is recorded in the controller's journal before it is sent. Its result is recorded afterwards.
+"""
 
 from __future__ import annotations
 

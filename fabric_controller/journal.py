@@ -99,7 +99,9 @@ def _check_version(entries: list[dict[str, Any]]) -> None:
 
 
 class Journal:
-    """The journal of a data directory. Not thread-safe; several processes may have it open.
+    """The file in which the controller records requested maintenance and the commands that it sends.
+
+    An instance is not thread-safe, but several processes may have the same file open.
 
     Raises:
         JournalDamaged: A line other than the last is corrupt, or the file is a link or is owned by
@@ -181,9 +183,10 @@ class Journal:
         return self.refresh()
 
     def rotate_if_large(self) -> None:
-        """If the journal is large, atomically replace it with a new one that starts with a summary of it.
+        """If the journal file is large, atomically replace it with a new file that holds one summary entry.
 
-        Nothing is done while a restart, patch or replacement is unfinished. Call this at startup.
+        Nothing is done while a restart, patch or replacement is unfinished. Call this when the controller
+        starts.
         """
         with self.exclusive() as work:
             if self._offset < JOURNAL_BYTES_MAX or work.goal is not None:

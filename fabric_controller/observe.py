@@ -95,7 +95,10 @@ class PartitionView:
 
     @property
     def condition(self) -> str:
-        """The state for display, with the reason if the partition reports SERVING but cannot serve."""
+        """The partition's state, as text for display.
+
+        If the partition reports SERVING but cannot serve requests, the text also gives the reason.
+        """
         if self.status and self.responding and self.status.state is State.SERVING and not self.serving:
             return "SERVING, but unhealthy" if self.status.fresh else "SERVING, but without a lease"
         return self.state_name
@@ -103,7 +106,7 @@ class PartitionView:
 
 @dataclass(frozen=True, slots=True)
 class PoolSnapshot:
-    """The pool as last seen, ordered by partition index."""
+    """The most recently observed state of all partitions, ordered by partition index."""
 
     partitions: tuple[PartitionView, ...]
 
@@ -130,7 +133,10 @@ class PoolSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One difference between two snapshots. ``partition`` is None for the whole pool."""
+    """One difference between two successive observations of the pool.
+
+    ``partition`` is None if the change concerns the whole pool rather than one partition.
+    """
 
     partition: int | None
     what: str

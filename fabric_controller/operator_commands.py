@@ -207,7 +207,11 @@ def _abandon(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
 @json_option
 @with_settings
 def failover(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:
-    """Hand the pool's compaction and scheduled jobs (housekeeping) to the next serving partition."""
+    """Make another partition responsible for the pool's compaction and scheduled jobs.
+
+    One partition at a time runs this background work (housekeeping). The command hands the work to the next
+    serving partition.
+    """
     from fabric_controller.planner import others_serving
 
     with open_client(settings) as client:

@@ -149,7 +149,11 @@ def _restore_capacity(goal: Goal, snapshot: PoolSnapshot, work: Work, now_ms: in
 
 
 def _check_failure(view: PartitionView, goal: RollOut, work: Work, now_ms: int) -> Halt | None:
-    """Return a Halt if the partition rolled back or ran out of retries, otherwise None."""
+    """Return a Halt decision if this partition's restart or patch has failed, and otherwise None.
+
+    It has failed if the partition rolled back to its previous firmware, rejected the new firmware, or if a
+    command has no retries left.
+    """
     if _has_rolled_back(view, goal, work):
         return Halt(_rollback_reason(view, goal))
     for verb in (Verb.STAGE, Verb.ACTIVATE, Verb.RESTART):
@@ -200,12 +204,14 @@ def _plan_replacement(goal: Replacement, snapshot: PoolSnapshot, work: Work, now
 
 
 def is_admitted(view: PartitionView, goal: Replacement) -> bool:
-    """Return whether a replacement has joined the pool in this partition's place.
+    """Return whether a new partition has joined the pool in place of the one that ``goal`` replaces.
 
-    Each replacement numbers its starts (incarnations) in a new, higher range, so the check compares the last
-    reported number with the one in ``goal``. The journal is not used, because the controller may have crashed
-    before it recorded that the replace command (HEAL) succeeded. Sending that command again would discard the
-    new partition.
+    A partition reports an incarnation number, which increases each time it starts. A new partition begins in
+    a higher range of numbers than the partition that it replaces. This function therefore checks whether the
+    reported number is in a higher range than the one saved in ``goal``.
+
+    The journal cannot answer this question, because the controller may have crashed before it recorded that
+    the replace command (HEAL) succeeded. Sending that command again would discard the new partition.
     """
     return (
         view.status is not None
@@ -220,7 +226,10 @@ def was_restarted(view: PartitionView, goal: RollOut) -> bool:
 
 
 def is_updated(view: PartitionView, goal: RollOut) -> bool:
-    """Return whether a partition runs the patch's firmware version or, in a plain restart, has restarted."""
+    """Return whether a patch or rolling restart has taken effect on a partition.
+
+    For a patch, the partition must run the new firmware version. For a restart, it must have restarted.
+    """
     if goal.version:
         return view.status is not None and view.status.firmware_version == goal.version
     return was_restarted(view, goal)
@@ -237,7 +246,7 @@ def is_finished(view: PartitionView, goal: Goal, work: Work) -> bool:
 
 
 def _has_rolled_back(view: PartitionView, goal: RollOut, work: Work) -> bool:
-    """Return whether a partition was restarted for a new firmware version but rolled back."""
+    """Return whether a partition was restarted to run new firmware, but reverted to its old firmware."""
     return (
         bool(goal.version)
         and _sent(Verb.RESTART, view, work)
@@ -287,7 +296,10 @@ def capacity_blocker(snapshot: PoolSnapshot, index: int) -> str:
 
 
 def _wait_for_obstacle(snapshot: PoolSnapshot, target: PartitionView, work: Work, now_ms: int) -> Decision:
-    """Return Wait with the reason why work on ``target`` cannot proceed, or Halt if it has taken too long."""
+    """Return a Wait decision that explains why partition ``target`` cannot be restarted or patched yet.
+
+    If the maintenance has made no progress for too long, return a Halt decision instead.
+    """
     if target.serving or target.state_name == State.DRAINED:
         reason = (
             f"partition {target.index} cannot be drained while {capacity_blocker(snapshot, target.index)}"
@@ -304,9 +316,9 @@ def _wait_for_obstacle(snapshot: PoolSnapshot, target: PartitionView, work: Work
 def _attempt(
     verb: Verb, view: PartitionView, work: Work, now_ms: int, argument: int | None = None
 ) -> Decision:
-    """Decide whether to send a command (Act), back off before a retry (Wait) or give up (Halt).
+    """Decide whether to send a command now (Act), wait before retrying it (Wait) or give up (Halt).
 
-    It gives up if the command was rejected or has no retries left.
+    The result is Halt if the partition rejected the previous attempt, or if no retries are left.
     """
     partition = view.index
     earlier = [attempt for attempt in work.attempts if (attempt.verb, attempt.partition) == (verb, partition)]
@@ -336,9 +348,10 @@ def _firmware_refused(verb: Verb, view: PartitionView, version: int | None) -> s
 
 
 def _wait(reason: str, work: Work, now_ms: int, waits: str = "") -> Decision:
-    """Return a Wait decision, or Halt with ``reason`` if there was no progress for STALL_TIMEOUT_MS.
+    """Return a decision to wait, or a decision to halt if there was no progress for STALL_TIMEOUT_MS.
 
-    The Wait decision also has ``reason`` as its message, unless ``waits`` gives a different one.
+    ``reason`` is the message of either decision. If ``waits`` is not empty, it replaces ``reason`` as the
+    message of the Wait decision.
     """
     if abs(now_ms - work.progress_ms) > STALL_TIMEOUT_MS:
         return Halt(reason)

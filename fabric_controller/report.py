@@ -79,7 +79,11 @@ def work_document(snapshot: PoolSnapshot, work: Work, now_ms: int) -> dict[str, 
 
 
 def damaged_document(error: str) -> dict[str, Any]:
-    """Return the ``work`` object to report when the journal cannot be read."""
+    """Return the ``work`` field of the JSON status for the case that the journal cannot be read.
+
+    That field normally describes the maintenance in progress. This value gives the state as "unknown", with
+    ``error`` as the reason.
+    """
     return {"state": "unknown", "reason": error}
 
 
@@ -129,7 +133,10 @@ def _current(snapshot: PoolSnapshot, work: Work) -> int | None:
 
 
 def mixed_firmware(snapshot: PoolSnapshot) -> str:
-    """Describe which partitions run which firmware, or return "" if all reachable ones run the same."""
+    """Return text that lists each partition's firmware version, if the partitions run different versions.
+
+    Return "" if all reachable partitions run the same version.
+    """
     by_version: dict[int, list[str]] = {}
     for view in snapshot.partitions:
         if view.responding and view.status:
@@ -161,7 +168,10 @@ def resume_blocker(view: PartitionView, work: Work) -> str:
 
 
 def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> Iterator[str]:
-    """Yield hints and commands for recovering each non-serving partition except ``besides``."""
+    """Yield advice and commands that help an operator recover the partitions that are not serving.
+
+    The partition whose index is ``besides`` is skipped.
+    """
     for view in snapshot.partitions:
         if view.index == besides or view.serving:
             continue

@@ -198,6 +198,7 @@ def load(path: Path) -> FabricSettings:
     if others and not Path(settings.data_directory).samefile(directory):
         # Otherwise the file's owner could make root write to any directory.
         raise SettingsError(
-            "settings.data_directory: must be the file's own directory when another user owns the file"
+            "settings.data_directory: must be the directory that contains the settings file, because "
+            "another user owns that file or directory"
         )
     return replace(settings, data_directory=str(directory)) if others else settings

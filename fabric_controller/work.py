@@ -64,10 +64,10 @@ class Issuer(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RollOut:
-    """Goal: restart partitions one at a time, optionally with a new firmware version.
+    """A request to restart partitions one at a time, optionally with a new firmware version.
 
-    ``incarnations`` holds each partition's start count from when the goal was set. A partition that now
-    reports a higher count has been restarted.
+    Each partition reports an incarnation number, which increases each time it starts. ``incarnations`` holds
+    these numbers from the time of the request, so a partition that now reports a higher one has restarted.
     """
 
     partitions: tuple[int, ...]
@@ -80,7 +80,8 @@ class RollOut:
 class Replacement:
     """A request to replace a dead partition.
 
-    ``incarnation`` is the start count that the partition last reported, or 0 if it is unknown.
+    ``incarnation`` is the partition's last reported start counter, which increases each time the partition
+    starts. It is 0 if the value is unknown.
     """
 
     partition: int

@@ -1,4 +1,4 @@
-"""``python -m hsm_pool.cli`` is the mhsm command."""
+"""Runs the ``mhsm`` command when the package is executed with ``python -m hsm_pool.cli``."""
 
 from hsm_pool.cli.main import main
 

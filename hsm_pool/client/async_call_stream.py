@@ -1,4 +1,7 @@
-"""The asyncio client's stream to one partition; see :mod:`hsm_pool.client.streamed_calls`."""
+"""Lets the asyncio client send many calls to one partition over a single gRPC stream.
+
+See :mod:`hsm_pool.client.streamed_calls` for how the stream is used.
+"""
 
 from __future__ import annotations
 
@@ -57,9 +60,10 @@ class AsyncCallStream:
         return pending.response()
 
     def record_unary_success(self, start: Callable[[], Any]) -> None:
-        """Record a successful unary call that could have been sent over a stream.
+        """Count a successful unary RPC that could have been sent over a stream instead.
 
-        After several such calls in a short time, this calls ``start`` to open the StreamCalls RPC.
+        After several such calls in a short time, this method opens a stream for later calls. ``start`` is the
+        function that starts the streaming RPC (StreamCalls).
         """
         state = self._policy.record_unary_success(time.monotonic())
         if state:

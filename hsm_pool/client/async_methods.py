@@ -62,7 +62,10 @@ class AsyncMethods:
         raise NotImplementedError
 
     async def _pages(self, page: Callable[[str], Call[Any]], items: str) -> AsyncIterator[Any]:
-        """Yield the entries of each page's ``items`` field, fetching pages on demand."""
+        """Yield the results of a paginated list call, fetching each page only when it is needed.
+
+        ``page`` builds the call for a page token. ``items`` names the response field that holds the results.
+        """
         token = ""
         while True:
             response = await self._run(page(token))
@@ -73,11 +76,17 @@ class AsyncMethods:
                 return
 
     async def create_key(self, key_id: str, **fields: Unpack[CreateKeyFields]) -> keys_pb2.Key:
-        """Create a key or a new key version; fields as in :func:`hsm_pool.client.calls.create_key`."""
+        """Create a key or a new key version.
+
+        For the keyword arguments, see :func:`hsm_pool.client.calls.create_key`.
+        """
         return await self._run(calls.create_key(key_id, **fields))
 
     async def import_key(self, key_id: str, **fields: Unpack[ImportKeyFields]) -> keys_pb2.Key:
-        """Import key material; fields as in :func:`hsm_pool.client.calls.import_key`."""
+        """Import key material.
+
+        For the keyword arguments, see :func:`hsm_pool.client.calls.import_key`.
+        """
         return await self._run(calls.import_key(key_id, **fields))
 
     async def get_key(self, name: str) -> keys_pb2.Key:
@@ -97,7 +106,10 @@ class AsyncMethods:
         return self._pages(lambda token: calls.list_deleted_keys(page_size, token, vault), "deleted_keys")
 
     async def update_key(self, name: str, **fields: Unpack[UpdateKeyFields]) -> keys_pb2.Key:
-        """Update a key version's properties; fields as in :func:`hsm_pool.client.calls.update_key`."""
+        """Update a key version's properties.
+
+        For the keyword arguments, see :func:`hsm_pool.client.calls.update_key`.
+        """
         return await self._run(calls.update_key(name, **fields))
 
     async def delete_key(self, name: str, request_id: str | None = None) -> keys_pb2.DeletedKey:
@@ -137,7 +149,10 @@ class AsyncMethods:
     async def update_key_rotation_policy(
         self, name: str, **fields: Unpack[RotationPolicyFields]
     ) -> keys_pb2.KeyRotationPolicy:
-        """Set a rotation policy; fields as in :func:`hsm_pool.client.calls.update_key_rotation_policy`."""
+        """Set a rotation policy.
+
+        For the keyword arguments, see :func:`hsm_pool.client.calls.update_key_rotation_policy`.
+        """
         return await self._run(calls.update_key_rotation_policy(name, **fields))
 
     async def sign(self, name: str, algorithm: str, digest: bytes) -> VersionedBytes:
@@ -166,7 +181,11 @@ class AsyncMethods:
         additional_data: bytes = b"",
         initialization_vector: bytes = b"",
     ) -> crypto_pb2.Ciphertext:
-        """Encrypt data. CBC accepts a 16-byte IV; for other algorithms the pool generates the IV."""
+        """Encrypt data with the key ``name``.
+
+        The caller may supply a 16-byte IV only for AES-CBC. For other algorithms that need an IV, the pool
+        generates it.
+        """
         return await self._run(
             calls.encrypt(name, algorithm, plaintext, additional_data, initialization_vector)
         )
@@ -174,7 +193,11 @@ class AsyncMethods:
     async def encrypt_batch(
         self, name: str, algorithm: str, items: Sequence[tuple[bytes, bytes] | tuple[bytes, bytes, bytes]]
     ) -> list[crypto_pb2.Ciphertext]:
-        """Encrypt (plaintext, additional data) tuples; for CBC, a third element may give the IV."""
+        """Encrypt several plaintexts in one request.
+
+        Each item is a tuple of the plaintext and the additional authenticated data. For AES-CBC, the tuple
+        may have the IV as a third element.
+        """
         return await self._run(calls.encrypt_batch(name, algorithm, items))
 
     async def decrypt(self, name: str, algorithm: str, ciphertext: crypto_pb2.Ciphertext) -> bytes:
@@ -222,7 +245,10 @@ class AsyncMethods:
     async def create_role_definition(
         self, role_name: str, data_actions: Sequence[str], **fields: Unpack[RoleDefinitionFields]
     ) -> roles_pb2.RoleDefinition:
-        """Create a custom role; fields as in :func:`hsm_pool.client.role_calls.create_role_definition`."""
+        """Create a custom role.
+
+        For the keyword arguments, see :func:`hsm_pool.client.role_calls.create_role_definition`.
+        """
         return await self._run(role_calls.create_role_definition(role_name, data_actions, **fields))
 
     async def get_role_definition(self, role_definition_id: str) -> roles_pb2.RoleDefinition:
@@ -273,7 +299,10 @@ class AsyncMethods:
         return await self._run(role_calls.delete_role_assignment(name, scope, request_id))
 
     async def create_vault(self, name: str, **fields: Unpack[CreateVaultFields]) -> vaults_pb2.Vault:
-        """Create a vault; fields as in :func:`hsm_pool.client.vault_calls.create_vault`."""
+        """Create a vault.
+
+        For the keyword arguments, see :func:`hsm_pool.client.vault_calls.create_vault`.
+        """
         return await self._run(vault_calls.create_vault(name, **fields))
 
     async def get_vault(self, name: str) -> vaults_pb2.Vault:
@@ -285,7 +314,10 @@ class AsyncMethods:
         return self._pages(lambda token: vault_calls.list_vaults(deleted, page_size, token), "vaults")
 
     async def update_vault(self, name: str, **fields: Unpack[UpdateVaultFields]) -> vaults_pb2.Vault:
-        """Update a vault's settings; fields as in :func:`hsm_pool.client.vault_calls.update_vault`."""
+        """Update a vault's settings.
+
+        For the keyword arguments, see :func:`hsm_pool.client.vault_calls.update_vault`.
+        """
         return await self._run(vault_calls.update_vault(name, **fields))
 
     async def delete_vault(self, name: str, request_id: str | None = None) -> vaults_pb2.Vault:
@@ -303,7 +335,10 @@ class AsyncMethods:
     async def set_secret(
         self, name: str, value: str | bytes, **fields: Unpack[SecretFields]
     ) -> secrets_pb2.Secret:
-        """Set vaults/VAULT/secrets/NAME; fields as in :func:`hsm_pool.client.secret_calls.set_secret`."""
+        """Create a secret, or add a new version to it. ``name`` has the form vaults/VAULT/secrets/NAME.
+
+        For the keyword arguments, see :func:`hsm_pool.client.secret_calls.set_secret`.
+        """
         return await self._run(secret_calls.set_secret(name, value, **fields))
 
     async def get_secret(self, name: str) -> secrets_pb2.GetSecretResponse:
@@ -319,7 +354,10 @@ class AsyncMethods:
         return self._pages(lambda token: secret_calls.list_secret_versions(name, page_size, token), "secrets")
 
     async def update_secret(self, name: str, **fields: Unpack[SecretFields]) -> secrets_pb2.Secret:
-        """Update a secret version; fields as in :func:`hsm_pool.client.secret_calls.update_secret`."""
+        """Update a secret version.
+
+        For the keyword arguments, see :func:`hsm_pool.client.secret_calls.update_secret`.
+        """
         return await self._run(secret_calls.update_secret(name, **fields))
 
     async def delete_secret(self, name: str, request_id: str | None = None) -> secrets_pb2.DeletedSecret:
@@ -347,13 +385,16 @@ class AsyncMethods:
         await self._run(secret_calls.purge_deleted_secret(name, request_id))
 
     async def backup_secret(self, name: str) -> bytes:
-        """Return a secret with all its versions, encrypted to the security domain."""
+        """Return a backup of a secret and all its versions, encrypted with a key from the security domain."""
         return await self._run(secret_calls.backup_secret(name))
 
     async def restore_secret(
         self, vault: str, backup: bytes, request_id: str | None = None
     ) -> secrets_pb2.Secret:
-        """Restore a secret backup from any vault. The target vault must have no secret with that name."""
+        """Restore a secret from a backup into ``vault``, which must not have a secret with the same name.
+
+        The backup may have been made in a different vault.
+        """
         return await self._run(secret_calls.restore_secret(vault, backup, request_id))
 
     async def create_certificate(
@@ -361,7 +402,7 @@ class AsyncMethods:
     ) -> certificates_pb2.CreateCertificateResponse:
         """Create vaults/VAULT/certificates/NAME, or a new version, from a policy in Azure's JSON format.
 
-        Fields as in :func:`hsm_pool.client.certificate_calls.create_certificate`.
+        For the keyword arguments, see :func:`hsm_pool.client.certificate_calls.create_certificate`.
         """
         return await self._run(certificate_calls.create_certificate(name, policy, **fields))
 
@@ -370,7 +411,7 @@ class AsyncMethods:
     ) -> certificates_pb2.Certificate:
         """Import a certificate from a PFX file, or from PEM that includes the private key.
 
-        Fields as in :func:`hsm_pool.client.certificate_calls.import_certificate`.
+        For the keyword arguments, see :func:`hsm_pool.client.certificate_calls.import_certificate`.
         """
         return await self._run(certificate_calls.import_certificate(name, value, password, **fields))
 
@@ -464,13 +505,16 @@ class AsyncMethods:
         await self._run(certificate_calls.purge_deleted_certificate(name, request_id))
 
     async def backup_certificate(self, name: str) -> bytes:
-        """Return a certificate with its key and its secret, encrypted to the security domain."""
+        """Return a backup of a certificate, its key and its secret, encrypted with a security domain key."""
         return await self._run(certificate_calls.backup_certificate(name))
 
     async def restore_certificate(
         self, vault: str, backup: bytes, request_id: str | None = None
     ) -> certificates_pb2.Certificate:
-        """Restore a certificate backup from any vault. The name must be unused in the target vault."""
+        """Restore a certificate from a backup into ``vault``, where its name must not be in use.
+
+        The backup may have been made in a different vault.
+        """
         return await self._run(certificate_calls.restore_certificate(vault, backup, request_id))
 
     async def get_certificate_contacts(self, vault: str) -> list[certificates_pb2.Contact]:
@@ -496,7 +540,7 @@ class AsyncMethods:
     ) -> certificates_pb2.Issuer:
         """Create or update a certificate issuer.
 
-        Fields as in :func:`hsm_pool.client.certificate_calls.set_certificate_issuer`.
+        For the keyword arguments, see :func:`hsm_pool.client.certificate_calls.set_certificate_issuer`.
         """
         return await self._run(certificate_calls.set_certificate_issuer(name, **fields))
 
@@ -505,7 +549,7 @@ class AsyncMethods:
         await self._run(certificate_calls.delete_certificate_issuer(name, request_id))
 
     async def backup_key(self, name: str) -> bytes:
-        """Return a key with all its versions, encrypted to the security domain."""
+        """Return a backup of a key and all its versions, encrypted with a key from the security domain."""
         return await self._run(backup_calls.backup_key(name))
 
     async def restore_key(
@@ -527,7 +571,10 @@ class AsyncMethods:
         return await self._at(call, partition)
 
     async def compat_findings(self, since: datetime | None = None) -> list[compat_pb2.Finding]:
-        """Return the REST requests that Azure would have rejected, optionally only those since a time."""
+        """Return the REST requests that this pool received and that Azure would have rejected.
+
+        If ``since`` is given, earlier requests are omitted.
+        """
         return list((await self.compat_report(since)).findings)
 
     async def compat_report(self, since: datetime | None = None) -> compat_pb2.ListFindingsResponse:
@@ -590,7 +637,10 @@ class AsyncMethods:
         return await self._at(calls.new_generation(certificates_der, required), partition)
 
     async def rotate_key_encryption_key(self, partition: int | None = None) -> int:
-        """Replace the key that encrypts the pool's stored records; return the new key's number (epoch)."""
+        """Replace the key that encrypts the pool's stored records.
+
+        Return the new key's sequence number, which is called its epoch.
+        """
         return await self._at(calls.rotate_key_encryption_key(), partition)
 
     async def submit_share(
@@ -644,7 +694,10 @@ class AsyncMethods:
         return response.clock
 
     async def add_fault(self, **fields: Unpack[testing_calls.FaultFields]) -> testing_pb2.Fault:
-        """Add a fault to a testing pool; fields as in :func:`hsm_pool.client.testing_calls.add_fault`."""
+        """Make a pool that was created with --testing inject a fault, such as an error, into requests.
+
+        For the keyword arguments, see :func:`hsm_pool.client.testing_calls.add_fault`.
+        """
         return await self._run(testing_calls.add_fault(**fields))
 
     async def list_faults(self) -> list[testing_pb2.Fault]:
@@ -654,7 +707,10 @@ class AsyncMethods:
     async def clear_faults(
         self, fault_id: int | None = None, request_id: str | None = None
     ) -> list[testing_pb2.Fault]:
-        """Remove all faults, or the one with this id if it exists. Return the removed faults."""
+        """Remove the injected fault with the id ``fault_id``, or all injected faults if it is None.
+
+        Return the faults that were removed. It is not an error if no fault has that id.
+        """
         return await self._run(testing_calls.clear_faults(fault_id, request_id))
 
     async def reset(

@@ -69,10 +69,10 @@ class BlobFolder:
         self._exists(MANIFEST)
 
     def names(self) -> set[str]:
-        """Return the names of known blobs, without listing the container.
+        """Return the names of the blobs that are known to exist, without listing the container.
 
-        These are the blobs that this instance wrote, plus the backup's manifest and the file that marks a
-        started backup, if they exist.
+        The result includes the blobs that this instance wrote. It also includes two blobs with fixed names,
+        if they exist: the backup's manifest, and the marker that is written when a backup starts.
         """
         return self._written | {name for name in (MANIFEST, STARTED) if self._exists(name)}
 
@@ -106,7 +106,9 @@ class BlobFolder:
                 self._blob(name).upload_blob(content, overwrite=False)
         except ResourceExistsError:
             if not was_written(self, name, content):
-                raise KeyExists(f"{name} exists in {self._url} and is not overwritten") from None
+                raise KeyExists(
+                    f"the blob {name} already exists in {self._url} and is not overwritten"
+                ) from None
         except ResourceNotFoundError:
             raise self._no_container() from None
         self._written.add(name)
@@ -131,7 +133,10 @@ class BlobFolder:
 
 
 def _parse_url(url: str) -> _BlobAddress:
-    """Split a storage URL. An emulator's URL has the account name as its first path segment."""
+    """Split a blob container URL into the storage account's URL, the container name and the folder.
+
+    In the URL of a storage emulator, the account name is the first path segment, not part of the host name.
+    """
     invalid = InvalidField("storageResourceUri must be a blob container URL", field="storageResourceUri")
     try:
         parts = urllib.parse.urlsplit(url)

@@ -23,9 +23,9 @@ def vault_url(rest: RestConnection, vault: str) -> str:
 
 
 def variables(connection: Connection, rest: RestConnection, vault: str = "") -> dict[str, str]:
-    """Return the environment variables for the Managed HSM, or for a vault if one is given.
+    """Return the environment variables that point Azure SDKs at the Managed HSM, or at ``vault`` if given.
 
-    The variables for az are included once ``mhsm az-setup`` has been run.
+    If ``mhsm az-setup`` has been run, the variables for the Azure CLI are included too.
     """
     directory = Path(connection.data_directory)
     authorities = directory / _AUTHORITIES

@@ -197,14 +197,19 @@ def cancel(pool: Pool, progress: Progress) -> backup_pb2.Restore:
 
 
 def await_end(pool: Pool, state: backup_pb2.Restore, progress: Progress) -> backup_pb2.Restore:
-    """Wait for a committed or cancelled restore to finish. It finishes even if no client waits."""
+    """Wait until the pool has finished a restore that was committed or cancelled.
+
+    The pool does this work by itself, so the restore finishes even if the caller stops waiting.
+    """
     total = state.records_left
     while not _is_finished(state):
         progress("records left", total - state.records_left, max(total, 1))
         time.sleep(_POLL_SECONDS)
         found = pool.call(backup_calls.get_restore())
         if found is None or found.restore_id != state.restore_id:
-            raise RestoreState("another restore started while waiting for this one")
+            raise RestoreState(
+                "another restore was started while the client was waiting for this restore to finish"
+            )
         state, total = found, max(total, found.records_left)
     return state
 

@@ -19,7 +19,7 @@ from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 @click.group("client")
 def client_group() -> None:
-    """Manage the pool's clients. Role assignments control what they may do."""
+    """Manage client certificates. A client's permissions come from its role assignments."""
 
 
 @client_group.command("create")
@@ -28,7 +28,7 @@ def client_group() -> None:
 @data_directory_option
 @typed_errors
 def create(name: str, data_dir: Path, as_json: bool) -> None:
-    """Create a certificate for client/NAME, valid for 825 days. The client has no roles yet."""
+    """Create the client client/NAME and its certificate, valid for 825 days. The client has no roles yet."""
     _check_name(name)
     if not (data_dir / "pool.json").is_file():
         fail(f"{data_dir} is not a pool's data directory", "mhsm up")

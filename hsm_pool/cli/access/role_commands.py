@@ -195,7 +195,7 @@ def show_assignment(name: str, scope: str, **common: Any) -> None:
 @request_id_option
 @as_administrator
 def delete_assignment(name: str, scope: str, request_id: str, **common: Any) -> None:
-    """Delete a role assignment by its GUID. When the command returns, it no longer grants any access."""
+    """Delete the role assignment with this GUID. Its access is revoked before the command returns."""
     with connect(common) as pool:
         names = _names(pool)
         deleted = pool.delete_role_assignment(name, scope, request_id)
@@ -238,7 +238,10 @@ def _find(pool: Pool, role: str, scope: str = "/") -> roles_pb2.RoleDefinition:
 
 
 def _names(pool: Pool) -> dict[str, str]:
-    """Map role GUIDs to names. If the caller may not list roles, only built-in ones are included."""
+    """Return a mapping from role GUID to role name.
+
+    If the caller has no permission to list roles, the mapping contains only the built-in roles.
+    """
     try:
         return {found.role_definition_id: found.role_name for found in definitions(pool)}
     except PermissionDenied:
@@ -266,7 +269,7 @@ def _name(found: roles_pb2.RoleAssignment, names: dict[str, str]) -> str | None:
 
 
 def _condition(found: roles_pb2.RoleAssignment) -> str:
-    """Return an assignment's condition on one line."""
+    """Return a role assignment's condition expression, formatted as a single line."""
     return " ".join(found.condition.split())
 
 

@@ -40,10 +40,10 @@ def load_root(path: Path) -> x509.Certificate:
 
 
 def read_checkpoints(path: Path) -> list[str]:
-    """Return the audit checkpoints (signed summaries of a log) that are saved in a file.
+    """Read a file of saved audit checkpoints, and return them. A checkpoint is a signed summary of a log.
 
-    The file is one checkpoint in the signed-note text format, or JSON with an ``audit_checkpoints`` field at
-    any depth.
+    The file holds either a single checkpoint as text (in the signed-note format), or a JSON document that
+    lists checkpoints in an ``audit_checkpoints`` field. That field may be nested at any depth.
     """
     content = read_bounded(path, FILE_BYTES_MAX)
     try:

@@ -173,10 +173,12 @@ def _consistency(pool: Pool, partition: int, saved: Path) -> Proof:
 
 
 def _await_cosigned(pool: Pool, partition: int, size: int) -> tuple[Note, tuple[SignerKey, ...]]:
-    """Wait until other partitions have cosigned an audit log checkpoint of at least ``size`` records.
+    """Wait for a signed summary (checkpoint) of a partition's audit log that its peers have also signed.
 
-    Return the checkpoint and its signers. The function first waits for signatures from both other partitions,
-    and after a short time accepts one. If neither has signed after a longer time, the command fails.
+    The checkpoint must cover at least ``size`` records. Return it together with its signers' keys.
+
+    At first, the function waits for the signatures of both other partitions. After ``_WAIT_SECONDS``, one of
+    them is enough. If neither has signed after ``_GIVE_UP_SECONDS``, the command fails.
     """
     began = time.monotonic()
     found = None
@@ -228,7 +230,11 @@ def _verify_proof(proof: Proof, root: x509.Certificate, next_steps: str = "") ->
 
 
 def _compare(proof: Proof, saved: Path) -> None:
-    """Check that a consistency proof starts from a saved checkpoint."""
+    """Exit with an error unless ``proof`` starts from an audit log checkpoint in the file ``saved``.
+
+    A consistency proof shows that the log has only been appended to since an older checkpoint. That older
+    checkpoint must be one that the user saved.
+    """
     if not isinstance(proof.shown, Consistency):
         raise click.UsageError("--old-checkpoint needs a consistency proof, got an inclusion proof")
     shown = proof.shown

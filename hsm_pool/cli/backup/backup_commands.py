@@ -54,7 +54,7 @@ def backup_group() -> None:
 )
 @as_administrator
 def create(output: str, partition: int, **common: Any) -> None:
-    """Take a full backup. Run it again with the same --output to resume an interrupted one."""
+    """Take a full backup. To resume an interrupted backup, run the command again with the same --output."""
     with connect(common) as pool, interruptible(), progress_bars(common) as progress:
         try:
             backup = backups.take(pool, open_location(output), progress, partition)
@@ -117,7 +117,10 @@ def restore(location: str, yes: bool, **common: Any) -> None:
 
 
 def _fail_if_restoring(pool: Pool, location: str) -> None:
-    """Exit with instructions for continuing, if an interrupted command has left a restore in progress."""
+    """Exit with an error if a restore is in progress, and tell the user how to continue it.
+
+    This is called after the user interrupts the restore command.
+    """
     state = restore_progress.active_restore(pool, range(PARTITIONS))
     if state is not None:
         message = f"interrupted: {restore_progress.status_line(state)}"

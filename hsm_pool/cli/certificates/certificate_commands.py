@@ -150,7 +150,7 @@ def set_policy(name: str, vault: str, **options: Any) -> None:
 @request_id_option
 @in_vault
 def update(name: str, vault: str, version: str, **options: Any) -> None:
-    """Enable or disable a version, or replace its tags."""
+    """Enable or disable a certificate version, or replace its tags."""
     if options["enabled"] is None and not options["tags"]:
         raise click.UsageError("nothing to change: give at least one option")
     with connect(options) as pool:

@@ -51,7 +51,7 @@ def download(name: str, vault: str, output: Path, with_key: bool, **options: Any
     if with_key and file_format == "der":
         raise click.UsageError("a DER file cannot hold a key: use pem or pfx")
     if password_file and file_format != "pfx":
-        raise click.UsageError("--password-file needs the pfx format")
+        raise click.UsageError("--password-file can be used only when the output format is pfx")
     password = read_text(password_file, CERTIFICATE_PASSWORD_LENGTH_MAX) if password_file else ""
     refuse_existing(output)
     with connect(options) as pool:

@@ -120,7 +120,10 @@ def _password_reader(file: Path, password_file: Path | None) -> Callable[[], byt
 
 
 def key_in_secret(value: bytes) -> bytes:
-    """Return the private key (PKCS #8 DER) in a certificate's secret, or b"" if it has none."""
+    """Extract the private key from the value of the secret that belongs to a certificate.
+
+    Return the key as PKCS #8 DER, or b"" if the secret contains no key.
+    """
     if blocks := pem.blocks(value):
         return next(
             (block.decode("the private key") for block in blocks if block.label.endswith(pem.PRIVATE)), b""

@@ -113,7 +113,7 @@ def contact_group() -> None:
 def add_contact(
     email: str, vault: str, person: str | None, phone: str | None, request_id: str, **common: Any
 ) -> None:
-    """Add a contact, or change it."""
+    """Add a contact for certificate expiry notices, or update the contact that has this email address."""
     with connect(common) as pool:
         known = pool.get_certificate_contacts(vault)
         before = next((entry for entry in known if entry.email == email), certificates_pb2.Contact())

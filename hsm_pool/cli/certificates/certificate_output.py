@@ -51,7 +51,10 @@ def show_certificate(
 
 
 def _names(certificate_der: bytes) -> str:
-    """Return a certificate's subject alternative names as text to append to its subject."""
+    """Format a certificate's subject alternative names for display, as " for NAME1, NAME2".
+
+    Return "" if the certificate has none.
+    """
     from hsm_pool.partition.pki import certificate_reading
 
     names = certificate_reading.x509_props(certificate_der).get("sans", {})

@@ -86,7 +86,9 @@ def policy_options(function: F) -> F:
 
 
 def policy_of(options: Mapping[str, Any], *, new: bool) -> dict[str, Any] | None:
-    """Return the policy that the options and the file describe, or None if none were given.
+    """Build a certificate policy from the command's options and the --policy file.
+
+    Return None if the user gave neither a policy option nor a file.
 
     Args:
         options: The command's options.
@@ -154,7 +156,10 @@ def read_policy(file: Path) -> dict[str, Any]:
 
 
 def _object(document: Mapping[str, Any], name: str) -> Mapping[str, Any]:
-    """Return a nested object of a policy file, so that options can be merged into it."""
+    """Return the field ``name`` of a parsed policy file, or {} if the field is missing.
+
+    Exit with an error if the field is not a JSON object.
+    """
     value = document.get(name)
     if value is not None and not isinstance(value, dict):
         fail(f"{name} in the policy file must be an object")

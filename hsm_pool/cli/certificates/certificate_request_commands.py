@@ -66,7 +66,7 @@ def _pem(request_der: bytes) -> str:
 @request_id_option
 @in_vault
 def merge(name: str, vault: str, files: tuple[Path, ...], **options: Any) -> None:
-    """Merge an issued certificate with its pending key."""
+    """Complete a pending certificate request with the certificate that the CA issued."""
     issued = [certificate_files.read_issued(file) for file in files]
     with connect(options) as pool:
         merged = pool.merge_certificate(

@@ -34,7 +34,10 @@ def errors_for_file(path: Path, next_steps: str = "") -> Iterator[None]:
 
 
 def read_bounded(path: Path, bytes_max: int) -> bytes:
-    """Read a file, or exit if it exceeds bytes_max. Also works for devices, which report no size."""
+    """Return a file's content, or exit with an error if it is larger than ``bytes_max``.
+
+    The limit also applies to device files, whose size is not known in advance.
+    """
     with path.open("rb") as stream:
         content = stream.read(bytes_max + 1)
     if len(content) > bytes_max:
@@ -43,7 +46,10 @@ def read_bounded(path: Path, bytes_max: int) -> bytes:
 
 
 def read_json(path: Path, bytes_max: int, next_steps: str = "") -> bytes:
-    """Read a JSON document and return its canonical encoding."""
+    """Read a file that holds a JSON object, and return the object serialized in canonical form.
+
+    The result is the same even if an editor has reformatted the file.
+    """
     content = read_bounded(path, _ENCODING_OVERHEAD * bytes_max)
     with errors_for_file(path, next_steps):
         canonical = saved_json.canonicalize(content)
@@ -53,7 +59,10 @@ def read_json(path: Path, bytes_max: int, next_steps: str = "") -> bytes:
 
 
 def read_utf8(path: Path, bytes_max: int, next_steps: str = "") -> bytes:
-    """Read a JSON document as UTF-8 without a byte order mark, keeping its formatting."""
+    """Read a JSON file, check its syntax, and return its text as UTF-8 bytes.
+
+    A byte order mark is removed. The JSON is not reserialized, so its white space and field order are kept.
+    """
     with errors_for_file(path, next_steps):
         content = saved_text.decode(read_bounded(path, _ENCODING_OVERHEAD * bytes_max)).encode()
         saved_json.load(content)
@@ -72,7 +81,10 @@ def read_value(path: Path, bytes_max: int) -> Any:
 
 
 def read_token(path: Path, bytes_max: int) -> str:
-    """Read a single value, such as a token, without a byte order mark, quotes or surrounding spaces."""
+    """Read a file that holds a single value, such as a bearer token, and return that value.
+
+    A byte order mark, and any quotes or spaces around the value, are removed.
+    """
     with errors_for_file(path):
         return saved_text.decode_line(read_bounded(path, bytes_max))
 

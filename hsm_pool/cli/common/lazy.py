@@ -9,7 +9,11 @@ import click
 
 
 class Deferred(NamedTuple):
-    """A command's location (module:attribute) and its one-line description in the group's help."""
+    """Describes a subcommand that is not imported until it is used.
+
+    ``where`` is its import path, as ``module:attribute``. ``help`` is the one-line description that the
+    group's help shows.
+    """
 
     where: str
     help: str
@@ -23,7 +27,11 @@ class LazyGroup(click.Group):
         self.deferred = deferred
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the command names, sorted. If every command is lazily imported, use the declared order."""
+        """Return the names of the group's commands, in the order in which the help lists them.
+
+        If all commands are lazily imported, they keep the order of their declaration. Otherwise they are
+        sorted.
+        """
         own = super().list_commands(ctx)
         return sorted([*self.deferred, *own]) if own else list(self.deferred)
 

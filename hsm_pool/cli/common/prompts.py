@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 def has_terminal() -> bool:
-    """Return whether a passphrase prompt is possible, on standard input or /dev/tty."""
+    """Return whether there is a terminal (standard input or /dev/tty) on which to ask for a passphrase."""
     if sys.stdin.isatty():
         return True
     try:
@@ -27,7 +27,10 @@ def has_terminal() -> bool:
 
 
 def confirmed(prompt: str, next_steps: str) -> bool:
-    """Ask a yes/no question and return the answer. Exit if standard input is empty and not a terminal."""
+    """Ask a yes/no question and return the answer.
+
+    If standard input is not a terminal and provides no answer, exit with an error that shows ``next_steps``.
+    """
     return _prompt(lambda: click.confirm(escape(prompt), err=True), next_steps)
 
 

@@ -31,7 +31,7 @@ _FILE_BYTES_MAX = 64 * 1024
 @click.option("--output", type=NEW_FILE, required=True, help="File for the attestation.")
 @using_keys
 def attestation(name: str, output: Path, **common: Any) -> None:
-    """Write a signed statement of a key's type and of the pool that holds it. The file has no secrets."""
+    """Save a key's attestation, a signed statement of its type and its pool. The file has no secrets."""
     refuse_existing(output)
     with connect(common) as pool:
         found = pool.get_key_attestation(resource(name, common["vault"]))
@@ -66,7 +66,7 @@ def verify_attestation(
     data_dir: Path,
     as_json: bool,
 ) -> None:
-    """Verify a key attestation offline against the pool's two root certificates."""
+    """Verify a key attestation offline, against the platform's and the pool owner's root certificates."""
     roots = load_roots(data_dir, platform_root, owner_root)
     with fail_on_parse_error(file, "holds no key attestation", "mhsm key attestation NAME --output FILE"):
         content = read_value(file, _FILE_BYTES_MAX)
@@ -74,7 +74,9 @@ def verify_attestation(
     claims = verify(found, roots, datetime.now(UTC))
     named_claims = claims.as_dict()
     if name != named_claims["sub"]:
-        raise EvidenceRefused(f"{file} names {name}, but its attestation is for {named_claims['sub']}")
+        raise EvidenceRefused(
+            f"{file} claims to be for key {name}, but its attestation is for {named_claims['sub']}"
+        )
     if public_key is not None and _digest(public_key) != claims.public_key:
         raise EvidenceRefused(f"{public_key} does not match the attested public key")
     report(

@@ -64,7 +64,11 @@ _claim_option = click.option(
 def new_release_policy(
     claims: dict[str, Any], authority: str | None, output: Path, data_dir: Path, as_json: bool
 ) -> None:
-    """Write a key release policy that requires a token with all the given claims from one authority."""
+    """Write a key release policy that requires the given claims in an attestation token.
+
+    The policy allows a key to be released only if the attestation token was issued by the chosen authority
+    and contains all the given claims.
+    """
     refuse_existing(output)
     try:
         issuer = authority or development_authority(load_connection(data_dir))
@@ -98,7 +102,10 @@ def new_release_policy(
 def attestation_token(
     claims: dict[str, Any], public_key: Path, output: Path, data_dir: Path, as_json: bool
 ) -> None:
-    """Get a test attestation token from the pool's built-in authority, which signs any claims unchecked."""
+    """Get an attestation token with any claims that you choose, for testing key release.
+
+    The pool's built-in attestation authority signs the claims without checking them.
+    """
     refuse_existing(output)
     with errors_for_file(public_key):
         parsed = key_files.public_key(read_bounded(public_key, key_files.FILE_BYTES_MAX))
@@ -130,7 +137,10 @@ def attestation_token(
 
 
 def _nest_claims(claims: dict[str, Any]) -> dict[str, Any]:
-    """Expand dotted claim names into nested objects, as release policies read them."""
+    """Convert dotted claim names to nested objects, so that {"a.b": 1} becomes {"a": {"b": 1}}.
+
+    A release policy treats a dotted claim name as a path into the token's nested objects.
+    """
     nested: dict[str, Any] = {}
     for name, value in claims.items():
         *outer, last = name.split(".")
@@ -176,7 +186,7 @@ def release(
     output: Path,
     **common: Any,
 ) -> None:
-    """Release an exportable key, encrypted to the environment that the token attests."""
+    """Export a key, encrypted so that only the environment in the attestation token can decrypt it."""
     refuse_existing(output)
     token = read_token(attestation_token, TOKEN_BYTES_MAX)
     key_name = resource(name, common["vault"])

@@ -20,7 +20,7 @@ from mhsm.keys.v1 import keys_pb2
 @request_id_option
 @using_keys
 def rotate(name: str, request_id: str, **common: Any) -> None:
-    """Create a new version of the same type. The key must have a rotation policy."""
+    """Rotate a key: create a new version with the same key type. The key must have a rotation policy."""
     with connect(common) as pool:
         rotated = pool.rotate_key(resource(name, common["vault"]), request_id)
     show_key(rotated, common, f"created {rotated.name}", f"mhsm key versions {name}")
@@ -79,7 +79,7 @@ def update_policy(
 
 
 def expires_before_it_is_rotated(time_after_create: str, expiry_time: str) -> bool:
-    """Return whether each version would expire before the rotation that replaces it."""
+    """Return whether, under this rotation policy, a key version would expire before the key is rotated."""
     if not (time_after_create and expiry_time):
         return False
     return duration_days(time_after_create, "time_after_create") > duration_days(expiry_time, "expiry_time")

@@ -32,7 +32,11 @@ _algorithm_option = click.option(
 @click.option("--output", type=NEW_FILE, required=True, help="File for the wrapped key.")
 @using_keys
 def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
-    """Generate a wrapped 256-bit AES key that only an attested environment can get in plaintext."""
+    """Generate a 256-bit AES key whose plaintext only an attested environment can get.
+
+    The new key is wrapped with the key NAME and written to a file. To deliver it to the environment, use mhsm
+    key secure-unwrap.
+    """
     refuse_existing(output)
     with connect(common) as pool:
         wrapped = pool.secure_wrap_key(resource(name, common["vault"]), algorithm)
@@ -67,7 +71,7 @@ def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
 def secure_unwrap(
     name: str, algorithm: str, file: Path, attestation_token: Path, output: Path, **common: Any
 ) -> None:
-    """Unwrap a key made by secure-wrap, and re-encrypt it to the environment that the token attests."""
+    """Unwrap a key made by secure-wrap, and encrypt it for the environment in the attestation token."""
     refuse_existing(output)
     wrapped = read_bounded(file, PAYLOAD_BYTES_MAX)
     token = read_token(attestation_token, TOKEN_BYTES_MAX)

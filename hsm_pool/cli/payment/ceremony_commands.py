@@ -1,4 +1,8 @@
-"""mhsm payment approve, cancel and transcript, and helpers for the commands that propose a change."""
+"""The ``approve``, ``cancel`` and ``transcript`` commands of ``mhsm payment``.
+
+An administrator proposes each change to the Payment HSM, and officers then approve it in a ceremony. This
+module also has helpers for the commands that make such proposals.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +54,7 @@ def connect_admin(common: dict[str, Any]) -> Iterator[PaymentAdmin]:
 
 
 def proposal_options(function: F) -> F:
-    """Add the options of a command that begins a ceremony."""
+    """Add the options that are shared by the commands that propose a Payment HSM change for approval."""
     own_officers = click.option(
         "--own-officers",
         is_flag=True,
@@ -102,7 +106,7 @@ def approve(
     yes: bool,
     **common: Any,
 ) -> None:
-    """Approve the pending ceremony as an officer of the security domain.
+    """Approve the pending Payment HSM change (a ceremony), as an officer of the security domain.
 
     The change is shown, and you confirm it before your key is read. The change takes effect when the last
     required officer approves it.
@@ -111,7 +115,10 @@ def approve(
     have replaced that ceremony with a different one in the meantime.
     """
     if (component_file is None) != (check_value is None) or len(check_value or "------") < 6:
-        raise click.UsageError("give --component together with at least 6 digits of its --check-value")
+        raise click.UsageError(
+            "--component and --check-value must be given together, and the check value must have at least "
+            "6 digits"
+        )
     component = components.read(component_file) if component_file else b""
     with connect_admin(common) as admin:
         ceremony = _pending(admin)
@@ -149,9 +156,10 @@ def cancel(**common: Any) -> None:
 )
 @as_administrator
 def transcript(ceremony_id: str | None, output: Path | None, **common: Any) -> None:
-    """Show the transcript of a recent ceremony; by default that of the latest one.
+    """Show the record of a Payment HSM change and its approvals. The default is the latest ceremony.
 
-    It has the officers' signatures and the check values, but no clear key or component.
+    The transcript contains the officers' signatures and the key check values. It contains no plaintext key or
+    key component.
     """
     if output:
         refuse_existing(output)
@@ -165,12 +173,15 @@ def transcript(ceremony_id: str | None, output: Path | None, **common: Any) -> N
 
 
 def to_json(message: Any) -> dict[str, Any]:
-    """Return a message as a JSON object with all its scalar fields, under their names in the .proto file."""
+    """Convert a protobuf message to a JSON object that uses the field names of the .proto file.
+
+    Scalar fields are included even if they have their default value.
+    """
     return MessageToDict(message, always_print_fields_with_no_presence=True, preserving_proto_field_name=True)
 
 
 def describe(ceremony: Ceremony) -> str:
-    """Return a ceremony's change and progress in one line."""
+    """Return one line that describes a proposed Payment HSM change and how many officers have approved it."""
     progress = f", {len(ceremony.approvals)} of {ceremony.required} officers" if ceremony.required else ""
     return f"{ceremony.statement.splitlines()[0]}: {state_name(ceremony)}{progress}"
 

@@ -1,4 +1,7 @@
-"""mhsm payment component: an officer's key component, kept in a file as hexadecimal digits."""
+"""The ``mhsm payment component`` command, which creates key components.
+
+A key component is one officer's part of a key. It is stored in a file as hexadecimal digits.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +65,7 @@ def create(output: Path, algorithm: str, as_json: bool) -> None:
 def read(path: Path) -> bytes:
     """Read a key component from a file of hexadecimal digits, ignoring white space.
 
-    If the content is invalid, exit with an error that does not quote it.
+    If the content is invalid, exit with an error. The message omits the content, which may be secret.
     """
     digits = "".join(read_text(path, _FILE_CHARACTERS_MAX).split())
     if not _COMPONENT.fullmatch(digits):

@@ -49,7 +49,10 @@ def lmk_group() -> None:
 @payment_group.command()
 @as_administrator
 def status(**common: Any) -> None:
-    """Show the endpoints, the LMKs, the authorized activities and any pending ceremony."""
+    """Show the Payment HSM's endpoints, local master keys (LMKs) and any change that awaits approval.
+
+    For each LMK, the output also lists the sensitive activities that are currently authorized.
+    """
     with connect_admin(common) as admin:
         payment, found = admin.connection, admin.status()
     lines = [f"host commands: {payment.endpoint} (mutual TLS), header of {payment.header_bytes} bytes"]
@@ -93,9 +96,9 @@ def status(**common: Any) -> None:
 @_lmk_components
 @proposal_options
 def create_lmk(lmk_id: int, test: bool, variant: bool, count: int | None, **common: Any) -> None:
-    """Generate a local master key (LMK), or load it from officers' key components.
+    """Generate a local master key (LMK), or form it from key components that officers enter.
 
-    Officers must approve this, unless the pool generates a test LMK.
+    Officers must approve the new LMK. The only exception is a test LMK that the pool generates.
     """
     wanted = payment_pb2.CreateLmk(test=test or variant, variant=variant, components=count or 0)
     propose(Proposal(lmk_id=lmk_id, create_lmk=wanted), common)
@@ -140,11 +143,13 @@ def delete_lmk(lmk_id: int, old: bool, **common: Any) -> None:
 )
 @proposal_options
 def authorize(activities: tuple[str, ...], lmk_id: int, minutes: int, **common: Any) -> None:
-    """Allow all host applications to perform sensitive activities for a limited time.
+    """Allow all host applications to use sensitive payment commands for a limited time.
 
-    Each activity enables host commands: "generate" enables A0 for a zone or terminal master key (ZMK or TMK),
-    "form" enables A4, "import" enables A6, and "export" enables A8 and the export mode of A0. To limit an
-    activity to one kind of key, append the kind, as in export.ZPK.
+    Each activity enables the host commands with these command codes. "generate" enables A0 (generate a key)
+    for a zone or terminal master key (ZMK or TMK). "form" enables A4 (form a key from components). "import"
+    enables A6 (import a key). "export" enables A8 (export a key) and the export mode of A0.
+
+    To limit an activity to one kind of key, append the kind, as in export.ZPK.
     """
     wanted = payment_pb2.Authorize(activities=activities, seconds=60 * minutes)
     propose(Proposal(lmk_id=lmk_id, authorize=wanted), common)
@@ -155,7 +160,10 @@ def authorize(activities: tuple[str, ...], lmk_id: int, minutes: int, **common: 
 @request_id_option
 @as_administrator
 def deauthorize(lmk_id: int, **common: Any) -> None:
-    """End all authorized activities of a local master key (LMK). No officer has to approve this."""
+    """Revoke all permissions that mhsm payment authorize granted for a local master key (LMK).
+
+    This does not need the approval of officers.
+    """
     propose(Proposal(lmk_id=lmk_id, end_authorization=payment_pb2.EndAuthorization()), common)
 
 
@@ -192,9 +200,10 @@ def deauthorize(lmk_id: int, **common: Any) -> None:
 def load_key(
     lmk_id: int, usage: str, algorithm: str, mode_of_use: str, exportability: str, count: int, **common: Any
 ) -> None:
-    """Form a key from officers' clear components, such as a zone master key shared with a partner.
+    """Combine plaintext key components, each entered by an officer, into a key.
 
-    The resulting key block is printed when the last officer approves.
+    Use this, for example, for a zone master key that is shared with a partner. When the last officer
+    approves, the key is printed as an encrypted key block.
     """
     wanted = payment_pb2.LoadKey(
         usage=usage,
@@ -221,7 +230,7 @@ def encrypt_table(table: str, lmk_id: int, **common: Any) -> None:
 @payment_group.command("reset-fraud-detection")
 @proposal_options
 def reset_fraud_detection(**common: Any) -> None:
-    """Allow PIN verification again after too many failures (error 39)."""
+    """Unblock PIN verification after too many failed attempts have blocked it (host error code 39)."""
     propose(Proposal(reset_fraud_detection=payment_pb2.ResetFraudDetection()), common)
 
 

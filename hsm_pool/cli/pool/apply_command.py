@@ -47,7 +47,10 @@ def _load(file: Path) -> Seed:
 
 
 def _apply(target: Path | Connection, loaded: Seed, baseline: Baseline, *, as_json: bool) -> Applied:
-    """Apply a seed with a progress bar, or exit."""
+    """Create or update the objects that a seed file declares, and show a progress bar.
+
+    Exit with an error if the pool rejects a request or cannot be reached.
+    """
     from hsm_pool import seed
     from hsm_pool.cli.common.progress import progress_bars
 
@@ -72,7 +75,10 @@ def _summary(applied: Applied) -> str:
 
 
 def seed_for_start(file: Path | None, directory: Path, *, activate: bool) -> Seed | None:
-    """Validate the --seed-file of ``mhsm up``, before a pool is created or started."""
+    """Read and validate the --seed-file of ``mhsm up``, or return None if the option was not given.
+
+    This runs before the pool is created or started, so that an invalid file is reported first.
+    """
     if file is None:
         return None
     if not activate and not data_directory.is_pool(directory):
@@ -81,9 +87,11 @@ def seed_for_start(file: Path | None, directory: Path, *, activate: bool) -> See
 
 
 def apply_at_start(connection: Connection, loaded: Seed, *, as_json: bool) -> None:
-    """Apply the --seed-file of ``mhsm up``.
+    """Create or update the objects that the --seed-file of ``mhsm up`` declares.
 
-    On a testing pool, the seed also replaces the baseline, which is the state that ``mhsm reset`` restores.
+    A pool that was created with --testing also saves the result as its baseline, which is the state that
+    ``mhsm reset`` restores. The old baseline is kept if the pool's clock was advanced and the seed file
+    changes nothing.
     """
     from hsm_pool.client import calls
     from hsm_pool.client.pool import Pool

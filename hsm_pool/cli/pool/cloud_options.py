@@ -71,7 +71,9 @@ def checked_hsm_name(_context: click.Context, _parameter: click.Parameter, name:
 
 def _checked_principal(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
     if not development_client.PRINCIPAL_NAME.fullmatch(name):
-        raise click.BadParameter("must have 1 to 64 letters, digits and hyphens, and not start with a hyphen")
+        raise click.BadParameter(
+            "the principal's name must have 1 to 64 letters, digits and hyphens, and not start with a hyphen"
+        )
     return name
 
 
@@ -84,7 +86,10 @@ def _checked_patterns(_context: click.Context, _: click.Parameter, given: tuple[
 
 
 def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
-    """Return a running pool's connection settings and those of its gateway proxy, or exit with an error."""
+    """Return the connection settings of a running pool and of its gateway.
+
+    The gateway is the proxy that routes Azure's host names to the pool. Exit with an error if there is none.
+    """
     connection = load_running(data_dir)
     if connection.is_machine_directory:
         raise NotAClientDirectory

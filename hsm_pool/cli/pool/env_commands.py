@@ -1,4 +1,4 @@
-"""mhsm env and mhsm az-setup: configure Azure SDK programs and az for the pool."""
+"""The ``mhsm env`` and ``mhsm az-setup`` commands, which point Azure SDKs and the Azure CLI at the pool."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def env(
     data_dir: Path,
     as_json: bool,
 ) -> None:
-    """Print environment variables for Azure SDK programs: eval "$(mhsm env)".
+    """Print environment variables that point Azure SDKs at the pool. To set them, run eval "$(mhsm env)".
 
     The output includes the secret of a client that has full access to this pool.
     """
@@ -122,7 +122,7 @@ def _require_vault(connection: Connection, vault: str) -> None:
 @data_directory_option
 @typed_errors
 def az_setup(data_dir: Path, as_json: bool) -> None:
-    """Create a separate az configuration that uses this pool's issuer in place of Entra ID."""
+    """Create a separate Azure CLI configuration that signs in to this pool instead of Entra ID."""
     connection, rest = _load_rest_connection(data_dir)
     directory = Path(connection.data_directory) / AZ_DIRECTORY
     directory.mkdir(mode=0o700, exist_ok=True)

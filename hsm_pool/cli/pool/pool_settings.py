@@ -27,7 +27,10 @@ _DESCRIPTION_BYTES_MAX = 64 * 1024
 
 
 def new_pool(options: dict[str, Any], explicit: set[str]) -> layout.NewPool:
-    """Return the settings for a new pool. Options not named in ``explicit`` keep their defaults."""
+    """Build the settings of a new pool from the options of ``mhsm up``.
+
+    ``explicit`` holds the names of the options that the user set. The other settings keep their defaults.
+    """
     from hsm_pool.node.provisioning import layout
 
     chosen = {name: value for name, value in options.items() if name in explicit}
@@ -60,7 +63,11 @@ def usable_etcd(configured: str | None) -> str:
 
 
 def require_stopped(directory: Path, changed: str = "settings") -> None:
-    """Exit if the pool is running, because changed settings or credentials apply only from its next start."""
+    """Exit with an error if the pool is running.
+
+    Call this before changing settings or credentials, because the pool reads them only when it starts.
+    ``changed`` names the kind of change in the error message.
+    """
     if supervisor_process_id(directory) is not None:
         fail(
             f"the pool is running: new {changed} apply from its next start",

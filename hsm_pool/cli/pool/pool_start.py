@@ -191,11 +191,11 @@ class PoolStart:
 
     @contextmanager
     def starting_controller(self) -> Iterator[None]:
-        """Start the fabric controller, if its start was delayed, and let it come up while the block runs.
+        """Start the fabric controller if its start was delayed, and run the ``with`` block while it starts.
 
-        Enter the ``with`` block only after a partition is ready. Leaving the block waits for the controller's
-        first status report. If that wait times out, no error is raised, because the pool can serve requests
-        without the controller.
+        Enter the block only after a partition is ready. At the end of the block, this method waits for the
+        controller's first status report. If that wait times out, no error is raised, because the pool can
+        serve requests without the controller.
         """
         supervisor = self._process if self._delay_controller else None
         if supervisor:

@@ -1,4 +1,4 @@
-"""mhsm run: runs a program that is configured for Azure against the pool."""
+"""The ``mhsm run`` command, which runs a program and redirects its Azure requests to the pool."""
 
 from __future__ import annotations
 

@@ -20,9 +20,10 @@ _BYTES_MAX = 4 * 1024 * 1024
 
 
 def summary(connection: Connection, since_ms: int) -> list[str]:
-    """Return lines that summarize the findings since ``since_ms`` (Unix time in milliseconds).
+    """Return lines of text that summarize the recent requests that Azure would have rejected.
 
-    The list is empty if the pool does not respond.
+    Only requests since ``since_ms`` (Unix time in milliseconds) are included. The list is empty if the pool
+    does not respond.
     """
     if connection.rest is None:
         return []

@@ -60,7 +60,7 @@ def setup(package: Path | None, sha256: str | None, as_json: bool) -> None:
 
 
 def find_or_fetch_etcd(configured: str | None) -> str:
-    """Return the path of the etcd binary. If there is none, offer to fetch it when at a terminal.
+    """Return the path of the etcd binary. If there is none and the user is at a terminal, offer to fetch it.
 
     Raises:
         EtcdUnusable: No usable etcd was found or fetched.
@@ -82,7 +82,10 @@ def _find_usable_etcd(configured: str | None) -> str:
 
 
 def _unpack(package: Path, sha256: str | None) -> bool:
-    """Install a package's etcd for this user. Return False if it is already installed."""
+    """Unpack etcd from a package file, and install it for the current user.
+
+    Return False if it is already installed.
+    """
     binary = etcd_binary.user_binary()
     try:
         content = etcd_archive.extract(package, sha256)

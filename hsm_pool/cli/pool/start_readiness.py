@@ -85,9 +85,10 @@ class Readiness:
         return [self._state(connection, entry.index)[0] for entry in others]
 
     def _unreachable_machines(self, connection: Connection) -> tuple[str, ...]:
-        """Return the hosts of the pool's other machines if none of them responds; otherwise no hosts.
+        """Return the host addresses of the pool's other machines if all of them are unreachable.
 
-        Without at least one of them, the etcd cluster has no quorum.
+        Return an empty tuple if at least one responds. This machine's etcd member needs one other machine to
+        form a quorum.
         """
         if any(self._states_elsewhere(connection)):
             return ()

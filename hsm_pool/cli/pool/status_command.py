@@ -251,7 +251,10 @@ def _strict_rules(rows: list[dict[str, Any]]) -> list[str]:
 
 
 def _testing_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
-    """Yield a line that describes the test controls, if the pool has them."""
+    """If the pool was created with --testing, yield a status line that says so.
+
+    The line also shows how far the pool's clock is ahead of real time, and the number of injected faults.
+    """
     if not any(row["testing"] for row in rows):
         return
     newest = max(rows, key=lambda row: row["applied_sequence"] or 0)
@@ -289,7 +292,10 @@ def _print_next_steps(
 
 
 def _init_recovery(rows: list[dict[str, Any]]) -> str:
-    """Return the command that starts unlocking the pool, on a partition that has not lost its data."""
+    """Return the ``init-recovery`` command to suggest for unlocking the pool.
+
+    The command selects a locked partition that has not lost its data, if there is one.
+    """
     intact = [row["index"] for row in rows if row["state"] == "LOCKED" and not row["store_disk_lost"]]
     at = f" --partition {intact[0]}" if intact and intact[0] else ""
     return f"mhsm security-domain init-recovery{at} --output attempt.json"
@@ -369,7 +375,10 @@ def rows_of(pool: Pool, connection: Connection) -> list[dict[str, Any]]:
 
 
 def _cause(response: pool_pb2.GetPartitionStatusResponse) -> str:
-    """Return the name of a partition's StateCause, or "" if it has none."""
+    """Return the reason that a partition reports for its current state, such as "DISK_IS_EMPTY".
+
+    Return "" if the partition reports no reason.
+    """
     name = pool_pb2.StateCause.Name(response.state_cause) if response.state_cause else ""
     return name.removeprefix("STATE_CAUSE_")
 
@@ -396,9 +405,9 @@ def crash_loop_lines(row: dict[str, Any]) -> Iterator[str]:
 
 
 def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
-    """Yield the ``mhsm-fabric`` commands that replace partitions that cannot recover by themselves.
+    """Yield suggested ``mhsm-fabric`` commands for replacing each partition that cannot recover by itself.
 
-    A partition is included only if the other two are serving.
+    A replacement is suggested only if the other two partitions are serving.
     """
     serving = {row["index"] for row in rows if row["state"] == _SERVING and row["fresh"]}
     for row in rows:
@@ -413,9 +422,9 @@ def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
 def annotate_activation(
     rows: list[dict[str, Any]], found: Iterable[security_domain_pb2.Ceremony | str]
 ) -> None:
-    """Add the number of officers' shares that an ongoing activation still needs to the status rows.
+    """If the pool is being activated, note in the status rows how many officers' shares are still missing.
 
-    The text replaces the ``reason`` field of each partition that is not activated yet.
+    The note replaces the ``reason`` field in the row of each partition that is not activated yet.
     """
     for ceremony in found:
         if not isinstance(ceremony, str) and purpose(ceremony) == "activation":
@@ -498,7 +507,7 @@ def _missing_files(connection: Connection) -> Iterator[str]:
 
 
 def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
-    """Yield one line per running etcd version, with any warning about it."""
+    """Yield a status line for each etcd version that the pool runs, with any warning about that version."""
     for version in sorted({row["store_version"] for row in rows if row["store_version"]}):
         parsed = etcd_versions.parse(version)
         warning = etcd_versions.warning(parsed) if parsed else ""
@@ -506,10 +515,11 @@ def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
 
 
 def expiry_warning(ca_file: Path) -> str:
-    """Return a warning if the pool's certificates expire soon, otherwise "".
+    """Return a warning if the pool's certificates expire soon, and otherwise "".
 
-    The certificates cannot be renewed, because most CA keys were deleted after the pool was created. In pools
-    created by older versions, the certificates expire after 825 days.
+    The certificates cannot be renewed, because the private keys of most of the issuing CAs were deleted after
+    the pool was created. The warning matters mainly for pools created by older versions of mhsm, whose
+    certificates last only 825 days.
     """
     from cryptography import x509
 

@@ -1,4 +1,4 @@
-"""An activated pool that exists for the duration of one command."""
+"""Runs a temporary, activated pool that is removed when the command that started it ends."""
 
 from __future__ import annotations
 

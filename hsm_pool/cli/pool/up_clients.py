@@ -69,9 +69,10 @@ def options(function: F) -> F:
 def chosen_credentials(
     context: click.Context, client_id: uuid.UUID | None, secret_file: Path | None
 ) -> dict[str, str]:
-    """Return the client id and secret that the user chose, as a mapping from file name to content.
+    """Return the OAuth client id and secret that the user chose for the pool's development client.
 
-    The files belong in the token issuer's directory. Exit if the secret is invalid.
+    The result maps the name of each credential's file, in the token issuer's directory, to the content of
+    that file. Exit with an error if the secret is invalid.
     """
     source, secret = _SECRET_VARIABLE, up_variables.take_secret(context, _SECRET_VARIABLE)
     if secret_file:

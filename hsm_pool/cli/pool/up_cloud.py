@@ -98,7 +98,7 @@ def refuse_hosted(directory: Path) -> None:
 
 
 def store_choices(directory: Path, chosen: dict[str, Any]) -> None:
-    """Save the given options, or exit with an error if this pool does not support them."""
+    """Save the gateway proxy options given to ``mhsm up``. Exit with an error if the pool cannot use them."""
     if not chosen:
         return
     if not cloud_settings.is_supported(directory):
@@ -126,7 +126,10 @@ def store_choices(directory: Path, chosen: dict[str, Any]) -> None:
 
 
 def await_hosted_pools(directory: Path, first_pool_name: str) -> None:
-    """Wait for the Managed HSMs created through this pool's ARM API; warn about any that do not start."""
+    """Wait for the additional Managed HSMs to start, and print a warning for each one that does not.
+
+    These are the HSMs that programs have created through this pool's simulated Azure Resource Manager API.
+    """
     deadline, announced = time.monotonic() + _WAIT_SECONDS, False
     while True:
         hsms = routes.read(directory / routes.FILE).hsms

@@ -14,7 +14,7 @@ from hsm_pool.node.provisioning import payment_settings, ports
 
 
 def store_choices(directory: Path, given: dict[str, Any]) -> None:
-    """Store the options that were given, or exit if the pool cannot use them."""
+    """Save the Payment HSM options given to ``mhsm up``. Exit with an error if the pool cannot use them."""
     if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
         if given == {"payment": False}:
             return

@@ -77,10 +77,10 @@ class Attempt:
 
     @property
     def detail(self) -> bytes:
-        """A hash of the officers that the ceremony appoints, and of their quorum size.
+        """A hash of the new officers (share holders) that the ceremony appoints, and of their quorum size.
 
-        Each submitted share is bound to this hash, so the share cannot be reused to appoint different
-        officers. The result is empty for a ceremony that does not appoint officers.
+        Each share submission is cryptographically bound to this hash, so that it cannot be reused in a
+        ceremony that appoints different officers. The value is empty if the ceremony appoints no officers.
         """
         if self.purpose not in submission.WITH_OFFICERS:
             return b""
@@ -153,9 +153,9 @@ def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver:
     """
     if not receiver:
         raise EvidenceRefused(
-            "this attempt has no such exchange key, so this command cannot be used with it: use restore-blob "
-            "for a recovery that was started without a security-domain file, and submit-share for any other "
-            "ceremony"
+            "this command cannot be used for this ceremony, because the attempt file lacks the kind of "
+            "exchange key that the command needs. Use restore-blob for a recovery that was started without "
+            "a security-domain file, and submit-share for any other ceremony"
         )
     expected = Expected(
         nonce=attempt.attempt_id,
@@ -179,9 +179,10 @@ def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver:
 
 
 def exchange_certificate(ceremony: security_domain_pb2.Ceremony) -> bytes:
-    """Return the DER certificate to which a restore blob (Azure's recovery format) must be encrypted.
+    """Return the partition's exchange certificate (DER) for a security domain recovery.
 
-    The result is b"" if the ceremony does not accept a restore blob.
+    In Azure's recovery procedure, the client encrypts the security domain to this certificate and uploads the
+    result, called a restore blob. Return b"" if the ceremony does not accept a restore blob.
     """
     return transfer_key.parse_transfer_key(ceremony.transfer_key) if ceremony.transfer_key else b""
 

@@ -1,7 +1,8 @@
-"""mhsm security-domain plan, download, init-recovery, verify, rotate-shares, new-generation.
+"""The ``mhsm security-domain`` commands that preview or start a ceremony.
 
-The ``plan`` command previews a ceremony. Each of the others starts one and writes an attempt file, which
-tells the officers where to submit their shares.
+The ``plan`` command previews a ceremony. The commands ``download``, ``init-recovery``, ``verify``,
+``rotate-shares`` and ``new-generation`` each start one. They write an attempt file, which tells the officers
+(the share holders) where to submit their shares.
 """
 
 from __future__ import annotations
@@ -76,7 +77,10 @@ _required = click.option(
 @json_option
 @typed_errors
 def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> None:
-    """Preview creating a security domain, or rotating its shares, with these officers. No pool is needed."""
+    """Check officers' certificates and the quorum before you create a security domain or rotate shares.
+
+    The command shows each officer's fingerprint and how many officers' keys may be lost. It needs no pool.
+    """
     found = new_officers(certificate_files, required)
     spare = len(found) - required
     warnings = [] if spare else ["every officer is needed: one lost key loses the security domain"]
@@ -204,7 +208,7 @@ def init_recovery(
     exchange_certificate_output: Path | None,
     **common: Any,
 ) -> None:
-    """Start unlocking a locked pool, or recovering a lost pool's security domain in a new pool."""
+    """Start a ceremony that unlocks a locked pool, or that recovers a lost pool's security domain."""
     file = read_json(domain_file, DOCUMENT_BYTES_MAX) if domain_file else b""
     if domain_file and not azure_document.is_document(file):
         with errors_for_file(domain_file):
@@ -225,7 +229,7 @@ def init_recovery(
 @partition_option
 @common_options
 def verify(partition: int, output: Path, **common: Any) -> None:
-    """Start a ceremony that checks that a quorum can decrypt the security domain. It changes nothing."""
+    """Start a read-only ceremony that tests whether a quorum of officers can decrypt the security domain."""
     _begin(common, partition, output, lambda pool: pool.verify_security_domain(partition))
 
 

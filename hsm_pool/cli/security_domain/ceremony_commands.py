@@ -62,7 +62,10 @@ def ceremony_group() -> None:
 @ceremony_group.command("list")
 @json_option
 def list_plans(as_json: bool) -> None:
-    """List the built-in plans. Copy and edit one for a different number of officers."""
+    """List the built-in ceremony plans.
+
+    To run a ceremony with a different number of officers, copy a plan file and edit the copy.
+    """
     plans = {path: read_plan(path) for path in sorted(PLANS.glob("*.yaml"))}
     report(
         {
@@ -153,7 +156,7 @@ def _run(
     interaction: Interaction
     if answers is None:
         if not sys.stdin.isatty():
-            raise click.UsageError("confirming the steps needs a terminal; without one use --answers")
+            raise click.UsageError("cannot ask you to confirm each step without a terminal; use --answers")
         interaction = terminal = TerminalInteraction(console)
         values = {parameter.name: _ask(terminal, parameter) for parameter in plan.parameters}
     else:
@@ -350,7 +353,7 @@ def _find_plan(name: str) -> Plan:
     if not path.is_file() and path.name == name and built_in.is_file():
         path = built_in
     if not path.is_file():
-        raise PlanRefused("no such file, and no plan of this name (mhsm ceremony list)")
+        raise PlanRefused("there is no plan file or built-in plan with this name; see mhsm ceremony list")
     return read_plan(path)
 
 
@@ -382,9 +385,10 @@ def _parameter_values(plan: Plan, values: Mapping[str, str]) -> dict[str, str]:
 
 
 def _read_answers(path: Path, plan: Plan) -> dict[str, Any]:
-    """Read and validate an --answers file, which replaces interactive input.
+    """Read and validate the --answers file, which answers a ceremony plan's prompts in advance.
 
-    Its ``confirm`` list must have one entry per step of the plan, unless it ends early with an abort.
+    The file's ``confirm`` list says whether to continue or abort at each step. It must have one entry per
+    step of the plan, but may be shorter if it contains an abort.
     """
     with fail_on_parse_error(path, "holds no answers", "mhsm ceremony run --help", exit_codes.USAGE):
         content = read_value(path, ANSWERS_BYTES_MAX)

@@ -38,10 +38,10 @@ def purpose(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def stage(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return the stage of a share rotation, named after the officers who must submit now.
+    """Return the current stage of a ceremony that gives new officers shares of the security domain.
 
-    The stage is "old quorum" or "new officers". Other ceremonies have only one stage, so the result for them
-    is "".
+    The stage is "old quorum" while the old officers submit their shares, and "new officers" while the new
+    ones do. Return "" for other kinds of ceremony, which have only one stage.
     """
     if ceremony.purpose != security_domain_pb2.CEREMONY_PURPOSE_SHARE_ROTATION:
         return ""
@@ -80,7 +80,7 @@ def progress(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def next_command(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return the next command of a ceremony in progress, with placeholders for the file names."""
+    """Return the command to suggest as the next step of a ceremony, with placeholders for the file names."""
     if not ceremony.required:
         return "mhsm security-domain restore-blob --help\nmhsm security-domain upload --help"
     if ceremony.new_file and not ceremony.accepted and purpose(ceremony) != "activation":

@@ -212,7 +212,10 @@ def security_version_floor(directory: Path) -> int:
 
 
 def _images(directory: Path, floor: int) -> frozenset[bytes]:
-    """Return the code digests of verified firmware images whose security version is at least ``floor``."""
+    """Return the code digests of the verified firmware images that the pool's nodes know about.
+
+    Images whose security version is below ``floor``, the pool's anti-rollback limit, are omitted.
+    """
     cached = list(directory.glob("nodes/*/firmware/metadata"))
     if not cached:
         return frozenset()
@@ -246,7 +249,7 @@ def _published_versions(repository: Path) -> dict[bytes, int]:
 
 
 def _directory(data_dir: Path) -> Path:
-    """Return the data directory, given either the directory itself or a connection file."""
+    """Return the pool's data directory. ``data_dir`` is that directory or the path of a connection file."""
     if data_dir.is_file():
         try:
             return Path(load_connection(data_dir).data_directory)

@@ -112,7 +112,7 @@ def restore_blob(
 )
 @common_options
 def upload(attempt_file: Path, blob_file: Path, **common: Any) -> None:
-    """Complete a recovery with a restore blob from mhsm or from an Azure client."""
+    """Complete a security domain recovery by uploading a restore blob made by mhsm or an Azure client."""
     attempt = read_attempt(attempt_file)
     blob = read_json(blob_file, DOCUMENT_BYTES_MAX)
     require_own_pool(attempt_file, attempt, common["data_dir"])

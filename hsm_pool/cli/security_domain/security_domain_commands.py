@@ -42,10 +42,10 @@ def security_domain_group() -> None:
 @partition_option
 @common_options
 def rotate_kek(partition: int, **common: Any) -> None:
-    """Replace the key that encrypts the pool's stored records from now on. No officers are needed.
+    """Rotate the key that encrypts the pool's stored records. No officers are needed.
 
-    The command is rejected while a ceremony is in progress, because changing the key would make that ceremony
-    fail when its last share is submitted.
+    Records that are written afterwards use the new key. The command is rejected while a ceremony is in
+    progress, because changing the key would make that ceremony fail when its last share is submitted.
     """
     with connect(common, client="administrator") as pool:
         begin_ceremony_commands.require_no_ceremony(pool, range(PARTITIONS))

@@ -107,8 +107,8 @@ def submit_share(
     if submission_file:
         if domain_file or key_file or certificate_file or output:
             raise click.UsageError(
-                "--submission needs only --attempt: omit --security-domain, --officer-key, "
-                "--officer-certificate and --output"
+                "--submission cannot be combined with --security-domain, --officer-key, "
+                "--officer-certificate or --output"
             )
         submitted = read_json(submission_file, submission.SUBMISSION_BYTES_MAX)
         require_own_pool(attempt_file, attempt, common["data_dir"])
@@ -116,7 +116,7 @@ def submit_share(
         _confirm_purpose(attempt, attempt.new_officers, attempt.new_required, yes=yes)
     else:
         if not domain_file or not key_file:
-            raise click.UsageError("--security-domain and --officer-key are needed (or --submission)")
+            raise click.UsageError("give both --security-domain and --officer-key, or give --submission")
         if output:
             refuse_existing(output)
         anchors = Anchors.load(common["data_dir"], platform_root, owner_root, policy, firmware_repository)
@@ -154,7 +154,9 @@ def _make_submission(
     file = read_json(domain_file, DOCUMENT_BYTES_MAX, _DOMAIN_FILE_HINT)
     if azure_document.is_document(file):
         if certificate_file is None:
-            raise click.UsageError("a file in Azure's format also requires --officer-certificate")
+            raise click.UsageError(
+                "--officer-certificate is required when the security-domain file is in Azure's format"
+            )
         return _make_azure_submission(attempt, domain_file, file, key_file, certificate_file, yes=yes)
     with errors_for_file(domain_file, _DOMAIN_FILE_HINT):
         domain = container.parse(file)

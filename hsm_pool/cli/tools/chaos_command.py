@@ -166,7 +166,7 @@ def chaos(
 
 
 def _become_root() -> None:
-    """Re-execute this command as root of a user namespace, unless it already runs as root."""
+    """Unless this process is root, execute the command again in a new user namespace, where it is root."""
     from hsm_pool.tools.chaos.hosts import as_root
 
     if prefix := as_root():
@@ -190,7 +190,8 @@ def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: boo
             result = run(plan, data_dir, directory, log, began)
     except KeyboardInterrupt:
         raise Failure(
-            "interrupted; the injected faults were undone, or the temporary pool was removed",
+            "interrupted; the run removed its temporary pool or, if it used an existing pool, undid the "
+            "faults that it had injected",
             plan.command(),
             INTERRUPTED,
         ) from None

@@ -62,9 +62,10 @@ def firmware_group() -> None:
 @json_option
 @typed_errors
 def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
-    """Create an empty firmware repository (TUF) and its signing keys.
+    """Create an empty firmware repository and its signing keys.
 
-    The root and targets metadata must be signed by two of the three offline keys.
+    The repository uses The Update Framework (TUF). Three of the keys are meant to be kept offline, and two of
+    those three must sign the repository's root and targets metadata.
     """
     from hsm_pool.tools.firmware_repository import Repository, make_keys
 
@@ -272,7 +273,10 @@ def list_images(repository: Path, as_json: bool) -> None:
 
 
 def _measurement_lines(measurement: bytes) -> list[str]:
-    """Format a firmware image's code digest as ``mhsm attest`` does: in hexadecimal, and spelled as words."""
+    """Return lines that show a firmware image's code digest, in the same format as ``mhsm attest``.
+
+    The digest is shown in hexadecimal, and as a sequence of words that people can compare by reading aloud.
+    """
     return [f"  measurement: {measurement.hex()}", f"  measurement in words: {words(measurement)}"]
 
 

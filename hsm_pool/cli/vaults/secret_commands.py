@@ -133,7 +133,7 @@ def get(name: str, vault: str, version: str, output: Path | None, **common: Any)
 @_attribute_options
 @in_vault
 def update(name: str, vault: str, version: str, **options: Any) -> None:
-    """Update a version's attributes. Its value cannot change."""
+    """Update the attributes of a secret version. The secret's value cannot be changed."""
     if not options["tags"] and all(options[field] is None for field in _CHANGES):
         raise click.UsageError("nothing to change: give at least one option")
     with connect(options) as pool:

@@ -90,9 +90,10 @@ def import_(
 
 
 def _check_names(pool: Pool, vault: str, entries: list[Entry], source: str) -> set[str]:
-    """Return the vault's secret names in lower case, after checking that all entries can be imported.
+    """Check that no entry's name conflicts with an object in the vault, and return the existing names.
 
-    Exit if an entry has the name of a certificate or of a soft-deleted secret.
+    Exit with an error if an entry has the name of a certificate or of a soft-deleted secret. The result holds
+    the names of the vault's active secrets, in lower case.
     """
     active = {plain_name(secret.name).lower(): secret for secret in pool.list_secrets(vault)}
     deleted = {plain_name(item.secret.name).lower(): item.secret for item in pool.list_deleted_secrets(vault)}

@@ -1,4 +1,4 @@
-"""mhsm vault run: run a program with vault host names that this machine cannot otherwise resolve.
+"""The ``mhsm vault run`` command, which lets a program resolve the host names of the pool's vaults.
 
 A vault has a host name such as kv1.vault.localhost. If the system resolver cannot resolve these names, the
 program is run in a mount namespace with a private hosts file. This does not need root and affects no other
@@ -34,7 +34,7 @@ _PROBE_SECONDS: Final = 30.0
 @as_administrator
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 def run(names: tuple[str, ...], command: tuple[str, ...], **common: Any) -> None:
-    """Run a program so that it can resolve vault host names: mhsm vault run -- terraform apply."""
+    """Run a program so that it can resolve vault host names. Example: mhsm vault run -- terraform apply."""
     with connect(common) as pool:
         hosts = [f"{name}.{VAULT_DOMAIN}" for name in (*(vault.name for vault in pool.list_vaults()), *names)]
     if not hosts:
@@ -99,7 +99,10 @@ def can_resolve(hosts: list[str]) -> bool:
 
 
 def _with_hosts(file: str) -> list[str]:
-    """Return a command prefix that runs a program as the same user with another hosts file."""
+    """Return the arguments to put before a command so that it sees ``file`` as /etc/hosts.
+
+    The command still runs as the current user.
+    """
     mounted = ["--mount", "sh", "-c", _MOUNT, "sh", file]
     if os.geteuid() == 0:
         return ["unshare", *mounted]
