@@ -226,14 +226,19 @@ _TRANSLATION_NOTES: Final = (
 )
 
 
+_OFFSET_NOTES: Final = (
+    "The IBM 3624 method derives a PIN from the validation data with a PIN verification key (PVK). The "
+    "offset is the digit-by-digit difference between the cardholder's PIN and that derived PIN."
+)
+
+
 def _verify_offset(code: str, kind: str) -> Command:
     request = (
         *(key("key", f"a {kind}"), key("pvk"), _MAXIMUM_PIN_LENGTH, _PIN_BLOCK, _PIN_FORMAT, _CHECK_LENGTH),
         *(_ACCOUNT, _TABLE, _VALIDATION_DATA, _OFFSET, LMK),
     )
-    return Command(
-        code, f"Verify a PIN under a {kind} with an IBM 3624 offset", request, warning=Code.WARNING
-    )
+    title = f"Verify a PIN under a {kind} with an IBM 3624 offset"
+    return Command(code, title, request, notes=_OFFSET_NOTES, warning=Code.WARNING)
 
 
 def _verify_pvv(code: str, kind: str) -> Command:
@@ -562,6 +567,7 @@ _COMMANDS: Final = (
             *(_CHECK_LENGTH, _ACCOUNT, _TABLE, _VALIDATION_DATA, LMK),
         ),
         (_OFFSET,),
+        notes=_OFFSET_NOTES,
         warning=Code.WARNING,
     ),
     Command(
@@ -569,6 +575,7 @@ _COMMANDS: Final = (
         "Derive a PIN from an IBM 3624 offset",
         (key("pvk"), _OFFSET, _CHECK_LENGTH, _ACCOUNT, _TABLE, _VALIDATION_DATA, LMK),
         (_pin_under_lmk(),),
+        notes=_OFFSET_NOTES,
         warning=Code.WARNING,
     ),
     Command(
