@@ -162,11 +162,10 @@ class Application:
         return handle
 
     def object(self, session: Session, handle: int, wrong: ReturnValue) -> TokenObject:
-        """Return the object for a handle in a session's token.
+        """Return the object that a handle refers to. The object must belong to the session's token.
 
         Raises:
-            Refused: The handle is invalid. The exception carries the PKCS #11 return value given in
-                ``wrong``.
+            Refused: The handle is invalid. ``wrong`` is the PKCS #11 error code to report in that case.
         """
         slot, found = self._objects.get(handle, (None, None))
         if found is None or slot != session.token.slot:
@@ -203,8 +202,8 @@ class Application:
     def is_visible(self, key: TokenObject) -> bool:
         """Return whether this application may see a key.
 
-        Token objects are visible to all applications. A session key is visible only to the one that created
-        it.
+        Token objects are visible to all applications. A session key is visible only to the application that
+        created it.
         """
         return not key.is_session_object or key.identity in self._handles
 

@@ -1,4 +1,4 @@
-"""Multi-part AES block modes. The pool encrypts the blocks; chaining and padding are done here."""
+"""Multi-part AES operations. The pool encrypts the blocks; this module does the chaining and padding."""
 
 from __future__ import annotations
 

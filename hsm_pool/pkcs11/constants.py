@@ -179,7 +179,7 @@ class Mechanism(IntEnum):
 
 
 class MechanismFlag(IntFlag):
-    """CKF_* of CK_MECHANISM_INFO."""
+    """The flags (CKF_*) that describe a mechanism in CK_MECHANISM_INFO."""
 
     ENCRYPT = 0x100
     DECRYPT = 0x200
@@ -196,7 +196,7 @@ class MechanismFlag(IntFlag):
 
 
 class TokenFlag(IntFlag):
-    """CKF_* of CK_TOKEN_INFO."""
+    """The flags (CKF_*) that describe a token in CK_TOKEN_INFO."""
 
     RNG = 0x1
     LOGIN_REQUIRED = 0x4

@@ -49,10 +49,11 @@ def _begin_with_key(
 def _run_step(
     session: Session, name: str, do: Callable[[Active], bytes | Space], *, ends: bool
 ) -> tuple[bytes | Space]:
-    """Run one step of the session's active operation called ``name``, such as its signing operation.
+    """Run one step of a cryptographic operation that is in progress in a session.
 
-    If the step raises an error, the operation ends. If ``ends`` is true, the operation also ends when the
-    step succeeds, unless the step only reported the required buffer size.
+    ``name`` selects the operation, for example signing. If the step raises an error, the operation ends. If
+    ``ends`` is true, the operation also ends when the step succeeds, unless the step only reported the
+    required buffer size.
     """
     active = session.operations.get(name)
     if active is None:

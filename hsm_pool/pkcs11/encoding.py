@@ -248,12 +248,12 @@ class Reader:
         return space > 0
 
     def _nests_if_counted(self, space: int) -> bool:
-        """Return whether the request has a nested attribute list after a buffer size of ``space``.
+        """Return whether a nested attribute list comes next in the request.
 
-        This applies to attributes whose value is itself a template. If the size is nonzero, a nested list
-        always follows. If it is zero, that depends on the client: p11-kit 0.25.4 and 0.25.5 always send an
-        empty list, and later versions omit it for a NULL buffer. So this method checks whether the next value
-        is a zero item count.
+        This method is called after reading ``space``, the buffer size for an attribute whose value is itself
+        a template. If the size is nonzero, a nested list always follows. If it is zero, p11-kit 0.25.4 and
+        0.25.5 send an empty list, but later versions omit the list for a NULL buffer. To tell these cases
+        apart, this method checks whether the next value is an item count of zero.
         """
         return space > 0 or self._data.startswith(bytes(_LENGTH.size), self._at)
 

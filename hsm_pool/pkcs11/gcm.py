@@ -1,7 +1,7 @@
 """AES-GCM with an IV that the application chooses.
 
-The general Python client deliberately has no methods for these RPCs: like Azure's API, it lets the pool
-generate the IV.
+This module calls the RPCs directly, because the pool's Python client deliberately has no methods that accept
+an IV for GCM encryption. Like Azure's API, that client lets the pool generate the IV.
 """
 
 from __future__ import annotations

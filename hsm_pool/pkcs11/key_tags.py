@@ -1,6 +1,7 @@
 """Stores PKCS #11 attributes in a key's tags when the pool has no field for them.
 
-The private and the public key of a pair are one key in the pool, so each uses its own tag names.
+PKCS #11 treats the private and the public key of a pair as two objects, but the pool stores them as one key
+with one set of tags. The two objects therefore use different tag names.
 """
 
 from __future__ import annotations
@@ -78,7 +79,10 @@ class HalfTags:
 
 
 def _mechanism(word: str) -> int:
-    """Parse a hexadecimal mechanism number. Invalid text gives UNAVAILABLE, which matches no mechanism."""
+    """Parse a hexadecimal mechanism number.
+
+    If the text is invalid, return the placeholder UNAVAILABLE, which is not the number of any mechanism.
+    """
     try:
         number = int(word, 16)
     except ValueError:

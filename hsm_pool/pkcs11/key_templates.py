@@ -94,7 +94,7 @@ def tags_for(template: Template, name: str, before: dict[str, str] | None = None
 
 
 def operations_for(kind: int, *templates: Template) -> Sequence[str]:
-    """Return the key operations of a key type, minus those that any template disables.
+    """Return the operations to permit on a new key: those of its type that none of the templates disables.
 
     Raises:
         Refused: No operation remains, or a template asks for an extractable key.

@@ -72,7 +72,11 @@ def _secret_key(template: Template) -> Template:
 
 
 def copy_object(application: Application, session: int, handle: int, template: Template) -> tuple[int]:
-    """Handle C_CopyObject. A pool key can be copied only to turn a session key into a token object."""
+    """Handle C_CopyObject.
+
+    A key that is stored in the pool is never duplicated. For such a key, this call can only convert a session
+    key into a persistent token object.
+    """
     own = application.session(session)
     found = application.object(own, handle, _NO_HANDLE)
     check_copy(found, template)
@@ -224,7 +228,11 @@ def wrap_key(
     handle: int,
     space: int,
 ) -> tuple[bytes | Space]:
-    """Handle C_WrapKey. Only secret keys supplied by the application can be wrapped, and only with RSA."""
+    """Handle C_WrapKey.
+
+    Keys stored in the pool cannot be wrapped. The key to wrap must be a secret key that the application
+    supplied, and the wrapping key must be an RSA public key.
+    """
     own = application.session(session)
     require_mechanism(mechanism.number, MechanismFlag.WRAP)
     found = application.object(own, handle, ReturnValue.KEY_HANDLE_INVALID)
@@ -253,7 +261,11 @@ def unwrap_key(
     wrapped: bytes,
     template: Template,
 ) -> tuple[int]:
-    """Handle C_UnwrapKey. The unwrapped secret key becomes a pool key or an in-memory session object."""
+    """Handle C_UnwrapKey.
+
+    The unwrapped secret key is either imported into the pool, or kept in this server's memory as a session
+    object.
+    """
     own = application.session(session)
     require_mechanism(mechanism.number, MechanismFlag.UNWRAP)
     key = application.key(own, handle, mechanism.number, ReturnValue.UNWRAPPING_KEY_HANDLE_INVALID)

@@ -120,7 +120,10 @@ class TokenObject:
     """The name of the backing key version in the pool; "" if there is none."""
 
     def matches(self, template: Template) -> bool:
-        """Return whether the object matches a search template. Secret attributes never match."""
+        """Return whether the object matches a search template.
+
+        A template that contains one of the object's secret attributes never matches.
+        """
         return self.secret.isdisjoint(template) and all(
             self.attributes.get(kind) == value for kind, value in template.items()
         )

@@ -206,9 +206,10 @@ def _over_digest(
     mechanism: AskedMechanism,
     apply: Callable[[bytes, Pss | None, hashes.HashAlgorithm | None], bytes],
 ) -> Operation:
-    """Return a sign or verify operation that passes its input to ``apply`` when it finishes.
+    """Create a signing or verification operation, which collects its input and then calls ``apply``.
 
-    If the mechanism includes a hash algorithm, ``apply`` receives the digest of the input instead.
+    If the mechanism includes a hash algorithm, ``apply`` receives the digest of the input. Otherwise it
+    receives the input itself.
     """
     signing_info = SIGNATURES[mechanism.number]
     if (signing_info.scheme is Mechanism.ECDSA) != (key.get(Attribute.KEY_TYPE) == KeyType.EC):

@@ -1,4 +1,4 @@
-"""PKCS #11 PINs. Each PIN logs in as one pool client and is stored next to that client's key."""
+"""PKCS #11 PINs. A PIN identifies one pool client, and is stored in a file beside that client's key."""
 
 from __future__ import annotations
 
@@ -38,7 +38,10 @@ def path_of(directory: Path, client: str) -> Path:
 
 
 def development_pin(directory: Path) -> SecretBytes:
-    """Return the PIN of the default ``application`` client, creating it if an older pool has none."""
+    """Return the PIN of the default client, ``application``.
+
+    If the client has no PIN yet, as in a pool created by an older release, create one.
+    """
     return pin_of(directory, DEVELOPMENT_CLIENT) or create(directory, DEVELOPMENT_CLIENT)
 
 

@@ -1,4 +1,8 @@
-"""Template attributes that restrict an object: each is enforced or rejected, never ignored."""
+"""Handles PKCS #11 attributes that restrict how an object may be used.
+
+The token either enforces such a restriction or rejects the template that contains it. It never ignores a
+restriction.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
-"""Serves applications that load p11-kit's client module, over a Unix socket or as their child process.
+"""The server to which p11-kit's client module forwards an application's PKCS #11 calls.
+
+The server either listens on a Unix socket, or runs as a child process of the application.
 
 An application's threads send requests concurrently and accept responses in any order. The server thread that
-reads a request also handles it, so a single caller causes no thread switches.
+reads a request also handles it, which avoids thread switches when only one application thread is making
+calls.
 """
 
 from __future__ import annotations
@@ -86,7 +89,8 @@ class Stream:
 
         Args:
             count: The number of bytes to read.
-            begun: Whether the timeout applies to the first byte; False when waiting for a new request.
+            begun: True if a request is partly read, so the timeout applies at once. False to wait
+                indefinitely for the first byte of a new request.
         """
         parts = []
         while count and (not begun or self.has_more(SILENCE_SECONDS)):

@@ -23,7 +23,7 @@ _UNKNOWN: Final = "yes"
 
 
 class SessionKeys:
-    """Records this server's session keys and finds those that dead servers left behind.
+    """Records where this server has session keys, and finds the session keys that exited servers left.
 
     Args:
         directory: The directory of the lock files; created on first use.
@@ -37,7 +37,10 @@ class SessionKeys:
         self._lock = threading.Lock()
 
     def tag_for(self, client: str, vault: str) -> str:
-        """Record that a client creates session keys in a vault, and return the tag value for them."""
+        """Record that a client creates session keys in a vault, so that they can be deleted after a crash.
+
+        Return the tag value to put on those keys, which identifies this server.
+        """
         with self._lock:
             try:
                 if (client, vault) not in self._recorded:

@@ -46,7 +46,7 @@ class Signatures:
         self._lock = threading.Lock()
 
     def sign(self, key: str, algorithm: str, digest: bytes) -> bytes:
-        """Sign a digest, or raw bytes for RSNULL. The caller must have checked the length."""
+        """Sign a digest, or raw bytes if the algorithm is RSNULL. The caller must check their length."""
         request, queue_key = _Request(digest), (key, algorithm)
         with self._lock:
             queue = self._queues.setdefault(queue_key, _Queue())

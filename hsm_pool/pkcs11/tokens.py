@@ -48,7 +48,7 @@ class Token:
 
     @property
     def label(self) -> str:
-        """The token's label: the vault's name, or LABEL for the Managed HSM."""
+        """The token's label: the vault's name, or "managed-hsm" for the Managed HSM."""
         return self.vault or LABEL
 
 
@@ -125,7 +125,10 @@ class Tokens:
             raise Refused(ReturnValue.PIN_INCORRECT) from None
 
     def public_user(self, token: Token) -> User | None:
-        """Return the user that lists a token's public objects before login, if there is one."""
+        """Return the pool client that searches a token's public objects for applications not yet logged in.
+
+        Return None if no such client is configured.
+        """
         return self._user(self.public_client, token.vault) if self.public_client else None
 
     def _user(self, client: str, vault: str) -> User:

@@ -107,9 +107,9 @@ class User:
     def find_public(self, template: Template) -> list[TokenObject]:
         """Return the token objects that an application may see before login.
 
-        Each object class is requested from the pool, which authorizes and audits the request. If the pool
-        denies access to a class, its objects are omitted and the search still succeeds. An error would be
-        harmful, because programs search all tokens in turn and give up at the first error.
+        This method sends a request to the pool for each object class, and the pool authorizes and audits that
+        request. If the pool denies access to a class, its objects are omitted and the search still succeeds.
+        The search must not fail, because programs search all tokens in turn and give up at the first error.
         """
         found: list[TokenObject] = []
         for kind in _PUBLIC_CLASSES:
@@ -124,9 +124,9 @@ class User:
     def _keys(self, template: Template) -> Iterator[keys_pb2.Key]:
         """Yield the pool keys that may match a search template.
 
-        If the template's CKA_LABEL is the name of a key, normally only that key is read. However, other keys
-        can have the same label, stored in a tag. In that case the named key has a label tag too, and all keys
-        are listed. All keys are also listed if no key has that name.
+        A key's label is normally its name. So if the template's CKA_LABEL is the name of a key, only that key
+        is read. All keys are listed in two cases: if no key has that name, or if the key with that name has a
+        label tag. The tag signals that other keys may have the same label (see :meth:`_tags`).
         """
         label = key_templates.bytes_attribute(template, Attribute.LABEL).decode(errors="replace")
         if _NAME.fullmatch(label):
@@ -253,9 +253,9 @@ class User:
     def _tags(self, template: Template, name: str, before: dict[str, str] | None = None) -> dict[str, str]:
         """Return the tags that store a template's attributes on the key ``name``.
 
-        A search by label first reads the key whose name equals the label, and stops there unless that key has
-        a label tag. So if this key's label is the name of another key, this method adds a label tag to that
-        other key. Otherwise a search for the label would miss this key.
+        This method may also update another key. If the label is the name of another key, a search for that
+        label would read only that other key and miss this one. To prevent that, this method adds a label tag
+        to the other key, which makes the search list all keys.
         """
         tags = key_templates.tags_for(template, name, before)
         if before is None and SESSION_TAG in tags:
@@ -332,9 +332,10 @@ class User:
     def _hide_replaced_by(self, stored: TokenObject) -> None:
         """Keep a pool key's public key object hidden after the application's own copy of it is deleted.
 
-        ``stored`` is the copy that is about to be deleted. While it exists, it hides the public key object
-        that the token derives from the pool key. This method marks the derived object as destroyed, so that
-        it does not reappear in searches.
+        The token derives a public key object from each key pair in the pool. If the application has stored
+        its own copy of that public key, ``stored``, the copy hides the derived object. The copy is about to
+        be deleted, so this method marks the derived object as destroyed. Otherwise the derived object would
+        reappear in searches.
         """
         material, replacements = stored.get_bytes(Attribute.PUBLIC_KEY_INFO), Replacements([stored])
         with contextlib.suppress(PermissionDenied, ManagedByCertificate):

@@ -1,4 +1,4 @@
-"""Applies a validated seed: finds conflicts with the pool's contents, then writes the differences."""
+"""Applies a seed (declared initial data) to a pool: checks for conflicts, then writes what differs."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[in
 
 @contextmanager
 def _located(where: str) -> Iterator[None]:
-    """Prefix the pool's errors with ``where``, the location in the seed file of the entry being applied."""
+    """Prefix any error that the pool returns in this block with ``where``, a location in the seed file."""
     try:
         yield
     except MHSMError as error:
@@ -109,13 +109,14 @@ def _id_of(principal: Principal, connection: Connection) -> str:
         return principal.principal_id
     if connection.rest is None:
         raise InvalidSeed(
-            f"{principal.where}: the principal needs an id: the pool has no built-in token issuer"
+            f"{principal.where}: the principal needs an id, because a name alone works only if the pool has "
+            "a built-in token issuer"
         )
     return development_client.object_id(connection.pool_id, principal.name)
 
 
 def _check_vaults(seed: Seed, stored: Mapping[str, vaults_pb2.Vault], connection: Connection) -> None:
-    """Reject the vault settings and role assignments that the pool would reject or ignore."""
+    """Raise InvalidSeed if the pool would reject or ignore one of the seed's vault settings or roles."""
     uses_policies = {name: vault.uses_access_policies for name, vault in stored.items()}
     for vault in seed.vaults:
         uses_policies[vault.name] = vault.access_policies is not None or uses_policies.get(vault.name, False)
@@ -211,18 +212,25 @@ def _contents(pool: Pool, seed: Seed, existing: set[str]) -> _Contents:
 
 
 def _check_objects(seed: Seed, contents: _Contents) -> None:
-    """Reject a seed object whose name conflicts with an existing object of another kind.
+    """Reject an object in the seed if an existing object of another kind already uses its name.
 
-    A certificate reserves its name for a key and a secret too, so it conflicts with both.
+    A certificate has a backing key and secret with the same name, so its name conflicts with both keys and
+    secrets.
     """
     for item in seed.objects:
         vault, name = item.entry.vault, item.entry.name.lower()
         has_certificate = (vault, "certificates", name) in contents
         if objects.collection_of(item) != "certificates":
             if has_certificate:
-                raise InvalidSeed(f"{item.entry.where}: the name belongs to a certificate in the vault")
+                raise InvalidSeed(
+                    f"{item.entry.where}: cannot use this name: it already belongs to a certificate in the "
+                    "vault"
+                )
         elif not has_certificate and any((vault, other, name) in contents for other in ("keys", "secrets")):
-            raise InvalidSeed(f"{item.entry.where}: the name belongs to a key or secret in the vault")
+            raise InvalidSeed(
+                f"{item.entry.where}: cannot use this name for a certificate: it already belongs to a key "
+                "or secret in the vault"
+            )
 
 
 def _objects(

@@ -82,7 +82,7 @@ class Node:
         return isinstance(self._value.content, list)
 
     def error(self, problem: str, remedy: str = "") -> InvalidSeed:
-        """Return the error for a problem with this value."""
+        """Create an InvalidSeed error that gives this value's location and describes the ``problem``."""
         return InvalidSeed(f"{self.where}: {problem}", remedy)
 
     def name_error(self, problem: str, remedy: str = "") -> InvalidSeed:
@@ -260,7 +260,7 @@ def _json_root(text: str) -> _Value:
     parsed = secret_files.load_json(text)
 
     def token_lines() -> Iterator[int]:
-        """Yield the line of each key and value in order, because the json module reports no positions."""
+        """Yield the line number of each JSON key and value in order. The json module does not report them."""
         line, previous = 1, 0
         for token in _JSON_TOKEN.finditer(text):
             line, previous = line + text.count("\n", previous, token.start()), token.start()

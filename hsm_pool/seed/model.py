@@ -22,7 +22,7 @@ Action = Literal["created", "updated", "unchanged"]
 
 
 class InvalidSeed(UnreadableFile):
-    """A seed cannot be applied. The message names the line and never contains a secret value."""
+    """Raised if a seed file cannot be applied. The message gives the line number, never a secret value."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,10 +84,10 @@ Object = Secret | Key | Certificate
 
 @dataclass(frozen=True, slots=True)
 class Principal:
-    """A principal that a seed refers to.
+    """A principal that a seed file refers to.
 
-    The seed gives either the principal's ID (a GUID or client/NAME) or a name. In the second case, the ID is
-    derived from that name and the pool's ID.
+    The seed identifies the principal either by its ID (a GUID or client/NAME) or by a name. If it gives only
+    a name, the principal's ID is derived from that name and the pool's ID.
     """
 
     where: str
@@ -131,7 +131,7 @@ class Seed:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The outcome of applying a seed for one vault, object or role assignment."""
+    """Says whether one vault, object or role assignment in a seed was created, updated or unchanged."""
 
     kind: Literal["vault", "secret", "key", "certificate", "role assignment"]
     name: str

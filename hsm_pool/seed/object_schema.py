@@ -182,7 +182,9 @@ def certificate(node: Node, vault: str, name: str, files: Files) -> Certificate:
 
 def _check_name(node: Node, name: str) -> None:
     if not _NAME.fullmatch(name):
-        raise node.name_error(f"a name must have 1-{limits.KEY_ID_LENGTH_MAX} characters of 0-9 a-z A-Z -")
+        raise node.name_error(
+            f"a name must have 1-{limits.KEY_ID_LENGTH_MAX} ASCII letters, digits or hyphens"
+        )
 
 
 def _entry(node: Node, vault: str, name: str, fields: Mapping[str, Node], kind: ObjectKind) -> Entry:

@@ -139,8 +139,9 @@ def _same_material(pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key) -> 
 def _same_symmetric_key(pool: Pool, name: str, key: bytes, permitted: set[KeyOperation]) -> bool:
     """Return whether the pool's symmetric key ``name`` has the same bytes as ``key``.
 
-    The pool never reveals the bytes, so this runs one permitted operation and checks its result locally. If
-    no suitable operation is permitted, the keys are assumed to be equal.
+    The pool never reveals a key's bytes. This function therefore asks the pool to perform one operation with
+    its key, and checks the result locally with ``key``. If the pool's key permits no suitable operation, the
+    keys are assumed to be equal.
     """
     probe, bits = bytes(32), 8 * len(key)
     try:

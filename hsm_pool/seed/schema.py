@@ -64,7 +64,7 @@ def _seed(root: Node, files: Files) -> Seed:
         if vault.name in vaults:
             raise node.name_error("duplicate vault; names are case-insensitive")
         if len(vaults) == limits.VAULTS_MAX:
-            raise node.name_error(f"a pool holds at most {limits.VAULTS_MAX} vaults")
+            raise node.name_error(f"too many vaults: a pool holds at most {limits.VAULTS_MAX} vaults")
         vaults[vault.name] = vault
         objects += _vault_objects(node.entries(), vault.name, files)
     objects += (object_schema.key(node, "", name, files) for name, node in _entries(fields, "keys").items())
@@ -117,7 +117,7 @@ def _vault_objects(fields: Mapping[str, Node], vault: str, files: Files) -> Iter
 
 
 def _check_names(objects: list[Object]) -> None:
-    """Check that object names are unique, and that each vault and the Managed HSM is within its limit.
+    """Check that object names are unique, and that no vault or Managed HSM has too many objects.
 
     A certificate also reserves its name for its backing key and secret.
     """
@@ -137,7 +137,7 @@ def _check_names(objects: list[Object]) -> None:
         maximum = limits.VAULT_OBJECTS_MAX if entry.vault else limits.KEYS_MAX
         if counts[entry.vault] > maximum:
             holder = "a vault" if entry.vault else "the Managed HSM"
-            raise InvalidSeed(f"{entry.where}: {holder} holds at most {maximum} objects")
+            raise InvalidSeed(f"{entry.where}: too many objects: {holder} holds at most {maximum} objects")
 
 
 def _principals(node: Node) -> dict[str, Principal]:
@@ -146,7 +146,7 @@ def _principals(node: Node) -> dict[str, Principal]:
     found: dict[str, Principal] = {}
     for name, entry in named:
         if not development_client.PRINCIPAL_NAME.fullmatch(name) or GUID.fullmatch(name):
-            raise entry.name_error("a principal's name must have 1-64 characters of 0-9 a-z A-Z -")
+            raise entry.name_error("a principal's name must have 1-64 ASCII letters, digits or hyphens")
         if name in found:
             raise entry.name_error("duplicate principal")
         given = None if node.is_list else entry.fields(("id",)).get("id")
@@ -158,7 +158,7 @@ def _principals(node: Node) -> dict[str, Principal]:
 
 
 def _principal_id(text: str) -> str:
-    """Return the normalized form of a GUID or client/NAME, and "" for any other text."""
+    """Normalize a principal id, which is a GUID or client/NAME. Return "" if ``text`` is neither."""
     if GUID.fullmatch(text):
         return text.lower()
     return text if _CLIENT.fullmatch(text) else ""
@@ -195,7 +195,7 @@ def _condition(node: Node, role_definition_id: str, scope: str) -> str:
 
 
 def _role(node: Node, scope: str) -> tuple[str, str]:
-    """Return the id and name of the built-in role that ``node`` names, if it applies at ``scope``.
+    """Look up the built-in role named in ``node``, and return its id and name. It must be valid at ``scope``.
 
     The role may be given by its GUID, its full name, or its name without "Managed HSM" or "Key Vault".
     """

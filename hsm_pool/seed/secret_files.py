@@ -180,8 +180,9 @@ def _shell_value(source: str) -> str | None:
 
     Return None if the shell would do more than remove quotes, such as expand a variable.
 
-    Spaces around the equals sign and between unquoted words are tolerated. A shell would not treat such a
-    line as an assignment at all, so there is no shell value that could differ from the dotenv value.
+    The caller uses this to reject lines that a shell and a dotenv parser would read differently. Spaces
+    around the equals sign and between unquoted words are tolerated: a shell would not treat such a line as an
+    assignment at all, so it could not assign a different value.
     """
     name, _, raw = source.partition("=")
     exported = len(name.split()) > 1
@@ -323,7 +324,8 @@ def yaml_events(text: str) -> Iterator[tuple[int, yaml.Event]]:
 def _likely_cause(text: str, line: int) -> str:
     """Return a hint to append to a YAML syntax error, or "" if no likely cause is recognized.
 
-    This searches the invalid line and the previous line for mistakes that are hard to see, such as a tab.
+    This function searches the invalid line and the previous line for mistakes that are hard to see, such as a
+    tab.
     """
     nearby = "\n".join(text.split("\n")[max(0, line - 2) : line])
     return next((f": {cause}" for pattern, cause in _YAML_MISTAKES if pattern.search(nearby)), "")

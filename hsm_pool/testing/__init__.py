@@ -152,9 +152,10 @@ def mhsm_seed(clean_managed_hsm: ManagedHSM) -> Callable[[Any], Applied]:
 
 @pytest.fixture
 def mhsm_clock(_mhsm_pool: ManagedHSM) -> Clock:
-    """Advances the clock by which keys, secrets and certificates expire: ``mhsm_clock.advance("31d")``.
+    """Lets a test advance the clock that the pool uses for expiry: ``mhsm_clock.advance("31d")``.
 
-    The pool is reset after the test, which moves the clock back.
+    The clock applies to keys, secrets and certificates. The pool is reset after the test, which moves the
+    clock back.
     """
     from hsm_pool.testing.controls import Clock
 

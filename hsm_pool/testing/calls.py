@@ -111,7 +111,8 @@ class Calls:
 def _words(operation: str) -> frozenset[str]:
     """Split an operation name into lowercase words, so that different spellings can be compared.
 
-    SecretGet, GetSecret and get_secret give the same result. "key" is dropped, so KeySign matches Sign.
+    For example, SecretGet, GetSecret and get_secret give the same result. The word "key" is dropped, so that
+    KeySign and Sign also give the same result.
     """
     return frozenset(map(str.lower, _WORD.findall(operation))) - {"key"}
 

@@ -24,7 +24,9 @@ from hsm_pool.common import azure_hosts
 try:
     from testcontainers.core.container import DockerContainer
 except ModuleNotFoundError as error:
-    raise ImportError("MhsmContainer needs: pip install 'mhsm-pool-simulator[testcontainers]'") from error
+    raise ImportError(
+        "MhsmContainer needs the testcontainers package: pip install 'mhsm-pool-simulator[testcontainers]'"
+    ) from error
 
 if TYPE_CHECKING:
     from azure.identity import ClientSecretCredential

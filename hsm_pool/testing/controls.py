@@ -10,9 +10,9 @@ from hsm_pool.client.testing_calls import FaultFields
 
 
 class Clock:
-    """The clock by which keys, secrets, certificates and deleted vaults expire.
+    """The clock that the pool uses to decide when keys, secrets, certificates and deleted vaults expire.
 
-    Tokens and the test process continue to use real time.
+    Advancing it does not affect access tokens or the test process, which continue to use real time.
     """
 
     def __init__(self, administrator: Pool) -> None:
@@ -31,7 +31,7 @@ class Clock:
 
 
 class Faults:
-    """Makes requests fail, wait or lose their connection."""
+    """Injects faults into requests: error responses, delays or dropped connections."""
 
     def __init__(self, administrator: Pool) -> None:
         self._pool = administrator

@@ -30,9 +30,10 @@ def take(administrator: Pool, test: str) -> list[Finding]:
 
 
 def summary(findings: Iterable[Finding]) -> list[str]:
-    """Return the lines of pytest's report on the requests that Azure would have rejected (the findings).
+    """Return the lines of pytest's report on the requests that Azure would have rejected.
 
-    Each finding is shown with its test instead of its vault, because the tests' vault names are random.
+    The report identifies each request by the test that sent it. It omits vault names, because the fixtures
+    generate them at random.
     """
     ordered = sorted(findings, key=lambda finding: (finding["rule"], finding["test"]))
     return summary_lines(SimpleNamespace(vault=finding["test"], **finding) for finding in ordered)

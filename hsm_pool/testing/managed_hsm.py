@@ -1,4 +1,4 @@
-"""A pool for test suites, and fault injection for it."""
+"""Starts a Managed HSM pool for a test suite, and lets tests kill, pause or disconnect its partitions."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _HEALED_SECONDS: Final = 60.0
 
 
 class PoolNotStarted(Exception):
-    """The pool did not start. The message gives the cause and the next step."""
+    """The pool did not start. The message gives the cause and says how to fix it."""
 
 
 class _EtcdUnusable(PoolNotStarted):
@@ -97,7 +97,7 @@ class ManagedHSM:
 
     @property
     def credential(self) -> ClientSecretCredential:
-        """A credential with all roles; needs azure-identity."""
+        """An Azure credential that has all roles. It requires the azure-identity package."""
         from azure.identity import ClientSecretCredential
 
         rest = self._rest
@@ -165,7 +165,7 @@ class ManagedHSM:
 
 
 class Chaos:
-    """Injects faults into one of the three machines while the other two keep serving."""
+    """Kills, pauses or disconnects one of the pool's three partitions, while the other two keep serving."""
 
     def __init__(self, pool: ManagedHSM) -> None:
         from hsm_pool.tools.chaos.under_test import PoolUnderTest

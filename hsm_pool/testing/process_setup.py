@@ -19,7 +19,10 @@ _DEVELOPER_SETTINGS: Final = ("AZURE_TOKEN_CREDENTIALS", "MHSM_VAULT")
 
 
 def use_pool(pool: ManagedHSM, patch: pytest.MonkeyPatch) -> None:
-    """Make the test process use a pool: set its environment variables, and make its vault hosts resolve."""
+    """Configure the test process to use a pool.
+
+    This sets the pool's environment variables, and makes the host names of its vaults resolve to loopback.
+    """
     for name in list(os.environ):
         if OTHER_SIGN_IN.fullmatch(name) or name in _DEVELOPER_SETTINGS:
             patch.delenv(name)

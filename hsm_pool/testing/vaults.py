@@ -1,4 +1,4 @@
-"""A vault of a test suite's pool, with credentials for Azure's SDKs."""
+"""Gives tests the URL of a vault in the test pool, and credentials to use with Azure's SDKs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class _Host(Protocol):
-    """The part of ManagedHSM that KeyVault uses."""
+    """The members of the ManagedHSM class that the KeyVault class needs, as a typing protocol."""
 
     @property
     def connection(self) -> Connection: ...

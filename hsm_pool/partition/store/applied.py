@@ -23,7 +23,7 @@ from hsm_pool.partition.store.snapshot import Snapshot
 
 
 class Applied(Leases):
-    """The replica layer that verifies etcd revisions and applies them to the in-memory records."""
+    """The part of a replica that verifies each etcd revision and applies it to the in-memory records."""
 
     def __init__(self, keys: PoolKeys, index: int, incarnation: int) -> None:
         super().__init__(keys, index, incarnation)
@@ -36,7 +36,7 @@ class Applied(Leases):
         """Called with the pool-wide settings after a full load from etcd, before its data is served."""
 
     def add_keys(self, keys: PoolKeys) -> None:
-        """Add pool keys to the keyring, and publish a new snapshot with it.
+        """Add keys to this partition's keyring, and replace the current snapshot with one that has them.
 
         This does not change which key-encryption key is active. Only a committed transaction does that.
         """
@@ -100,11 +100,12 @@ class Applied(Leases):
         self.on_applied()
 
     def _check_first_start(self, values: Mapping[str, bytes], pool: PoolRecord) -> None:
-        """Reject a start without a local state file, unless the partition is new or an approved replacement.
+        """Check that a partition without a local state file is either new or an approved replacement.
 
-        A partition saves its position in the hash chain to that file before it first renews its lease. So if
-        etcd holds a lease renewal from this partition but the file has no position, the disk was lost or
-        replaced. Without the position, the partition cannot detect that etcd was rolled back (guarantee G6).
+        A partition saves its position in the hash chain to the state file before it first renews its lease.
+        So if etcd holds a lease renewal from this partition but no position is saved, the disk was lost or
+        replaced. Such a partition must not start, because without the position it cannot detect that etcd was
+        rolled back (guarantee G6).
         """
         value = values.get(f"{chain.FRESH_PREFIX}{self.index}")
         if value is None:
@@ -113,8 +114,8 @@ class Applied(Leases):
         admission = pool.admissions.get(self.index)
         if admission is None or not admission.ready or last.incarnation >= admission.incarnation:
             raise Tampered(
-                "the state file of this partition is missing and no replacement was approved: replace "
-                "the partition"
+                "the state file of this partition is missing, so its disk was probably lost: run "
+                "mhsm-fabric replace to let it rejoin the pool"
             )
 
     def apply(self, revision: Revision) -> None:
@@ -133,7 +134,8 @@ class Applied(Leases):
                 for key in values:
                     if not key.startswith(chain.FRESH_PREFIX):
                         raise Tampered(
-                            f"etcd entry {key.split('/')[0]} was changed without a hash chain entry"
+                            f"etcd entry {key.split('/')[0]} was changed, but the hash chain has no record "
+                            "of the change"
                         )
             for key, value in values.items():
                 if key.startswith(chain.FRESH_PREFIX) and value is not None:
@@ -150,7 +152,10 @@ class Applied(Leases):
     def _apply_transaction(self, values: Mapping[str, bytes | None]) -> None:
         head_value = values[chain.HEAD_KEY]
         if head_value is None:
-            raise Tampered("the head of the chain of transactions was deleted from the store")
+            raise Tampered(
+                "the head of the chain of transactions (the pointer to its newest entry) was deleted from "
+                "etcd"
+            )
         head = chain.read_head(self.keys, head_value)
         log_value = values.get(chain.log_key(head.sequence))
         if log_value is None or chain.value_digest(log_value) != head.digest:
@@ -210,12 +215,15 @@ class Applied(Leases):
         self._tracker.applied(head.sequence, tuple(changes), boot_time())
 
     def _name_of(self, opaque_id: bytes) -> RecordName:
-        """Return the name of the existing record that is stored under a hashed id."""
+        """Return the name of an existing record, given the hash of that name under which etcd stores it."""
         lazy = self.state.lazy
         return lazy.name_of(opaque_id) if lazy and opaque_id not in self._names else self._names[opaque_id]
 
     def _check_header(self, header: bytes | None, pool: Record | None) -> set[str]:
-        """Check that a transaction which changes the header digest in the pool record writes that header.
+        """Verify the new pool header, if a transaction changes it.
+
+        The header is the pool's unencrypted metadata in etcd, and the pool record holds its digest. If the
+        transaction changes that digest, it must also write a header that matches the new digest.
 
         Return a set with the header's etcd key if the digest changed, and otherwise an empty set.
         """
@@ -224,7 +232,7 @@ class Applied(Leases):
         if new == old:
             return set()  # the caller rejects a header that was written anyway
         if header is None or chain.value_digest(header) != new:
-            raise Tampered("the pool header does not match its digest in the chain")
+            raise Tampered("the pool header in etcd does not match its digest in the chain of transactions")
         return {chain.HEADER_KEY}
 
     def wait_applied(self, sequence: int, timeout_seconds: float) -> bool:
@@ -235,6 +243,6 @@ class Applied(Leases):
         return self.wait_until(lambda: self._stopped or self.head.sequence >= sequence, timeout_seconds)
 
     def transaction_at(self, sequence: int) -> bytes | None:
-        """Return the id of a recently applied transaction."""
+        """Return the id of the transaction with this sequence number; None unless it was applied recently."""
         with self._condition:
             return self._recent.get(sequence)

@@ -56,7 +56,10 @@ class Head:
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
-    """An etcd transaction with encrypted values. It commits only if no other has extended the hash chain."""
+    """An etcd transaction that writes encrypted records and appends one entry to the pool's hash chain.
+
+    It commits only if no other transaction has appended an entry since it was built.
+    """
 
     transaction_id: bytes
     sequence: int
@@ -128,7 +131,11 @@ def genesis_digest(pool_id: str) -> bytes:
 
 
 def log_key(sequence: int) -> str:
-    """Return the etcd key of the log entry with this sequence number. The log is a ring buffer."""
+    """Return the etcd key of the hash chain entry with this sequence number.
+
+    The entries are stored in a ring buffer of fixed size, so a new entry eventually reuses the key of an old
+    one.
+    """
     return f"{LOG_PREFIX}{sequence % limits.LOG_RING_ENTRIES:05d}"
 
 
@@ -236,7 +243,7 @@ def read_log_entry(keys: PoolKeys, value: bytes) -> record_pb2.LogEntry:
 
 
 def read_audit(keys: PoolKeys, entry: record_pb2.LogEntry) -> list[bytes]:
-    """Decrypt the audit records of a verified log entry.
+    """Decrypt the audit records in a hash chain entry. The caller must already have verified the entry.
 
     Raises:
         Tampered: The records are missing, cannot be decrypted, or belong to another sequence.

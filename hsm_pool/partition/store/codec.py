@@ -570,9 +570,10 @@ def encode_version(record: ObjectVersion) -> record_pb2.KeyVersionRecord:
 
 
 def stored_key_type(payload: Payload) -> tuple[KeyType, Curve, int]:
-    """Return the key type, curve and size that are stored for a version of any object kind.
+    """Return the values of the key type, curve and size fields with which an object version is stored.
 
-    They are also part of the associated data with which the version's material is encrypted.
+    Secrets and certificates have these fields too, because they are stored in the same format as keys. The
+    values are also used as associated data when the version's secret content is encrypted.
     """
     if isinstance(payload, SecretPayload):
         return KeyType.OCT, Curve.NONE, 0
@@ -618,7 +619,9 @@ def decode_version(message: record_pb2.KeyVersionRecord) -> ObjectVersion:
     try:
         payload = _decode_payload(object_id.kind, message)
     except KeyError as error:
-        raise ValueError(f"a version has the unknown enum value {error}") from None
+        raise ValueError(
+            f"a stored key, secret or certificate version has the unknown enum value {error}"
+        ) from None
     return ObjectVersion(
         object_id=object_id,
         version_id=message.version_id,

@@ -78,7 +78,7 @@ def _nothing(_: Reply) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class Mutation:
-    """A command to commit, with its caller and the data needed to make retries idempotent."""
+    """A write command waiting to be committed, with the data to authorize, audit and deduplicate it."""
 
     command: Command
     access: Access | None = None
@@ -114,13 +114,13 @@ class _Submission:
         self.done.set()
 
     def propose(self) -> bool:
-        """Mark the queued mutation as sent to etcd; return False if its caller has already given up."""
+        """Mark this queued write as sent to etcd. Return False instead if its caller has stopped waiting."""
         with self.lock:
             self.proposed = self.proposed or not self.abandoned
             return not self.abandoned
 
     def abandon(self) -> bool:
-        """Mark the queued mutation as given up by its caller; return whether it was ever sent to etcd."""
+        """Record that the caller has stopped waiting for this write. Return whether it was sent to etcd."""
         with self.lock:
             self.abandoned = True
             return self.proposed
@@ -155,7 +155,7 @@ class Committer:
         self._thread.join()
 
     def submit(self, mutation: Mutation, deadline: Deadline) -> bytes:
-        """Commit a mutation and wait until it is acknowledged.
+        """Commit a write, and wait until every partition that may be serving has applied it.
 
         Args:
             mutation: The mutation to commit.
@@ -196,13 +196,15 @@ class Committer:
                 raise NotFresh(
                     "the data for this response was not confirmed by the other partitions in time"
                 ) from None
-            raise CommitUnknown("the mutation was committed but not acknowledged in time") from None
+            raise CommitUnknown(
+                "the mutation was committed, but the other partitions did not confirm it in time"
+            ) from None
         if submission.error is not None:
             raise submission.error
         return submission.reply
 
     def _internal_operation(self, name: str) -> Operation:
-        """Return the audit operation for a mutation that the partition itself initiates."""
+        """Return the audit log details for a write that the partition makes itself, not for a client."""
         index = self._replica.index
         return Operation(name, f"spiffe://{self._replica.keys.pool_id}/partition/{index}", partition=index)
 
@@ -235,12 +237,14 @@ class Committer:
         self._arrived.wait_for(lambda: len(self._queue) >= count or self._stopping.is_set(), seconds)
 
     def _expect_callers(self, count: int, commit_seconds: float) -> None:
-        """Make the next batch wait briefly for new mutations from the ``count`` callers of this batch.
+        """Make the next batch wait briefly for new writes from the ``count`` callers of the current batch.
 
-        Callers often submit again as soon as they get a response. Without the wait, they would just miss the
-        next batch, so concurrent callers would form two groups that take turns and need twice as many
-        transactions. The wait is limited to ``commit_seconds``, the duration of the last commit, because a
-        longer wait would cost more time than the extra transaction.
+        Callers often submit another write as soon as they get a response. Without the wait, those writes
+        would arrive just after the next batch has started. The callers would then split into two groups that
+        commit in turn, which takes twice as many transactions.
+
+        The wait is limited to ``commit_seconds``, the duration of the last commit, because a longer wait
+        would cost more time than the extra transaction.
         """
         with self._arrived:
             self._expected = min(count + len(self._queue), limits.COMMANDS_PER_TRANSACTION_MAX)
@@ -265,7 +269,11 @@ class Committer:
                 return
 
     def _commit(self, batch: list[_Submission]) -> list[_Submission]:
-        """Commit one transaction from the batch; return the submissions that must be evaluated again."""
+        """Commit a batch of writes as one etcd transaction.
+
+        Return the writes that could not be completed in this transaction. They are evaluated again in the
+        next batch.
+        """
         replica, began = self._replica, time.monotonic()
         # Check the lease first. A lease that starts later does not show that this snapshot is current (G2).
         leased = replica.lease_remaining() > 0
@@ -330,10 +338,11 @@ class Committer:
             reply: bytes = b"",
             error: MHSMError | None = None,
         ) -> None:
-            """Respond to a mutation that was rejected, or that is a retry with a stored response.
+            """Send the response for a write that changes nothing, or postpone that write to the next batch.
 
-            If the mutation read a record that the current batch changes, its result may be out of date. In
-            that case, do not respond, and evaluate it again in the next batch.
+            A write changes nothing if it was rejected, or if it is a retry that has a stored response. If it
+            read a record that the current batch changes, that result may be out of date. The write is then
+            evaluated again in the next batch.
             """
             counted = isinstance(error, LimitExceeded) and overlay.changes
             if counted or reads & overlay.changes.keys():

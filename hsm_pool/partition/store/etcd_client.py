@@ -91,12 +91,12 @@ class Committed:
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """The comparison failed; nothing was changed."""
+    """The result of an etcd transaction whose compare condition was false. Nothing was changed."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeyValue:
-    """An etcd key without the pool's prefix, and its value. None means that the key was deleted."""
+    """An etcd key, without the pool's prefix, and its value. The value is None if the key was deleted."""
 
     key: str
     value: bytes | None
@@ -459,7 +459,7 @@ class EtcdClient:
             raise Ambiguous("the etcd membership change is not visible yet")
 
     def nearest_status(self) -> MemberStatus | None:
-        """Return the status of the first reachable member, None when none is."""
+        """Return the status of the first etcd member that responds, or None if no member responds."""
         endpoint = self._best()
         try:
             return _member_status(endpoint.maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS))
@@ -468,7 +468,7 @@ class EtcdClient:
             return None
 
     def watch_stalled(self) -> None:
-        """Mark the watched endpoint as stuck, so that later calls try other endpoints first."""
+        """Record that the watch has stopped delivering events, so that later calls prefer other endpoints."""
         self._failed(self._watched)
 
     def _best(self) -> _Endpoint:

@@ -169,7 +169,10 @@ class Follower:
         _log.info("loaded", sequence=self._replica.head.sequence, revision=revision)
 
     def _read_table(self, known: tuple[int, bytes] | None) -> tuple[int, dict[str, bytes]]:
-        """Read the pool's etcd keys at one revision, skipping log entries that were already applied."""
+        """Read the pool's data from etcd at one revision, and return that revision and the values by key.
+
+        Hash chain entries are read only if they are needed to verify the data or to update the audit log.
+        """
         revision, values = self._store.load(end=chain.LOG_PREFIX)
         values |= self._store.load(chain.LOG_END, revision=revision)[1]
         recorded = self._replica.mutation_log.sequence
@@ -211,8 +214,8 @@ class Follower:
     def _renew_once(self, counter: int) -> bool:
         """Write one lease renewal to etcd.
 
-        A partition that must stop serving uses the same message to give up its lease. Return True if the
-        lease was given up in this way.
+        If the partition must stop serving, the renewal message instead announces that it gives up its lease.
+        Return True if the lease was given up in this way.
         """
         replica = self._replica
         renewal = replica.new_renewal(counter)

@@ -44,7 +44,7 @@ def open_as_record(
 
 
 class _Entry:
-    """One lazily decrypted record, shared by all snapshots that contain it.
+    """One record that is decrypted on first access. All snapshots that contain the record share this object.
 
     On first access, ``value`` changes from the ciphertext to the decrypted record.
     """
@@ -89,7 +89,7 @@ class SealedRecords:
 
     @staticmethod
     def takes(record_type: int) -> bool:
-        """Return whether records of this type may be decrypted lazily."""
+        """Return whether records of this type are decrypted on first access, rather than when loaded."""
         return record_type in _KINDS
 
     def get(self, name: RecordName) -> Record | None:
@@ -122,7 +122,7 @@ class SealedRecords:
         return [name for name, opaque_id in self._opaque_ids.copy().items() if self._entries.get(opaque_id)]
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
-        """Return up to ``count`` of the responses that are stored for retried requests, oldest first."""
+        """Return up to ``count`` of the responses stored in case clients retry requests, oldest first."""
         found = map(self._decrypt, itertools.islice(self._requests.values(), count))
         return [record for record in found if isinstance(record, RequestRecord)]
 

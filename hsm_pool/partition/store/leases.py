@@ -45,9 +45,9 @@ def system_time_ms() -> int:
 
 
 class MutationLog(Protocol):
-    """The audit log, as seen by the replica.
+    """The audit log interface that a replica uses to record committed writes.
 
-    A partition writes the audit records of a transaction to it before reporting that transaction as applied
+    A partition writes a transaction's audit records to this log before it reports the transaction as applied
     (guarantee G7, audit).
     """
 
@@ -155,11 +155,13 @@ class Leases:
     def deferred_drain(self) -> Iterator[None]:
         """Keep serving until the ``with`` block ends, even if this partition is drained meanwhile.
 
-        This delay is safe for two reasons. First, reads stay linearizable (guarantee G2): as long as this
-        partition holds its lease, writes on other partitions wait until it has applied them, even if it is
-        recorded as drained. Second, the pool still rejects any drain that would leave fewer than two serving
-        partitions (guarantee G5), because that check stops counting this partition as soon as its drain is
-        committed.
+        Draining takes a partition out of service. Delaying the drain is safe for two reasons.
+
+        First, reads stay linearizable (guarantee G2). As long as this partition holds its lease, writes on
+        other partitions wait until it has applied them, even if it is recorded as drained.
+
+        Second, the pool still rejects any drain that would leave fewer than two serving partitions (guarantee
+        G5). That check stops counting this partition as soon as its drain is committed.
         """
         with self._condition:
             self._drain_deferred = True
@@ -221,8 +223,9 @@ class Leases:
     def standby_remaining(self) -> float:
         """Return for how many more seconds this partition counts as available without holding a lease.
 
-        An idle pool pauses its lease renewals, but its partitions still count as available. The result is
-        nonzero only during such a pause and shortly after it.
+        An idle pool pauses its lease renewals, so its leases expire. Its partitions still count as available,
+        because they renew their leases when a request arrives. The result is nonzero only during such a pause
+        and shortly after it.
         """
         return 0.0 if self.withdrawn else max(0.0, self._idleness.standby_until - boot_time())
 
@@ -262,15 +265,19 @@ class Leases:
             return renewal
 
     def renewal_committed(self, counter: int, head_value: bytes | None) -> None:
-        """Handle etcd's response to a lease renewal.
+        """Handle etcd's confirmation that this partition's lease renewal was committed.
 
-        ``head_value`` is the stored pointer to the newest entry of the hash chain, as read in the same etcd
-        transaction that wrote the renewal.
+        The lease is extended once both this confirmation and the watch event for the renewal have arrived.
+        ``head_value`` identifies the newest entry of the hash chain at the time that the renewal was
+        committed.
         """
         with self._condition:
             if counter in self._seen:
                 if self._seen[counter] != head_value:
-                    raise Tampered("the etcd watch delivered a lease renewal ahead of earlier transactions")
+                    raise Tampered(
+                        "the etcd watch delivered events out of order: a lease renewal arrived before "
+                        "transactions that were committed earlier"
+                    )
                 self._extend(counter)
             else:
                 self._seen[counter] = head_value or b""
@@ -278,7 +285,8 @@ class Leases:
     def _advance_pool_time(self, wall_time_ms: int) -> None:
         """Advance the pool's shared clock to the timestamp of a lease renewal.
 
-        A timestamp that is too far ahead of the majority of the partitions' clocks is not adopted.
+        The timestamp is ignored if it is too far ahead of the time that a majority of the partitions' clocks
+        have reached.
         """
         agreed_ms = self.agreed_time_ms()
         if agreed_ms is None or wall_time_ms <= agreed_ms + 1000 * limits.CLOCK_SKEW_SECONDS_MAX:
@@ -333,7 +341,10 @@ class Leases:
     def _own_renewal_returned(self, counter: int) -> None:
         if counter in self._seen:  # etcd's response arrived before the watch event
             if self._seen[counter] != self.head.value:
-                raise Tampered("the etcd watch delivered a lease renewal ahead of earlier transactions")
+                raise Tampered(
+                    "the etcd watch delivered events out of order: a lease renewal arrived before "
+                    "transactions that were committed earlier"
+                )
             self._extend(counter)
         elif counter in self._sent:
             self._seen[counter] = self.head.value
@@ -401,12 +412,15 @@ class Leases:
 
     @property
     def drained(self) -> bool:
-        """Whether this partition is drained, as of the applied state."""
+        """Whether this partition has stopped serving because it was drained (taken out of service)."""
         return self._drained
 
     @property
     def leaving(self) -> bool:
-        """Whether a drain of this partition has been applied, even if it has not given up its lease yet."""
+        """Whether the pool's records mark this partition as drained (taken out of service).
+
+        This can be true while the partition is still serving; see :meth:`deferred_drain`.
+        """
         return self._leaving
 
     @property
@@ -426,9 +440,10 @@ class Leases:
             self._condition.notify_all()
 
     def serving(self) -> frozenset[int]:
-        """Return the partitions that are known to hold a lease, including this one if it does.
+        """Return the partitions that are known to hold a lease, including this one if it holds one.
 
-        A partition may be drained only if two others are in this set.
+        The pool allows a partition to be taken out of service (drained) only if two other partitions are in
+        this set.
         """
         with self._condition:
             return self._tracker.serving(boot_time()) | self._itself()
@@ -492,7 +507,11 @@ class Leases:
             return membership.half_replaced(self.state.pool(), {**seen, self.index: self.incarnation})
 
     def boot_count_min(self, index: int) -> int:
-        """Return the lowest boot count to accept in another partition's attestation evidence."""
+        """Return the lowest boot count to accept in the attestation evidence of partition ``index``.
+
+        The boot count increases each time a partition starts, so evidence with a lower count comes from an
+        earlier process.
+        """
         return membership.boot_count_min(self.state.pool(), index, self.peer_incarnation(index))
 
     def record_level(self) -> int:
@@ -501,17 +520,19 @@ class Leases:
             return min((record_levels.CURRENT, *self._peer_levels.values()))
 
     def is_housekeeper(self) -> bool:
-        """Return whether this partition believes that it is the one that runs pool-wide background jobs.
+        """Return whether this partition considers itself responsible for the pool-wide background jobs.
 
-        Two partitions may believe this at the same time, which is harmless. Compaction and restores are
-        idempotent, and the conditions for a scheduled action are checked again when it is committed.
+        Two partitions may both consider themselves responsible at the same time. This is harmless: compaction
+        and restores are idempotent, and the conditions for a scheduled action are checked again when it is
+        committed.
         """
         return membership.housekeeper(self.state.pool().housekeeper, self.available()) == self.index
 
     def compaction_revision(self) -> int:
         """Return the etcd revision up to which history can be compacted.
 
-        This is the oldest revision that is still needed by this partition or by any that may hold a lease.
+        This is the oldest revision that is still needed, either by this partition or by any other partition
+        that may hold a lease.
         """
         with self._condition:
             live = self._tracker.lease_holders(boot_time())

@@ -155,9 +155,10 @@ def _read_head(keys: PoolKeys, values: Mapping[str, bytes]) -> Head:
 def _missed_epoch(keys: PoolKeys, head: bytes, header: bytes) -> bool:
     """Return whether the store uses a newer key-encryption key that this partition lacks.
 
-    This is assumed if the hash chain's head (the pointer to its newest entry) and the pool header both name
-    the same newer key. Neither claim can be authenticated without that key, so the partition first obtains
-    the key from another partition and verifies them afterwards.
+    Two values in etcd name the key's version: the pointer to the newest hash chain entry (``head``) and the
+    pool's unencrypted metadata (``header``). The result is True if both name the same newer version. These
+    values cannot be authenticated without that key. The partition therefore first obtains the key from
+    another partition, and then verifies them.
     """
     try:
         epoch = record_pb2.Head.FromString(head).epoch
@@ -196,7 +197,10 @@ def _verify_chain(
         entry = chain.read_log_entry(keys, value)
         if position is None:
             if entry.sequence != next_sequence:
-                raise Tampered(f"the log position for transaction {next_sequence} contains another entry")
+                raise Tampered(
+                    f"the hash chain is invalid: the log position for transaction {next_sequence} contains "
+                    "another entry, which has a different sequence number"
+                )
         else:
             chain.check_link(position, entry)
         position = Head(next_sequence, chain.value_digest(value), b"", entry.epoch)
@@ -204,7 +208,10 @@ def _verify_chain(
         while len(recent) > RECENT_TRANSACTIONS:
             recent.popitem(last=False)
     if position is not None and position.digest != head.digest:
-        raise Tampered("the head of the chain does not match the digest of its log entry")
+        raise Tampered(
+            "the head of the chain (the pointer to the newest transaction) does not match the digest of its "
+            "log entry"
+        )
     return recent
 
 
@@ -212,8 +219,8 @@ def _known_head(keys: PoolKeys, values: Mapping[str, bytes], sequence: int, dige
     value = values.get(chain.log_key(sequence), b"")
     if chain.value_digest(value) != digest:
         raise Tampered(
-            f"the store does not contain the head of the hash chain (transaction {sequence}) that this "
-            "partition last applied"
+            "the store does not contain the head of the hash chain as this partition last saw it "
+            f"(transaction {sequence}): that log entry is missing or different"
         )
     return Head(sequence, digest, b"", chain.read_log_entry(keys, value).epoch)
 

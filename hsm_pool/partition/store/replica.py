@@ -121,8 +121,8 @@ class Replica(Applied):
     ) -> int:
         """Return the transaction number that all serving partitions must apply before a response is sent.
 
-        Otherwise a later read on another partition could return older data than this response (guarantee G2,
-        linearizability).
+        If the response were sent earlier, a later read on another partition could return older data than this
+        response. That would violate linearizability (guarantee G2).
 
         Args:
             snapshot: The snapshot that was read. It may be older than the latest one.
@@ -168,7 +168,11 @@ class Replica(Applied):
         raise NotFresh(conflict_message)
 
     def unchanged(self, result: ReadResult[T]) -> bool:
-        """Return whether the records of a read are unchanged and this partition's lease is still valid."""
+        """Return whether an earlier read result is still valid.
+
+        It is valid if none of the records that were read has changed, and this partition still holds its
+        lease.
+        """
         if not self.lease_remaining():
             return False
         snapshot = self._snapshot
@@ -181,7 +185,9 @@ class Replica(Applied):
         return True
 
     def stable_snapshot(self, deadline: Deadline) -> Snapshot:
-        """Return a snapshot with every acknowledged write, once all serving partitions have applied it.
+        """Return a snapshot of the records that includes every write acknowledged to a client so far.
+
+        This method waits until all serving partitions have applied the writes in that snapshot.
 
         Raises:
             NotFresh: There is no lease, or the other partitions did not confirm the snapshot in time.
@@ -219,9 +225,9 @@ class Replica(Applied):
     def await_awake(self, deadline: Deadline) -> None:
         """Resume an idle pool's lease renewals, and wait until this partition and one other hold a lease.
 
-        Call this before a write. A write is acknowledged only after all lease holders have applied it and
-        saved their position in the hash chain to disk. With a second lease holder, another partition can
-        therefore detect if etcd later rolls the write back (guarantee G6).
+        Call this before a write, so that at least two partitions record the write. A write is acknowledged
+        only after all lease holders have applied it and saved their position in the hash chain to disk. If
+        etcd later rolls the write back, the second partition can then detect that too (guarantee G6).
 
         If the leases do not arrive before the deadline or within one lease duration, this method returns
         without an error.

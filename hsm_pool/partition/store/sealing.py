@@ -43,9 +43,10 @@ class MissingEpoch(Exception):
 
 
 class RolledBack(Tampered):
-    """The store's data is older than what this partition has already applied.
+    """The store's data is older than the data that this partition has already applied.
 
-    Either the store was rolled back, or one etcd read was stale. A single read cannot tell which.
+    Either the store was rolled back, or etcd returned stale data for this read. One read is not enough to
+    distinguish the two cases.
     """
 
 
@@ -225,7 +226,9 @@ class PoolKeys:
         return self._hkdf(secret, info)
 
     def vault_secret(self, epoch: int, vault: str) -> SecretBytes:
-        """Return the secret from which :meth:`derive` expands a vault's keys (HKDF-Extract, RFC 5869).
+        """Return the per-vault secret from which :meth:`derive` computes that vault's keys.
+
+        The secret is the output of the HKDF-Extract step (RFC 5869).
 
         Raises:
             Tampered: The epoch is unknown.
@@ -265,7 +268,7 @@ def _protect(data: bytes, capacity: int = KEY_BYTES) -> SecretMemory:
 
 
 def _binding(*parts: bytes | str | int) -> bytes:
-    """Return an unambiguous encoding of the parts."""
+    """Concatenate the parts, each with a length prefix, so that their boundaries are unambiguous."""
     encoded = bytearray()
     for part in parts:
         data = (
@@ -368,7 +371,8 @@ def open_record(
         )
     except (InvalidTag, ValueError):
         raise Tampered(
-            "a record cannot be decrypted with its id and its position in the hash chain"
+            "a record cannot be decrypted with its id and hash chain position as associated data: it is "
+            "corrupt or was tampered with"
         ) from None
     return envelope.record_type, envelope.sequence, _unpad(padded)
 
@@ -387,7 +391,11 @@ def seal_material(
     payload: Payload,
     material: SecretBytes,
 ) -> SealedMaterial:
-    """Encrypt the material of a key, secret or certificate, and bind it to its version."""
+    """Encrypt the secret content of a key, secret or certificate version.
+
+    The object's id and version id are used as associated data, so the result cannot be decrypted as another
+    version.
+    """
     epoch = keys.epoch
     binding = _material_binding(keys.pool_id, epoch, object_id, version_id, payload)
     nonce = os.urandom(_NONCE_BYTES)
@@ -421,7 +429,7 @@ def open_material(
             return SecretBytes(_unpad(AESGCMSIV(key).decrypt(sealed.nonce, sealed.ciphertext, binding)))
         except (InvalidTag, ValueError):
             continue
-    raise Tampered("key material cannot be decrypted: it was changed, or sealed for another key version")
+    raise Tampered("key material cannot be decrypted: it was changed, or it belongs to another key version")
 
 
 def open_version(keys: PoolKeys, version: ObjectVersion) -> SecretBytes:

@@ -1,4 +1,4 @@
-"""The immutable view of a replica that a request works on."""
+"""An immutable snapshot of a partition's in-memory records, from which a request reads."""
 
 from __future__ import annotations
 

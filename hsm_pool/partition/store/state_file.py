@@ -112,13 +112,17 @@ class StateDirectory:
                 best = (state.sequence, state.head_digest)
                 self._turn = 1 - turn
         if written and best is None:
-            raise Tampered("the partition's state file does not have a valid MAC of this pool")
+            raise Tampered(
+                "the partition's state file does not have a valid MAC: it is corrupt or belongs to another "
+                "pool"
+            )
         return best
 
     def has_head(self) -> bool:
         """Return whether this partition has ever saved a position in the pool's hash chain.
 
-        If it has, an empty store means that the pool's data was deleted (guarantee G6, tamper detection).
+        A saved position proves that the pool once had data. If etcd is empty nevertheless, that data was
+        deleted (guarantee G6, tamper detection).
         """
         return bool(os.pread(self._slots, 2 * _SLOT_BYTES, 0).strip(b"\x00"))
 
@@ -130,7 +134,11 @@ class StateDirectory:
         write_atomically(self._directory / "platform-seal", nonce + sealed)
 
     def read_seal(self, sealing_key: SecretBytes, pool_id: str) -> PoolKeys | None:
-        """Decrypt the pool keys saved on disk; return None if missing or sealed by another platform."""
+        """Decrypt and return the pool keys that :meth:`write_seal` saved on disk.
+
+        Return None if the file is missing or cannot be decrypted with ``sealing_key``, for example because
+        another machine wrote it.
+        """
         path = self._directory / "platform-seal"
         if not path.exists():
             return None

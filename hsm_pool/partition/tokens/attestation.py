@@ -69,11 +69,12 @@ class AttestationVerifier:
         self._development = own if token_issuer and own in self._keys else None
 
     def resolve_authority(self, name: str) -> str:
-        """Return the attestation authority that an authority name in a release policy refers to.
+        """Map an attestation authority named in a key's release policy to the authority to use in this pool.
 
-        The policy of a key that was restored from another pool may name that pool's built-in development
-        authority. Such a name maps to this pool's development authority, unless it is the name of an
-        authority in this pool's configuration. All other names are returned unchanged.
+        Each pool has its own built-in development authority. If a key was restored from another pool, its
+        policy may still name the development authority of that pool. Such a name is mapped to this pool's
+        development authority, unless this pool's configuration lists an authority with that name. All other
+        names are returned unchanged.
         """
         if name.removesuffix("/") in self._configured or not development_authority.is_development_authority(
             name

@@ -15,7 +15,10 @@ from typing import Final
 
 
 class Service(StrEnum):
-    """An Azure service; the value is the resource URL in its WWW-Authenticate challenge."""
+    """An Azure service: Key Vault or Managed HSM.
+
+    Each member's value is the resource URL that the service sends in its WWW-Authenticate challenge.
+    """
 
     MANAGED_HSM = "https://managedhsm.azure.net"
     VAULT = "https://vault.azure.net"

@@ -19,7 +19,7 @@ EXPLANATION: Final = (
 
 
 def is_indicated(claims: Mapping[str, Any]) -> bool:
-    """Return whether a token's claims say that its groups were left out."""
+    """Return whether a token's claims say that Entra ID omitted the caller's groups (group overage)."""
     names = claims.get("_claim_names")
     return (isinstance(names, dict) and "groups" in names) or claims.get("hasgroups") in (True, "true")
 

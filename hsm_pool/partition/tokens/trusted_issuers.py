@@ -49,7 +49,7 @@ class TwoIssuers:
 
 
 def token_verifier(settings: PartitionSettings, tokens: TokenSettings) -> TokenVerifier | TwoIssuers:
-    """Return the verifier for one of a partition's listeners."""
+    """Create the bearer token verifier for one of a partition's listeners."""
     configured = TokenVerifier(tokens, IssuerKeys(tokens.keys, tokens.keys_ca_file))
     cloud = cloud_identity.load(settings)
     return TwoIssuers(configured, cloud) if cloud else configured

@@ -59,7 +59,10 @@ class Call:
         return self.identity
 
     def access(self, scope: str = WHOLE_POOL) -> Access:
-        """Return the RBAC permission that this call needs at ``scope``. The operation must then check it."""
+        """Return the RBAC permission that this call needs at ``scope``.
+
+        This method does not check that the caller has the permission. The operation that uses it must do so.
+        """
         (action,) = self.rule.actions
         return self._access(action, scope)
 
@@ -72,7 +75,7 @@ class Call:
         return Access(self.caller.principals, action, scope, self.record.address, listing)
 
     def requester(self) -> Requester:
-        """Return the RBAC permission that this call needs on the whole pool, and the call's audit record."""
+        """Bundle the RBAC permission that this call needs at pool scope with the call's audit record."""
         return Requester(self.access(), self.record)
 
     def access_to_key(self, key: KeyReference, operation: KeyOperation | None = None) -> Access:

@@ -26,13 +26,17 @@ audit record, if there is one.
 
 
 class ErrorTranslator:
-    """Converts exceptions to MHSMErrors. If one indicates tampering, the partition also stops serving."""
+    """Converts exceptions to MHSMErrors, and stops the partition from serving if one indicates tampering."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
 
     def __call__(self, error: Exception, method: str, record: Operation | None) -> MHSMError:
-        """Return the error to send to the caller. If it shows tampering, also quarantine the partition."""
+        """Convert an exception to the error to send to the caller.
+
+        If the exception shows that stored data was tampered with, also quarantine the partition, so that it
+        stops serving.
+        """
         if isinstance(error, Tampered):
             self._partition.quarantine(str(error))
         if isinstance(error, Tampered | Stopped):
@@ -41,7 +45,7 @@ class ErrorTranslator:
 
 
 def to_typed_error(error: Exception, method: str, record: Operation | None) -> MHSMError:
-    """Return a typed error for any exception. Unexpected ones are logged and become InternalError."""
+    """Convert any exception to an MHSMError. An unexpected exception is logged and becomes InternalError."""
     if isinstance(error, MHSMError):
         return group_overage.explain(error) if record and record.groups_omitted else error
     correlation_id = record.correlation_id if record else uuid.uuid4().hex

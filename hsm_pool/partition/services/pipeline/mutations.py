@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Request(Generic[A]):
-    """The data that identifies retries of a write request, and the functions that build its response.
+    """Describes a write request: how to recognize a retry of it, and how to build its response.
 
     The response is stored under the request id, so that a retry gets the same response. It is stored in the
     format of the API that received the request.
@@ -55,14 +55,14 @@ class Request(Generic[A]):
     """Updates the audit record with the object that a stored response refers to."""
 
     def replay(self, record: Operation, stored: bytes) -> A:
-        """Decode the stored response of a retried request, and audit the object that it refers to."""
+        """Decode the stored response of a retried request, and note its object in the audit record."""
         response = self.decode(stored)
         self.note(response, record)
         return response
 
 
 def without_response(on_reply: Callable[[Reply], None] = lambda _: None) -> Request[None]:
-    """Return a write request that is not deduplicated and stores no response.
+    """Create a Request for a write whose retries are not detected and whose response is not stored.
 
     ``on_reply`` is called with the result of the write.
     """
@@ -70,7 +70,10 @@ def without_response(on_reply: Callable[[Reply], None] = lambda _: None) -> Requ
 
 
 def stored_response(serving: Serving, call: Call, access: Access, request: Request[A]) -> A | None:
-    """Return the stored response if this request is a retry, so that expensive work can be skipped."""
+    """Return the stored response if this request is a retry of a committed write, and otherwise None.
+
+    Calling this first lets an operation skip expensive work for a retry.
+    """
     if request.key() is None:
         return None
     stored = serving.replica.read(_Write(serving, call, access, request).precheck, call.deadline).value
@@ -92,15 +95,15 @@ def require_vault_support(serving: Serving, what: str) -> None:
 def stores_client_details(serving: Serving) -> bool:
     """Return whether all partitions are new enough to store request fields that are purely informational.
 
-    These fields, such as the original order of access policies, have no effect and are only returned to
-    clients. Older versions accept such fields but do not store them. During a rolling upgrade, newer
-    partitions do the same.
+    Such fields, for example the original order of access policies, have no effect and are only returned to
+    clients. Partitions that run an older release accept these fields but do not store them. Until every
+    partition is upgraded, the newer partitions do not store them either.
     """
     return serving.replica.record_level() >= record_levels.CLIENT_DETAILS
 
 
 def commit(serving: Serving, call: Call, access: Access, command: Command, request: Request[A]) -> A:
-    """Commit a command that was built without reading stored records, and return the API response."""
+    """Commit a write command that does not depend on an earlier read, and return the API response."""
     write = _Write(serving, call, access, request)
     return write.response(serving.committer.submit(write.mutation(command), call.deadline))
 
@@ -115,9 +118,9 @@ def transact(
 ) -> A:
     """Read stored records, build a command from them and commit it. Return the API response.
 
-    If the records change before the commit, all steps are repeated. Each time, before ``read`` is called, the
-    caller is authorized and the request is checked for being a retry that already has a stored response. See
-    :func:`hsm_pool.partition.store.transactions.transact` for the callbacks and errors.
+    If the records change before the commit, all steps are repeated. Each attempt first authorizes the caller.
+    It then checks whether the request is a retry that already has a stored response, and only then calls
+    ``read``. See :func:`hsm_pool.partition.store.transactions.transact` for the callbacks and errors.
     """
     write = _Write(serving, call, access, request)
     stored = transactions.transact(
@@ -133,7 +136,7 @@ def transact(
 
 @dataclass(slots=True)
 class _Write(Generic[A]):
-    """Adds a request's authorization, audit record and response encoding to a command."""
+    """Authorizes one write request, and prepares its command, audit record and response for the commit."""
 
     serving: Serving
     call: Call
@@ -162,8 +165,8 @@ class _Write(Generic[A]):
     def response(self, stored: bytes) -> A:
         """Return the API response for a committed write.
 
-        If a retry of the same request was committed first through another partition, return that retry's
-        response.
+        The client may have sent the same request to another partition too. If that copy was committed first,
+        return the response that was stored for that copy.
         """
         if self._rendered and self._rendered[0] == stored:
             return self._rendered[1]

@@ -1,4 +1,4 @@
-"""Case-insensitive key lookups that also add the key's stored name to the call's audit record."""
+"""Looks up keys by name, ignoring case, and adds the name as it is stored to the call's audit record."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ def active_version(call: Call, view: View, key: KeyReference) -> ObjectVersion:
 
 
 def version_reply(view: View, version: ObjectVersion) -> VersionReply:
-    """Wrap an object version in a reply that adds its soft-delete settings.
+    """Build a reply that contains an object version and the soft-delete settings that apply to it.
 
-    The reply also says whether the object belongs to a certificate.
+    The reply also says whether the object is the backing key or secret of a certificate.
     """
     object_id = version.object_id
     return VersionReply(

@@ -28,7 +28,7 @@ class Kind(StrEnum):
 
 
 class Load(StrEnum):
-    """The kind of work that a call mainly does. Each kind has its own admission queue and metrics."""
+    """The main kind of work that a call does. Calls of each kind have their own request queue and metrics."""
 
     CONTROL = "control"
     """Health, status, evidence and ceremonies."""
@@ -98,9 +98,9 @@ def _ceremony(method: str, action: DataAction, audit_name: str = "", *, by_reque
 
 
 def _test_control(method: str, *, changes: bool, seconds_max: float = limits.MUTATION_SECONDS_MAX) -> Rule:
-    """Return the operations table entry for a test control, such as advancing the clock.
+    """Return the operations table entry for a test-only method, such as the one that advances the clock.
 
-    Among the built-in roles, only Administrator has the data action that it requires.
+    The method requires a data action that only one built-in role has: Administrator.
     """
     action = DataAction.SETTINGS_WRITE if changes else DataAction.SETTINGS_READ
     return Rule(
@@ -422,12 +422,12 @@ def in_vault(method: str, action: Action) -> Action:
 
 
 def audit_name(method: str) -> str:
-    """Return a method's audit operationName. An unknown method is audited under its own name."""
+    """Return the operationName that the audit log uses for a method; ``method`` itself if it is unknown."""
     rule = OPERATIONS.get(method)
     return rule.audit_name if rule else method.rpartition("/")[2]
 
 
 def is_polled(method: str) -> bool:
-    """Return whether a method is called so often that it is audited only if access is denied."""
+    """Return whether clients poll this method. Polled methods are audited only when access is denied."""
     rule = OPERATIONS.get(method)
     return rule is not None and rule.polled

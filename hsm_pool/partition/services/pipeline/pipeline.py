@@ -65,7 +65,7 @@ class IncomingRequest:
 class UnreadBody(Protocol):
     """A request body that has not been received yet.
 
-    The pipeline reads it only after checking that the admission queue has room for the call.
+    The pipeline reads the body only after checking that the queue of waiting calls has room for this call.
     """
 
     def check_capacity(self) -> None:
@@ -82,14 +82,14 @@ class UnreadBody(Protocol):
 
 
 class MessageExecutor(Protocol):
-    """Runs the messages of an open stream."""
+    """A function that runs one message of an open gRPC stream through the request pipeline."""
 
     def __call__(self, deadline: Deadline, handler: Callable[[Call], R]) -> R:
         """Run and audit one stream message, like :meth:`RequestPipeline.execute` for a unary request."""
 
 
 class RequestFailed(Exception):
-    """A request has failed and been audited. The API only has to send ``error``."""
+    """Raised when a request has failed. Auditing is done, so the API only has to send ``error``."""
 
     def __init__(self, error: MHSMError, record: Operation | None) -> None:
         super().__init__(error.reason)
@@ -198,7 +198,8 @@ class RequestPipeline:
     def to_failure(self, error: Exception, method: str) -> RequestFailed:
         """Convert an exception that an API caught to the RequestFailed that the API must send to the caller.
 
-        An error from outside the pipeline, such as a failed authentication, is translated but not audited.
+        If the exception was raised outside the pipeline, for example by a failed authentication, no audit
+        record is written for it.
         """
         return error if isinstance(error, RequestFailed) else self._fail(error, method, None)
 
@@ -316,10 +317,12 @@ def _queue_deadline(deadline: Deadline) -> Deadline:
 
 
 def _operation_deadline(rule: Rule, deadline: Deadline, admitted: Deadline) -> Deadline:
-    """Return the deadline for running an operation after it has left the admission queue.
+    """Return the deadline for running an operation after the call has finished waiting in the queue.
 
-    This is the caller's ``deadline`` or the end of the method's time limit, whichever is earlier. The time
-    limit starts now. The call's permission to run under the concurrency limit is copied from ``admitted``,
-    the deadline that the queue returned.
+    The result is the caller's ``deadline`` or the end of the method's time limit, whichever is earlier. The
+    time limit starts now.
+
+    ``admitted`` is the deadline object that the queue returned. It also holds the call's permit to run under
+    the concurrency limit, and that permit is copied to the result.
     """
     return Deadline(min(deadline.at, boot_time() + rule.seconds_max), admitted.slot, deadline.inline)

@@ -21,10 +21,12 @@ from hsm_pool.partition.services.pipeline.testing_guard import require_testing_p
 class RoleCheck:
     """Checks a caller's roles before the request is parsed.
 
-    A call that applies to the whole pool is fully authorized here. For other calls the exact scope, such as a
-    key or a vault, is not known until the request is parsed. Such a call passes if the caller has the data
-    action at any scope, and the operation later checks the exact scope. If a call that names a scope runs
-    directly on the HTTP event loop, this check is normally skipped and only the operation checks the roles.
+    A call that applies to the whole pool is fully authorized by this check. For other calls, the exact scope,
+    such as a key or a vault, is not known until the request is parsed. Such a call passes if the caller has
+    the required data action at any scope, and the operation later checks the exact scope.
+
+    There is one exception. If a call on a specific scope runs directly on the HTTP event loop, this check is
+    normally skipped, and only the operation checks the roles.
     """
 
     def __init__(self, partition: Partition) -> None:
@@ -71,9 +73,13 @@ class RoleCheck:
     def _check_without_state(self, caller: Caller, method: str) -> None:
         """Authorize a call while the partition lacks the pool's keys, and so cannot read role assignments.
 
-        Only ceremony methods are allowed, and only for the initial administrators in the pool's settings.
+        In this state, only the security domain methods, such as those that activate or unlock the pool, are
+        allowed. The caller must be one of the initial administrators listed in the pool's settings.
         """
         if not method.startswith(CEREMONY_SERVICE):
             raise self._partition.refusal()
         if not set(caller.principals) & set(self._partition.settings.initial_administrators):
-            raise PermissionDenied("only an initial administrator may run a ceremony on a pool without keys")
+            raise PermissionDenied(
+                "only an initial administrator may run a security domain ceremony while the pool's keys "
+                "are not loaded"
+            )

@@ -1,4 +1,4 @@
-"""The check that restricts the test controls to pools created with ``--testing``."""
+"""Restricts test-only operations, such as reset, to pools that were created with ``--testing``."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from hsm_pool.partition.store import record_levels
 
 
 def require_testing_pool(partition: Partition) -> None:
-    """Check that the pool was created with ``--testing``, which enables test controls such as reset.
+    """Check that the pool was created with ``--testing``, which enables test-only operations such as reset.
 
-    Editing the settings file is not enough to enable them. When the pool is activated, the setting is copied
-    into the pool's record in etcd, and both copies must be true. That record is encrypted and protected
-    against tampering, and no command changes this field.
+    Editing the settings file is not enough to enable these operations. When the pool is activated, the
+    ``testing`` setting is copied into the pool's record in etcd, and it must be true in both places. The etcd
+    record is encrypted and protected against tampering, and no command changes this field.
 
     Raises:
         NotTestingPool: The pool was not created with ``--testing``.

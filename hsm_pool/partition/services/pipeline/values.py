@@ -121,9 +121,10 @@ def duration(value: str) -> str:
 
 
 def page_size(value: int) -> int:
-    """Return the page size to use.
+    """Return the page size to use for a list request.
 
-    A request for 0 or for more than the maximum gets the maximum (AIP-158).
+    If the requested size is 0 or exceeds the maximum, return the maximum, as Google's API guideline AIP-158
+    specifies.
     """
     return min(value or limits.PAGE_SIZE_MAX, limits.PAGE_SIZE_MAX)
 

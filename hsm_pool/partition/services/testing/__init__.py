@@ -1,1 +1,1 @@
-"""The test controls, which only a pool created with ``--testing`` offers."""
+"""Test-only operations: reset, clock and fault injection. They need a pool created with ``--testing``."""

@@ -1,4 +1,4 @@
-"""Reads and advances the test clock, which sets the timestamps and expiry of objects in a testing pool."""
+"""Reads and advances the test clock, which a testing pool uses for object timestamps and expiry checks."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class ObjectClock:
         self._partition = partition
 
     def read(self, call: Call) -> ClockReading:
-        """Return the clock's time and offset."""
+        """Return the current time on the test clock, and how far that clock is ahead of real time."""
         serving = self._partition.serving()
         pool = serving.replica.read(roles.permitted(call.access(), pool_record), call.deadline)
         offset_ms = pool.value.clock_offset_ms

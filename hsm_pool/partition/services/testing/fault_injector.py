@@ -72,9 +72,10 @@ class FaultInjector:
 
 
 def _draw(serving: Serving, call: Call, command: DrawFault) -> Fault | None:
-    """Count a request against the configured faults that match it, in a committed transaction.
+    """Decide whether to inject a fault into a request that matches one or more configured faults.
 
-    Return the fault to inject into this request, or None if the request should run normally.
+    The decision is committed in a transaction, which also updates the faults' request counters. Return the
+    fault to inject, or None if the request should run normally.
     """
     replies: list[Reply] = []
 
@@ -96,7 +97,7 @@ def _split(resource: str) -> tuple[str, str, str]:
 
 
 def _object_id(vault: str, collection: str, name: str) -> ObjectId | None:
-    """Return the object to name in the audit record of a failed request, if its name is valid."""
+    """Return the id of the requested object for the audit record, or None if the path is not valid."""
     for kind in ObjectKind:
         if kind == collection:
             with suppress(InvalidField):

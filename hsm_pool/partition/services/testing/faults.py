@@ -46,7 +46,11 @@ class Faults:
         return mutations.commit(self._partition.serving(), call, call.access(), AddFault(fault), request)
 
     def all(self, call: Call) -> tuple[Fault, ...]:
-        """Return the faults, oldest first, including those that were already injected ``count`` times."""
+        """Return all configured faults, oldest first.
+
+        The result includes faults that are no longer active because they have reached their injection limit,
+        ``count``.
+        """
         replica = self._partition.serving().replica
         return replica.read(roles.permitted(call.access(), faults.stored), call.deadline).value.faults
 

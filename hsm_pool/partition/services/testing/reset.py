@@ -1,4 +1,4 @@
-"""Resets a testing pool to its baseline, which is a saved copy of the data that was seeded into it."""
+"""Resets a testing pool to its baseline: a saved copy of the initial data loaded from a seed file."""
 
 from __future__ import annotations
 
@@ -43,7 +43,10 @@ _PARTIAL: Final = {"partial": "true"}
 
 @dataclass(frozen=True, slots=True)
 class SeededNames:
-    """The names of the vaults, objects and role assignments that a seed file created, not yet validated."""
+    """The names of the vaults, objects and role assignments to save as the state that a reset restores.
+
+    The names come from the client's request and have not been validated yet.
+    """
 
     vaults: Sequence[str]
     objects: Sequence[str]
@@ -143,7 +146,9 @@ def _object_id(name: str) -> ObjectId:
             return ObjectId("", ObjectKind.KEY, values.key_id(key, "objects"))
         case ["vaults", vault, "keys" | "secrets" | "certificates" as kind, key]:
             return ObjectId.parse(f"{checked_name(vault)}/{kind}/{values.key_id(key, 'objects')}")
-    raise InvalidField("an object must be keys/NAME or vaults/VAULT/KIND/NAME", field="objects")
+    raise InvalidField(
+        "an object name must have the form keys/NAME or vaults/VAULT/KIND/NAME", field="objects"
+    )
 
 
 def _batches(items: Iterable[T], changes_for: Callable[[T], Changes]) -> Iterator[tuple[T, ...]]:
@@ -173,8 +178,8 @@ def _commit_step(serving: Serving, call: Call, command: Command, request: mutati
     The audit log attributes the transaction to the request's caller.
 
     Raises:
-        KeyChanged: A retry of the same request has already finished. The client may have written new data
-            since then, so this execution of the request must make no more changes. It should skip to its
+        KeyChanged: The client retried this request, and the retry has already finished. The client may have
+            written new data since then, so the calling code must make no more changes. It should skip to its
             final commit, which only returns the response that the retry stored.
     """
     key = request.key()

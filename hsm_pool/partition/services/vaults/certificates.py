@@ -1,4 +1,7 @@
-"""Creates, imports, merges and updates vault certificates. The keys service deletes and purges them."""
+"""Creates, imports, merges and updates vault certificates.
+
+Certificates are deleted and purged in the same way as keys, so the keys service implements those operations.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,7 @@ class CertificateVersion:
 
     @property
     def leaf(self) -> bytes:
-        """The DER certificate that matches this version's public key."""
+        """The leaf certificate in DER: the one in the chain that contains this version's public key."""
         return certificate_reading.leaf(self.chain, self.version.certificate.public_key_der) or self.chain[0]
 
     @property
@@ -86,13 +89,13 @@ class CertificateVersion:
 
 @dataclass(frozen=True, slots=True)
 class FoundCertificate(CertificateVersion):
-    """A certificate version, with the certificate's policy and latest certificate operation."""
+    """A certificate version, with the certificate's policy and its most recent creation operation."""
 
     key: ObjectRecord
 
     @property
     def shared(self) -> CertificateRecord:
-        """The policy and latest operation, which all versions share."""
+        """The data that all versions of the certificate share: its policy and most recent operation."""
         assert self.key.certificate is not None
         return self.key.certificate
 
@@ -146,15 +149,16 @@ class Certificates:
         return self.open_reply(serving.replica.read(decision, call.deadline).value)
 
     def open_reply(self, reply: Reply) -> FoundCertificate:
-        """Decrypt the certificate chain in ``reply``, and return it with the certificate's policy."""
+        """Decrypt the certificate version in ``reply``, a result from the store, and attach its policy."""
         assert isinstance(reply, CertificateReply | DeletedKeyReply)
         found = self.open_version(reply)
         return FoundCertificate(found.version, found.retention, found.chain, found.request, reply.key)
 
     def open_version(self, reply: VersionReply | CertificateReply | DeletedKeyReply) -> CertificateVersion:
-        """Decrypt the certificate version in ``reply``.
+        """Decrypt the certificate version in ``reply``, which is the result of an earlier read or write.
 
-        The stored records are not read again, because they may have changed since ``reply`` was built.
+        This method uses only the data in ``reply``. It does not read the stored records again, because they
+        may have changed since ``reply`` was built.
         """
         content = certificate_creation.content_of(self._partition.serving().keyring(), reply.version)
         return CertificateVersion(reply.version, reply.retention, tuple(content.chain), content.request)
@@ -378,7 +382,7 @@ class Certificates:
     # -- contacts and issuers ------------------------------------------------------------
 
     def vault(self, call: Call) -> VaultRecord:
-        """Return the vault, with contacts and issuers.
+        """Return the record of the call's vault, which includes its certificate contacts and issuers.
 
         Raises:
             VaultNotFound: The vault does not exist or is soft-deleted.
@@ -403,7 +407,9 @@ class Certificates:
     def modify_vault(
         self, call: Call, prepare: Callable[[VaultRecord], UpdateVault], request: Request[A]
     ) -> A:
-        """Read a vault's contacts or issuers and apply the change from ``prepare``, in one transaction.
+        """Update a vault's certificate contacts or issuers in a read-modify-write transaction.
+
+        ``prepare`` receives the vault's current record and returns the change to commit.
 
         Raises:
             MHSMError: ``prepare`` raised it, or the command is rejected.

@@ -1,4 +1,8 @@
-"""Sets and reads the values of vault secrets. The keys service handles all other secret operations."""
+"""Sets and reads the values of vault secrets.
+
+Other operations on secrets, such as deleting them, work as they do for keys, so the keys service implements
+them.
+"""
 
 from __future__ import annotations
 

@@ -343,7 +343,8 @@ def effective_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...
 def _verbatim(serving: Serving, given: Sequence[AccessPolicy]) -> tuple[AccessPolicy, ...]:
     """Validate access policies and, if possible, return them without merging or normalizing them.
 
-    If they are too large, or a partition runs an older version, return one merged policy per principal.
+    That is not possible if the policies are too large to store in this form, or if a partition runs an older
+    release. In those cases, return one merged policy per principal.
 
     Raises:
         InvalidField: A principal or a permission is not valid, or there are too many policies.
