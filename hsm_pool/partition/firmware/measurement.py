@@ -1,4 +1,4 @@
-"""The measurement of a partition's code: a single digest over its modules."""
+"""Computes a partition's measurement: one digest over its own Python modules, which identifies its code."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ MANIFEST = "firmware.json"
 def files_of(package: str, root: Path, pattern: str = "*") -> Iterator[Path]:
     """Yield, in sorted order, the paths in ``package`` that belong to a partition's code.
 
-    ``root`` is the package's directory. ``pattern`` filters the contents of its subdirectories, but not the
-    entries directly in ``root``.
+    ``root`` is the package's directory. Inside its subdirectories, only paths that match the glob ``pattern``
+    are yielded. The pattern is not applied to the files and directories directly in ``root``.
     """
     for entry in sorted(root.iterdir()):
         if package != "hsm_pool" or entry.name in INSIDE:
@@ -33,12 +33,13 @@ def files_of(package: str, root: Path, pattern: str = "*") -> Iterator[Path]:
 def measure(roots: dict[str, Path], manifest: bytes = b"") -> bytes:
     """Return the measurement: a SHA-384 digest over the manifest and every module's path and SHA-384 hash.
 
-    For a firmware image, all modules are measured, because any of them could be imported. For the installed
-    distribution, only the modules that :func:`files_of` yields are measured.
+    For a firmware image, all modules are measured, because any of them could be imported. If the partition
+    runs from the installed Python package instead, only the modules that :func:`files_of` yields are
+    measured.
 
     Args:
         roots: Directory of each package, by its name.
-        manifest: The image's manifest; b"" for the installed distribution.
+        manifest: The image's manifest; b"" for the installed Python package, which has none.
 
     Returns:
         48 bytes.

@@ -1,4 +1,4 @@
-"""The firmware images that a repository's TUF targets metadata lists."""
+"""Reads the list of firmware images from a repository's TUF (The Update Framework) targets metadata."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from hsm_pool.partition.firmware.image import Manifest
 
 @dataclass(frozen=True, slots=True)
 class Published:
-    """A firmware image as described by the targets metadata."""
+    """A firmware image as described by the repository's TUF (The Update Framework) targets metadata."""
 
     manifest: Manifest
     measurement: bytes
@@ -20,12 +20,12 @@ class Published:
 
 
 def target_path(version: int) -> str:
-    """Return the name of an image in the repository."""
+    """Return the path under which the firmware repository publishes the image with this version number."""
     return f"firmware-{version}.zip"
 
 
 def images_of(targets: Targets) -> dict[int, Published]:
-    """Return the images that the targets metadata lists, by version.
+    """Return the firmware images listed in a repository's TUF targets metadata, keyed by version number.
 
     Raises:
         FirmwareRefused: The custom metadata of a target is malformed or does not match its name.

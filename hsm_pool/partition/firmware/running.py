@@ -1,4 +1,4 @@
-"""Identifies the code that this process runs: a firmware image or the installed distribution."""
+"""Identifies the code that this process runs: a firmware image or the installed Python package."""
 
 from __future__ import annotations
 
@@ -12,9 +12,10 @@ from hsm_pool.partition.firmware.slots import INSTALLED
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """The firmware version, security version and 48-byte measurement of the running code.
+    """Identifies the running code by its firmware version, security version and measurement (code digest).
 
-    The version is 0 if the process runs the installed package instead of a firmware image.
+    The measurement has 48 bytes. The version is 0 if the process runs the installed package instead of a
+    firmware image.
     """
 
     version: int

@@ -1,4 +1,4 @@
-"""A node's active and previous firmware images, and the rollback after failed starts.
+"""Keeps a node's active and previous firmware images, and rolls back if the active one fails to start.
 
 The partition unpacks new images and selects the active one. The node agent starts the partition from the
 active image. If an image is started three times without serving requests, the node rolls back to the previous
@@ -75,7 +75,10 @@ class Slots:
             raise FirmwareRefused("the firmware state file active.json is malformed") from None
 
     def path(self, version: int) -> Path | None:
-        """Return the directory of an image, or None for the installed distribution."""
+        """Return the directory of the firmware image with this version number.
+
+        Return None if the version stands for the installed Python package, which is not an image.
+        """
         return None if version == INSTALLED else self._directory / "images" / str(version)
 
     def staged(self, version: int) -> bool:
@@ -87,27 +90,27 @@ class Slots:
         """Unpack an image whose content was already verified. Idempotent.
 
         Raises:
-            FirmwareRefused: The image does not match the manifest or the measurement.
+            FirmwareRefused: The image does not match ``manifest``, or its code digest is not ``measurement``.
         """
         path = self.path(manifest.version)
         assert path is not None
         found = inspect_unpacked(path) if path.exists() else unpack(content, path)
         if found != (manifest, measurement):
             shutil.rmtree(path)
-            raise FirmwareRefused("the image's manifest or measurement does not match its metadata")
+            raise FirmwareRefused("the firmware image's manifest or code digest does not match its metadata")
 
     def activate(self, version: int, measurement: bytes) -> None:
-        """Select a staged image for the next start.
+        """Select the firmware image that the partition will run at its next start.
 
         Args:
             version: The version of the image.
-            measurement: The measurement of the code that is running now.
+            measurement: The digest of the code that is running now. It is recorded for the rollback target.
 
         Raises:
-            FirmwareRefused: The image is not staged.
+            FirmwareRefused: The image has not been unpacked on this node.
         """
         if version != INSTALLED and not self.staged(version):
-            raise FirmwareRefused(f"version {version} is not staged")
+            raise FirmwareRefused(f"firmware version {version} is not staged: download it to this node first")
         state = self.active()
         if state.version == version:
             return
@@ -121,7 +124,7 @@ class Slots:
         self._write(new)
 
     def confirm(self, version: int) -> None:
-        """Record that the partition served requests with this firmware version, so it is not rolled back.
+        """Record that this firmware version has served requests, which exempts it from automatic rollback.
 
         Does nothing if another version was activated meanwhile.
         """
@@ -158,7 +161,7 @@ class Slots:
         """Record a start attempt, and return the directory of the firmware image to run.
 
         If the active image has failed to start too often, roll back to the previous one first. The result is
-        None for the installed distribution.
+        None if the partition should run the installed Python package instead of an image.
 
         Raises:
             FirmwareRefused: A file is not readable.
@@ -196,7 +199,7 @@ class Slots:
             ) from None
 
     def raise_floor(self, floor: int) -> None:
-        """Raise the minimum security version, and stop using older images as rollback targets.
+        """Increase this node's minimum firmware security version, and prevent rollbacks to images below it.
 
         The partition calls this instead of the node agent, because only the partition's Unix user can read
         the images to find their security versions.
@@ -219,10 +222,11 @@ class Slots:
             return 0
 
     def _can_roll_back(self, state: Active) -> bool:
-        """Return whether there is a previous version to roll back to that meets the minimum security version.
+        """Return whether the node has a previous firmware version that it is allowed to roll back to.
 
-        The previous version may be the installed Python package instead of a firmware image. The node agent
-        runs from that package, so the agent's own security version is used in that case.
+        That version must meet the minimum security version. If it is the installed Python package instead of
+        a firmware image, the node agent's own security version is compared with the minimum, because the
+        agent runs from the same package.
         """
         if state.previous == INSTALLED:
             return self.floor() <= SECURITY_VERSION

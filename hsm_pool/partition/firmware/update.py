@@ -32,7 +32,7 @@ _CHUNK_BYTES = 64 * 1024
 
 
 class _Files(FetcherInterface):
-    """A TUF fetcher that reads ``file:`` URLs, and only those inside the repository's directory."""
+    """A TUF fetcher for ``file:`` URLs. It rejects URLs outside the firmware repository's directory."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory.resolve()
@@ -112,7 +112,7 @@ class FirmwareSource:
             updater = self._updater()
             target = updater.get_targetinfo(name)
             if target is None:
-                raise FirmwareRefused(f"the repository has no version {version}")
+                raise FirmwareRefused(f"the firmware repository has no version {version}")
             published = images_of(Targets(targets={name: target}))[version]
             if target.length > IMAGE_BYTES_MAX:
                 raise FirmwareRefused(
@@ -123,10 +123,12 @@ class FirmwareSource:
                 return published, Path(file.name).read_bytes()
 
     def known(self) -> dict[int, Published]:
-        """Return the images in the last verified metadata, by version; {} before the first refresh.
+        """Return the firmware images that the cached, verified metadata lists, keyed by version number.
 
-        The metadata's expiry time is ignored, so that other partitions that run these images are still
-        trusted while the repository is unavailable.
+        The result is empty if no metadata has been downloaded yet.
+
+        This list decides which firmware other partitions are trusted to run. The metadata's expiry time is
+        ignored, so that an outage of the repository does not make those partitions untrusted.
 
         Raises:
             FirmwareRefused: The cached metadata is not readable.

@@ -2,7 +2,8 @@
 
 Call metrics follow OpenTelemetry's semantic conventions (rpc.server.call.duration, in seconds). Azure's three
 Managed HSM metrics (ServiceApiHit, ServiceApiLatency, Availability) are computed from the same data at scrape
-time. Labels come from closed sets (methods, codes and kinds) and never contain key names or callers.
+time. Each label has a fixed set of possible values, such as method names or status codes. Labels never
+contain key names or caller identities.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class CallMetrics:
         registry.register(self)
 
     def observe(self, method: str, code: str, seconds: float, system: str = GRPC) -> None:
-        """Count a call.
+        """Record a finished API call in the call count and the duration histogram.
 
         Args:
             method: gRPC method (/package.Service/Method).
@@ -81,7 +82,10 @@ class CallMetrics:
             counts[-1] += seconds
 
     def totals(self) -> dict[tuple[str, str, str], tuple[float, float]]:
-        """Return (calls, seconds) by method, code and system."""
+        """Return the number of calls and their total duration in seconds.
+
+        The result is keyed by method, status code and the API that received the calls (gRPC or HTTP).
+        """
         with self._lock:
             return {key: (sum(counts[:-1]), counts[-1]) for key, counts in self._counts.items()}
 
@@ -110,7 +114,12 @@ class _Availability:
         self._older = self._newer = (time.monotonic(), 0.0, 0.0)
 
     def percent(self, calls: float, failures: float) -> float:
-        """Compute availability from cumulative counts. The result is independent of the scrape rate."""
+        """Return the percentage of recent calls that did not fail with a server error.
+
+        ``calls`` and ``failures`` are totals since startup. They are compared with the totals saved at an
+        earlier scrape. Totals are saved at most once a minute, so frequent scrapes do not shorten the period
+        that the result covers.
+        """
         now = time.monotonic()
         with self._lock:
             if now - self._newer[0] >= _AVAILABILITY_SECONDS:

@@ -1,4 +1,4 @@
-"""Creates and verifies the signatures with which officers approve a payment ceremony.
+"""Creates and verifies the signatures with which security officers approve a change to the Payment HSM.
 
 Both the officer's command-line program and the partition use this module.
 """
@@ -39,7 +39,7 @@ def component_check_value(proposal: payment_pb2.Proposal, component: bytes) -> s
     code = component_algorithm(proposal)
     if not code:
         if component:
-            raise InvalidField("this ceremony does not take a component", field="component")
+            raise InvalidField("this ceremony does not take a key component", field="component")
         return ""
     algorithm, length = SIZES[code]
     if len(component) != length:
@@ -50,7 +50,8 @@ def component_check_value(proposal: payment_pb2.Proposal, component: bytes) -> s
 def sign(key: rsa.RSAPrivateKey, ceremony: payment_pb2.Ceremony, component: bytes = b"") -> bytes:
     """Sign an officer's approval of a ceremony.
 
-    The signature covers the ceremony's statement and the check value of the officer's key component, if any.
+    The signature covers the ceremony's statement, which is the text that describes the proposed change, and
+    the check value of the officer's key component, if any.
 
     Raises:
         InvalidField: The key component is missing or unexpected, or has the wrong length.
@@ -60,7 +61,11 @@ def sign(key: rsa.RSAPrivateKey, ceremony: payment_pb2.Ceremony, component: byte
 
 
 def is_signed_by(key: rsa.RSAPublicKey, statement: str, check_value: str, signature: bytes) -> bool:
-    """Return whether an officer signed a statement together with a component's check value."""
+    """Verify an officer's approval of a ceremony with their public key, and return whether it is valid.
+
+    The signature must cover ``statement``, which describes the proposed change, and the check value of the
+    officer's key component.
+    """
     try:
         key.verify(signature, _message(statement, check_value), _PADDING, hashes.SHA256())
     except InvalidSignature:

@@ -79,7 +79,7 @@ class Ceremonies:
         for known in self.activity.ceremonies:
             if known.ceremony_id == ceremony_id:
                 if known.proposal != proposal:
-                    raise InvalidField("request_id was used for another proposal", field="request_id")
+                    raise InvalidField("request_id was already used for another proposal", field="request_id")
                 return known
         description, required = self._describe(proposal)
         if required and (pending := self._pending()):
@@ -124,7 +124,9 @@ class Ceremonies:
             if earlier.officer == officer and earlier.component_check_value == check_value:
                 return ceremony, officer
             if earlier.officer == officer:
-                raise ShareRefused("this officer has already entered another component", officer=officer)
+                raise ShareRefused(
+                    "this officer has already entered a different key component", officer=officer
+                )
             if component and earlier.component_check_value == check_value:
                 raise ShareRefused("another officer has entered the same component", officer=officer)
         self._require_pending(ceremony)
@@ -132,7 +134,7 @@ class Ceremonies:
         if {earlier.officer for earlier in ceremony.approvals} - {entry.thumbprint for entry in officers}:
             raise CeremonyState("an officer who approved the ceremony has been replaced: cancel the ceremony")
         if component and not any(byte >> 1 for byte in component):
-            raise ShareRefused("a component must not be zero", officer=officer)
+            raise ShareRefused("a key component must not be all zeros", officer=officer)
         approval = ceremony.approvals.add(
             officer=officer, component_check_value=check_value, signature=signature
         )
@@ -147,10 +149,10 @@ class Ceremonies:
         return ceremony, officer
 
     def cancel(self, ceremony_id: str) -> Ceremony:
-        """Cancel a ceremony.
+        """Cancel a pending payment ceremony, so that its proposed change is not applied.
 
         Raises:
-            CeremonyState: It is unknown, complete or expired.
+            CeremonyState: The ceremony is unknown, is already complete or has expired.
         """
         ceremony = self._find(ceremony_id)
         if ceremony.state != payment_pb2.CEREMONY_STATE_CANCELLED:
@@ -201,7 +203,9 @@ class Ceremonies:
             )
         if self.lmks.current and self.lmks.test != wanted.test:
             has, other = ("test", "live") if self.lmks.test else ("live", "test")
-            raise OperationNotPermitted(f"the pool has {has} LMKs, so it cannot have a {other} LMK")
+            raise OperationNotPermitted(
+                f"cannot create a {other} LMK: the pool has {has} LMKs, and the two kinds cannot be mixed"
+            )
         name = f"{'test' if wanted.test else 'live'} LMK {lmk_id:02}"
         text = f"Load {name} from {wanted.components} components" if wanted.components else f"Generate {name}"
         if wanted.variant:
@@ -290,7 +294,7 @@ class Ceremonies:
     @staticmethod
     def _require_pending(ceremony: Ceremony) -> None:
         if ceremony.state != _PENDING:
-            raise CeremonyState(f"the ceremony is {state_name(ceremony)}")
+            raise CeremonyState(f"the ceremony is {state_name(ceremony)}, so it can no longer be changed")
 
 
 def state_name(ceremony: Ceremony) -> str:
@@ -337,7 +341,9 @@ def _attributes(wanted: payment_pb2.LoadKey) -> keys.Attributes:
 def _check_key(wanted: payment_pb2.LoadKey, lmk: Lmk) -> None:
     _check_components(wanted.components)
     if lmk.schemes != "S":
-        raise OperationNotPermitted("a key can be loaded only under a key block LMK")
+        raise OperationNotPermitted(
+            "loading a key requires a key block LMK, but the selected LMK is a variant LMK"
+        )
     if wanted.algorithm not in keys.SIZES:
         raise InvalidField(f"algorithm must be one of {', '.join(keys.SIZES)}", field="algorithm")
     if len(wanted.mode_of_use) != 1 or len(wanted.exportability) != 1:
@@ -347,7 +353,8 @@ def _check_key(wanted: payment_pb2.LoadKey, lmk: Lmk) -> None:
     except Rejected as rejected:
         field = {"A6": "usage", "A8": "mode_of_use"}.get(rejected.code, "exportability")
         raise InvalidField(
-            f"{field} is not valid for a key: see mhsm help payment-commands", field=field
+            f"the key's {field} is not valid: run 'mhsm help payment-commands' for the allowed values",
+            field=field,
         ) from None
 
 

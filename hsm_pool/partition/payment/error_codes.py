@@ -1,4 +1,4 @@
-"""The two-character result codes of the host protocol."""
+"""The two-character result codes that the Payment HSM returns in responses to payShield host commands."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Code(StrEnum):
 
 
 class Rejected(Exception):
-    """A request is rejected. The exception holds only the code, so it cannot leak a PIN or a key."""
+    """Raised to reject a host command. It holds only a result code, so it cannot leak a PIN or a key."""
 
     def __init__(self, code: Code) -> None:
         super().__init__(code.meaning)

@@ -29,8 +29,9 @@ class FraudDetector:
     def is_detected(self, reset: str) -> bool:
         """Return whether PIN verification is blocked because too many verifications failed.
 
-        ``reset`` is the ID of the latest ceremony in which officers approved a reset. If it is new, the block
-        and the recorded failures are cleared first.
+        Officers can lift the block by approving a reset in a ceremony. ``reset`` is the ID of the latest such
+        ceremony. If this detector has not seen that ID yet, it first lifts the block and forgets the recorded
+        failures.
         """
         with self._lock:
             if reset and reset != self._reset:  # a restore empties it, and needs no officers

@@ -1,4 +1,4 @@
-"""How a local master key (LMK) encrypts the keys, PINs and tables that hosts store."""
+"""Local master keys (LMKs), which encrypt the keys, PINs and decimalization tables that hosts store."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ class Lmk(ABC):
 
     @abstractmethod
     def decrypt_key(self, text: str, key_type: str) -> Key:
-        """Decrypt a key that :meth:`encrypt_key` encrypted. Its scheme must be one that this LMK supports."""
+        """Decrypt a key that :meth:`encrypt_key` encrypted.
+
+        The first letter of ``text`` identifies its format (key scheme), which this LMK must support.
+        """
 
     @abstractmethod
     def encrypt_pin(self, pin: str, account: str) -> str:
@@ -48,11 +51,11 @@ class Lmk(ABC):
         """Decrypt a PIN that :meth:`encrypt_pin` encrypted. Raise Rejected if it is invalid."""
 
     def encrypt_table(self, table: str) -> str:
-        """Return an encrypted decimalization table."""
+        """Encrypt a decimalization table under this local master key."""
         return "L" + to_hex(aes(self._table_key).encrypt(bytes.fromhex(table) + bytes(8)))
 
     def decrypt_table(self, text: str) -> str | None:
-        """Return the table from :meth:`encrypt_table`, or None if this LMK did not encrypt it."""
+        """Decrypt a decimalization table. Return None if it was not encrypted under this local master key."""
         clear = aes(self._table_key).decrypt(bytes.fromhex(text[1:])) if text[0] == "L" else b""
         return clear[:8].hex() if clear[8:] == bytes(8) else None
 
@@ -163,7 +166,7 @@ class State:
 
     @staticmethod
     def load(lmks: stored_pb2.StoredLmks, activity: stored_pb2.StoredActivity) -> State:
-        """Prepare the stored LMKs for use."""
+        """Build the state that host commands use from the stored local master keys and authorizations."""
         current, old = (
             {f"{number:02}": load_lmk(number, table[number], test=lmks.test) for number in sorted(table)}
             for table in (lmks.current, lmks.old)

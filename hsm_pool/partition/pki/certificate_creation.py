@@ -63,9 +63,10 @@ def private_key(material: SecretBytes) -> PrivateKey:
 
 
 def versions(keys: PoolKeys, new: NewCertificate, now_ms: int) -> tuple[ObjectVersion, ...]:
-    """Build the version record of a certificate.
+    """Build the records to store for a new version of a certificate.
 
-    If the certificate has been issued, also build the version records of its key and its secret.
+    The result always has a record for the certificate itself. If the certificate has already been issued, it
+    also has records for the key and the secret that belong to the certificate.
     """
     material, is_issued = new.material, bool(new.chain)
     times = (0, 0)
@@ -121,7 +122,10 @@ def versions(keys: PoolKeys, new: NewCertificate, now_ms: int) -> tuple[ObjectVe
 
 
 def _secret_value(new: NewCertificate) -> SecretBytes:
-    """Build the secret's value: the chain as PEM or base64 PFX, with the key if it is exportable."""
+    """Build the value of a certificate's secret: the certificate chain as PEM or as a base64 PFX.
+
+    The private key is included only if it is exportable.
+    """
     key = private_key(new.material.material) if new.policy.key_props.exportable else None
     if new.policy.content_type != PKCS12:
         return certificate_files.as_pem(key, new.chain)
@@ -158,10 +162,11 @@ def new_material(generator: KeyGenerator, policy: CertificatePolicy, timeout_sec
 def reusable_material(
     keys: PoolKeys, policy: CertificatePolicy, before: Sequence[ObjectVersion]
 ) -> KeyMaterial | None:
-    """Return the previous version's key if the policy reuses it, or None if a new key is needed.
+    """Return the private key to reuse for a certificate's next version, or None if a new key is needed.
 
-    The policy may have changed. The previous key is not reused if its type or size differs, if it was not
-    exportable and now would be, or if it is a software key and the policy requires an HSM key.
+    The previous version's key is reused only if the policy asks for that, and the key still meets the policy,
+    which may have changed. The key does not meet it if its type or size differs, if it is not exportable but
+    the policy requires that, or if it is a software key and the policy requires an HSM key.
 
     Args:
         keys: The pool's encryption keys.

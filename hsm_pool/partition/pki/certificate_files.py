@@ -194,7 +194,10 @@ def _too_long(field: str) -> InvalidField:
 
 
 def _decode(text: str, field: str) -> bytes:
-    """Decode any base64 variant. PEM text is returned undecoded."""
+    """Return the bytes of an uploaded certificate file, which may be PEM text or any variant of base64.
+
+    Base64 is decoded. PEM text is only converted to bytes.
+    """
     if len(text) > 2 * limits.CERTIFICATE_BYTES_MAX:
         raise _too_long(field)
     data = text.encode(errors="replace")

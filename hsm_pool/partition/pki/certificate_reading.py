@@ -91,7 +91,10 @@ def has_public_key(certificate_der: bytes, public_key_der: bytes) -> bool:
 
 
 def leaf(chain: Sequence[bytes], public_key_der: bytes) -> bytes | None:
-    """Return the certificate that matches the key. If several do, return the last to expire."""
+    """Return the certificate in ``chain`` that contains the public key, or None if there is none.
+
+    If several certificates contain it, return the one that expires last.
+    """
     matching = [item for item in chain if has_public_key(item, public_key_der)]
     return max(matching, key=_expires_ms, default=None)
 

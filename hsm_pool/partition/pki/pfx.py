@@ -79,7 +79,7 @@ def load(data: bytes, password: str) -> Contents:
 
 
 def invalid_file(error: UnreadableFile, field: str) -> InvalidField:
-    """Return the API error for a file that cannot be read, with the remedy if there is one."""
+    """Convert an UnreadableFile error to InvalidField. Append the error's suggested fix, if it has one."""
     return InvalidField(f"{error}: {error.remedy}" if error.remedy else str(error), field=field)
 
 
@@ -157,7 +157,9 @@ class _Reader:
 
     def _bags(self, bags: Any, depth: int) -> list[_Item]:
         if depth > _NESTING_MAX:
-            raise UnreadableFile(f"the safes of a PFX must be nested at most {_NESTING_MAX} deep")
+            raise UnreadableFile(
+                f"the containers (SafeContents) in a PFX must be nested at most {_NESTING_MAX} deep"
+            )
         items: list[_Item] = []
         for bag in bags:
             self._count_item()
@@ -176,7 +178,9 @@ class _Reader:
     def _count_item(self) -> None:
         self._items_left -= 1
         if self._items_left < 0:
-            raise UnreadableFile(f"a PFX must have at most {_ITEMS_MAX} safes and bags")
+            raise UnreadableFile(
+                f"a PFX must have at most {_ITEMS_MAX} safes and bags (PKCS #12 containers and their items)"
+            )
 
 
 def serialize(key: SecretBytes | None, chain: Sequence[bytes], leaf: int, password: str = "") -> SecretBytes:

@@ -1,4 +1,4 @@
-"""Activates a pool: commits its first transaction, with the security domain file and the initial roles."""
+"""Activates a pool by writing its security domain file and initial role assignments to etcd."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Activation:
         raise CommitUnknown("the store is not responding; retry the request with the same request_id")
 
     def activate(self, header: PoolHeader, keys: PoolKeys, operation: Operation) -> None:
-        """Commit the pool's first transaction together with the pool header, and start serving.
+        """Activate the pool: write its header and its initial records to etcd atomically, and start serving.
 
         Args:
             header: The new header, with the security domain file.
@@ -74,7 +74,7 @@ class Activation:
             operation: The audit record.
 
         Raises:
-            AlreadyActivated: Another activation came first.
+            AlreadyActivated: Another request has already activated the pool.
             CommitUnknown: The store did not respond in time.
         """
         value = pool_header.serialize(header)

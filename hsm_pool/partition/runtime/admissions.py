@@ -32,7 +32,7 @@ def admit(
     """Approve a replacement for a dead partition, and replace its member in the etcd cluster.
 
     Args:
-        serving: The runtime of the partition that performs the admission.
+        serving: The components of the running partition that carries out the replacement.
         store: That partition's etcd client.
         member_peer_urls: Peer URL of each partition's store member; empty when the store is external.
         index: The index of the dead partition.
@@ -43,7 +43,7 @@ def admit(
         PartitionServes: The partition to replace is still serving.
         FloorOfTwo: Fewer than two other partitions are serving.
         LimitExceeded: The partition was replaced too often, in total or recently.
-        CommitUnknown: The admission may be partly done. A retry continues it.
+        CommitUnknown: The replacement may be partly done. A retry continues it.
     """
     replica = serving.replica
     peer_url = member_peer_urls[index] if member_peer_urls else ""

@@ -2,7 +2,7 @@
 
 Each command carries a counter and an expiry time. The partition writes the counter to disk and syncs it
 *before* it runs the command. It rejects any command whose counter is not higher than the stored one, even
-after a restart. This supports guarantee G5 (blind controller).
+after a restart. This supports guarantee G5, which limits what an untrusted controller can do.
 
 A new data directory has no stored counter. In that case, old commands are blocked only by their expiry time,
 which may be at most a minute in the future.
@@ -48,7 +48,10 @@ class CommandCounter:
             raise CommandStale("the command has expired, or its expiry is too far in the future")
         # Counters cannot run ahead of the clock, so nobody can exhaust them.
         if counter > expires_ms:
-            raise CommandStale("the command's counter must not exceed its expiry time in Unix milliseconds")
+            raise CommandStale(
+                "the command's counter is too high: it must not be greater than the command's expiry time, "
+                "expressed in Unix milliseconds"
+            )
         with self._lock:
             # Ignore a counter stored while the clock was ahead: it would block all commands until then.
             if counter <= self._last <= latest_ms:

@@ -94,7 +94,7 @@ class PartitionFirmware:
         self.verifier = Verifier(anchors, self._policy(), security_version_floor=self._floor)
 
     def stage(self, version: int, floor: int) -> None:
-        """Fetch a version from the repository, verify it and store it. This is idempotent.
+        """Download a firmware image from the repository, verify it and store it on this node. Idempotent.
 
         Args:
             version: The image's version number.
@@ -102,13 +102,13 @@ class PartitionFirmware:
 
         Raises:
             FirmwareRefused: There is no repository, the repository or image fails verification, or the image
-                is older than the running one or below the floor.
+                is older than the running one or has a security version below ``floor``.
             FirmwareUnavailable: The repository did not respond in time. A retry may succeed.
         """
         with self._lock:
             source, slots = self._require_repository()
             if version < running().version:
-                raise FirmwareRefused(f"version {version} is older than the running version")
+                raise FirmwareRefused(f"firmware version {version} is older than the running version")
         try:
             published, content = self._reads.run(
                 lambda: source.fetch(version), _FETCH_SECONDS, _PREVIOUS_READ_SECONDS
@@ -120,31 +120,36 @@ class PartitionFirmware:
             security_version = published.manifest.security_version
             if security_version < floor:
                 raise FirmwareRefused(
-                    f"security version {security_version} is below the pool's minimum, {floor}"
+                    f"the firmware's security version {security_version} is below the pool's minimum, {floor}"
                 )
             slots.stage(content, published.manifest, published.measurement)
         _log.info("firmware staged", version=version)
 
     def security_version_of(self, version: int) -> int:
-        """Return the security version of a staged image that may be activated.
+        """Check that a downloaded firmware image may be activated, and return its security version.
 
         Raises:
-            FirmwareRefused: The image is not staged, is not verified or is older than the running one.
+            FirmwareRefused: The image has not been downloaded, is not listed in the verified metadata, or is
+                older than the running one.
         """
         with self._lock:
             source, slots = self._require_repository()
             published = source.known().get(version)
             if published is None or not slots.staged(version):
-                raise FirmwareRefused(f"version {version} is not staged")
+                raise FirmwareRefused(
+                    f"firmware version {version} is not staged: download it to this node first"
+                )
             if version < running().version:
-                raise FirmwareRefused(f"version {version} is older than the running version")
+                raise FirmwareRefused(f"firmware version {version} is older than the running version")
             return published.manifest.security_version
 
     def activate(self, version: int) -> None:
-        """Select a staged version for the next start. The pool must already have approved it.
+        """Select a downloaded firmware version for the partition's next start.
+
+        The pool must already have approved the update.
 
         Raises:
-            FirmwareRefused: The version is not staged.
+            FirmwareRefused: The version has not been downloaded to this node.
         """
         with self._lock:
             _, slots = self._require_repository()
@@ -152,11 +157,11 @@ class PartitionFirmware:
         _log.info("firmware activated", version=version)
 
     def follow(self, version: int) -> None:
-        """Fetch the version that a peer runs and restart with it, if it is newer than the running one.
+        """Update to the firmware version that another partition runs, and restart, if that version is newer.
 
         A node with a new disk runs the originally installed version, which may be too old for its pool. Peers
-        then refuse to give it the pool's keys. Without the keys it cannot accept an update command, so it
-        must update itself.
+        then refuse to give it the pool's keys. Without those keys, the partition cannot accept an update
+        command from the fabric controller, so it must update itself.
 
         Only the version number comes from the peer. The image is verified as usual. A version that was rolled
         back is not tried again.
@@ -225,7 +230,7 @@ class PartitionFirmware:
             self._failed_writes.discard(what)
 
     def refresh(self) -> None:
-        """Load the list of published images, because a peer may already run a new one.
+        """Reload the list of published firmware images, so that peers that run a new image are trusted.
 
         Images verified earlier stay trusted, even if the repository changes or does not respond.
         """
@@ -258,7 +263,9 @@ class PartitionFirmware:
                 self._written_floor = floor
 
     def report(self, pool: PoolRecord) -> ReportSecurityVersion | None:
-        """Return a command that records this partition's security version, or None if none is needed.
+        """Return a command that records this partition's firmware security version in the pool's state.
+
+        Return None if there is nothing new to record.
 
         This also adopts the pool's minimum security version, as :meth:`take_floor` does.
 

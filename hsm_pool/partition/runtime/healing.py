@@ -29,7 +29,7 @@ _NONCES_MAX = 16
 
 
 class PeerSilent(Exception):
-    """A peer did not report whether it has the pool's keys, or cannot provide them yet."""
+    """Raised when a peer that may have the pool's keys did not respond, or is not ready to send them yet."""
 
 
 class HealGiver:
@@ -64,7 +64,7 @@ class HealGiver:
         """Verify the requester's attestation evidence, and encrypt the pool keys to its HPKE public key.
 
         Args:
-            request: The healing partition's request.
+            request: The request from the partition that needs the keys.
             peer_index: The partition index in the caller's TLS certificate.
             peer_tls_key: SubjectPublicKeyInfo of the caller's TLS certificate.
             keys: The pool's keys.
@@ -112,7 +112,7 @@ class HealAttempt:
         self._transcript: tuple[bytes, ...] = ()
 
     def request(self, nonce: bytes) -> peer_pb2.HealRequest:
-        """Build the request for the pool's keys, bound to the nonce that the peer issued."""
+        """Build the request for the pool's keys. Its attestation evidence includes the peer's ``nonce``."""
         public_key = self._key.public_key().public_bytes_raw()
         self._transcript = (nonce, self._healing_nonce, public_key, self._own_tls_key)
         data = report_data("heal/request", *self._transcript)

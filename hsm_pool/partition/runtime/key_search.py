@@ -41,11 +41,13 @@ class KeySearch:
         pool_id: The pool's ID.
         lifecycle: Receives the results.
         store: The store client.
-        state_directory: Shows whether this partition has ever applied a transaction.
+        state_directory: The partition's local state. It shows whether the partition has ever applied a
+            transaction, in which case etcd must contain a pool header.
         seal: The sealed copy of the keys on local disk; None if the pool does not keep one.
         fetch_from_peers: Returns keys that include a given version of the key-encryption key (0 for any), or
             None if no peer has them. It raises EvidenceRefused or PeerSilent if a peer may have them.
-        on_waiting: Called when the partition can only wait for the store or the officers.
+        on_waiting: Called when the search cannot continue until etcd responds or the officers submit their
+            shares.
     """
 
     def __init__(
@@ -77,7 +79,9 @@ class KeySearch:
             self._thread.join()
 
     def hold_epoch(self, epoch: int) -> bool:
-        """Fetch a proposed key-encryption key from a peer, and return whether this partition now has it.
+        """Fetch version ``epoch`` of the key-encryption key from a peer, during a rotation of that key.
+
+        Return whether this partition now has the new key.
 
         The fetch runs on the calling thread. If the partition keeps an encrypted (sealed) copy of the pool's
         keys on disk, the result is true only once the new key is saved there. Otherwise the pool could
@@ -140,7 +144,7 @@ class KeySearch:
             self._lifecycle.send(HeaderRead(pool_header.parse(value, self._pool_id)))
         elif status.header is None:
             if has_head:
-                raise Tampered("the store has lost the pool header")
+                raise Tampered("the pool header is missing from the store, although the pool was activated")
             self._lifecycle.send(HeaderRead(None))
 
     def _find_keys(self, epoch: int) -> None:

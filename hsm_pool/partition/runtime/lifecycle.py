@@ -63,7 +63,9 @@ class _Request:
 
 
 class Lifecycle:
-    """Runs the lifecycle thread. Thread-safe, but a caller must not hold the replica's lock.
+    """Runs the lifecycle thread, which makes all changes to the partition's status and keys.
+
+    Thread-safe, but a caller must not hold the replica's lock.
 
     Args:
         index: The partition's index.
@@ -96,7 +98,10 @@ class Lifecycle:
         self._thread.start()
 
     def close(self) -> None:
-        """Reject new requests, handle the queued ones, then stop the thread and the runtime."""
+        """Shut down the lifecycle thread, and then the components that serve clients.
+
+        Messages that are already queued for the thread are handled first. New ones are rejected.
+        """
         with self._changed:
             self.closing.set()
             self._changed.notify_all()
@@ -115,10 +120,11 @@ class Lifecycle:
         return status if quarantine is None else transition(status, quarantine)
 
     def send(self, message: _Message) -> bool:
-        """Queue a message and wait for it to take effect.
+        """Send a message to the lifecycle thread, and wait until that thread has handled it.
 
         Returns:
-            False if the queue is full or closed, or if the wait timed out. A queued message is still handled.
+            True if the message was handled. False if the queue is full or closed, or if the wait timed out.
+            After a timeout, the message stays in the queue and is handled later.
         """
         request = _Request(message)
         with self._changed:
@@ -134,7 +140,10 @@ class Lifecycle:
             return self._changed.wait_for(lambda: request.handled, _WAIT_SECONDS)
 
     def quarantine(self, reason: str) -> None:
-        """Stop serving until the process exits, for example after tampering. Does not wait for the thread."""
+        """Make the partition stop serving for the rest of the process's life, for example after tampering.
+
+        This returns at once, without waiting for the lifecycle thread to update the status.
+        """
         with self._changed:
             self._quarantine = self._quarantine or Quarantined(reason)
             self._changed.notify_all()
@@ -146,11 +155,12 @@ class Lifecycle:
 
         Args:
             keys: The pool's keys.
-            recovery_path: Where they came from.
+            recovery_path: The name of the source that the keys came from, such as "activation".
             header: The header that this partition has just committed, if it activated the pool.
 
         Raises:
-            CommitUnknown: The thread did not respond in time. The partition's status shows the outcome.
+            CommitUnknown: The lifecycle thread did not respond in time. Check the partition's status to find
+                out whether it has loaded the keys.
         """
         if not self.send(_Adopt(keys, recovery_path, header)):
             raise CommitUnknown(f"partition {self._index} did not load the pool's keys in time")
@@ -187,7 +197,7 @@ class Lifecycle:
         before the status shows the change.
 
         Raises:
-            CommitUnknown: The header was not published in time.
+            CommitUnknown: The status did not show the header in time.
         """
 
         def is_current() -> bool:

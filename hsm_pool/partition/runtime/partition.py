@@ -1,4 +1,8 @@
-"""Assembles a partition from its lifecycle, key search, attestation, firmware, audit trail and store."""
+"""Defines Partition, which creates and connects the components of one partition.
+
+These are the lifecycle thread, the search for the pool's keys, attestation, firmware updates, the audit trail
+and the etcd client.
+"""
 
 from __future__ import annotations
 
@@ -126,7 +130,7 @@ class Partition:
     def holding_keys(self) -> Serving | None:
         """Return the components that serve requests, or None if the partition lacks the pool's keys.
 
-        Unlike :meth:`serving`, this also succeeds if the partition is drained.
+        Unlike :meth:`serving`, this also succeeds if the partition is drained (taken out of service).
         """
         return self.lifecycle.status.holding_keys()
 
@@ -135,7 +139,11 @@ class Partition:
         return self.lifecycle.status.serving()
 
     def serving_or_unconfirmed(self) -> Serving:
-        """Like :meth:`serving`, but also succeed while the security domain download awaits confirmation."""
+        """Return the components that serve requests, even if the pool's activation is not complete.
+
+        Unlike :meth:`serving`, this also succeeds if the security domain has been downloaded but the client
+        has not yet confirmed the download.
+        """
         return self.lifecycle.status.serving_or_unconfirmed()
 
     def refusal(self) -> MHSMError:

@@ -37,7 +37,10 @@ class PeerBroadcast:
     def call(
         self, method: str, request: Any, deadline: Deadline, seconds: float
     ) -> tuple[list[Any], list[int]]:
-        """Return the responses, and the indices of the peers that failed or took longer than ``seconds``.
+        """Send a request to all other partitions in parallel, and wait up to ``seconds`` for their responses.
+
+        Return the list of responses, and the indexes of the partitions that failed or did not respond in
+        time.
 
         Raises:
             WouldBlock: The call is running on a thread that must not block.

@@ -1,4 +1,4 @@
-"""Asks the other partitions for the pool's keys, and for cosignatures of the audit log."""
+"""gRPC clients that ask other partitions to send the pool's keys or to cosign audit log checkpoints."""
 
 from __future__ import annotations
 

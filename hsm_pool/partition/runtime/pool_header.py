@@ -30,5 +30,8 @@ def serialize(header: PoolHeader) -> bytes:
 
 
 def digest(header: PoolHeader) -> bytes:
-    """Return the digest by which the pool record refers to a header."""
+    """Return the digest of a pool header.
+
+    The pool record stores this digest to identify the current header.
+    """
     return chain.value_digest(serialize(header))

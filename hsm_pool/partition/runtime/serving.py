@@ -63,7 +63,7 @@ class Serving:
         self.replica.on_loaded = on_loaded
 
     def start(self) -> None:
-        """Start following the store and running the background jobs."""
+        """Start watching etcd for changes and running the background jobs."""
         self._follower.start()
         self._housekeeper.start()
         self._due_work.start()
@@ -88,7 +88,7 @@ class Serving:
         return self.replica.snapshot.keys
 
     def now_ms(self) -> int:
-        """Return the current time for keys, secrets and certificates, in Unix milliseconds.
+        """Return the time used for the timestamps and expiry of stored objects, in Unix milliseconds.
 
         This is the real time, plus any offset by which a test has advanced the pool's clock.
         """

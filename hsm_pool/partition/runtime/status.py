@@ -8,7 +8,7 @@
 
 In HEALING, the partition tries to get the pool's keys from their sealed copy on disk (if the pool keeps one)
 and from each peer. LOCKED means that this failed: either no peer has the keys, so a quorum must unlock the
-pool, or the peers that have them reject this partition. The status's cause tells which.
+pool, or the peers that have them reject this partition. :attr:`Status.cause` distinguishes these two cases.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class Status:
     def unconfirmed(self) -> bool:
         """Whether the security domain download has not been confirmed yet, which keeps the pool inactive.
 
-        A client confirms the download by polling its status.
+        A client confirms the download by polling the status of the download operation.
         """
         return self.header is not None and self.header.unconfirmed
 
@@ -120,7 +120,7 @@ class Status:
         return self.runtime if self.phase is PartitionState.SERVING else None
 
     def serving(self) -> Serving:
-        """Return the active runtime.
+        """Return the components that serve requests, such as the replica and the key cache.
 
         Raises:
             MHSMError: The partition is not serving. The error gives the reason.
@@ -130,7 +130,7 @@ class Status:
         raise self.refusal()
 
     def serving_or_unconfirmed(self) -> Serving:
-        """Return the active runtime, even if the security domain download has not been confirmed yet.
+        """Return the components that serve requests, even if the security domain download is unconfirmed.
 
         Raises:
             MHSMError: The partition is not serving for another reason, which the error gives.
@@ -218,7 +218,7 @@ Event = StoreUnreachable | HeaderRead | KeysNotFound | RuntimeCreated | HeaderAp
 
 
 def transition(status: Status, event: Event) -> Status:
-    """Return the status after an event."""
+    """Return the new status that results from applying a lifecycle event to a partition's status."""
     match event:
         case _ if status.phase is PartitionState.QUARANTINED:
             pass

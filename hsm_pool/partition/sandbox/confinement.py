@@ -46,7 +46,10 @@ class HeldFiles:
         self._held = {path: _identity(path) for path in paths}
 
     def replaced(self) -> list[Path]:
-        """Return the paths whose file was replaced or removed, so that Landlock rules no longer cover it."""
+        """Return the paths whose files have been replaced or removed since the sandbox was created.
+
+        The Landlock rules do not cover a new file at such a path.
+        """
         return [path for path, held in self._held.items() if _identity(path) != held]
 
 
@@ -166,7 +169,8 @@ def replaced() -> list[Path]:
 def in_force() -> bool:
     """Return whether Landlock restricts this process.
 
-    The test is to list the root directory, which nothing but Landlock would deny.
+    This tries to list the root directory. Only Landlock would deny that, so a permission error means that the
+    process is restricted.
     """
     try:
         os.scandir("/").close()

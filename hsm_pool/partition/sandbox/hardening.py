@@ -1,7 +1,7 @@
 """Protects a partition and its ceremony subprocess from other processes, to keep keys secret (guarantee G3).
 
-Each measure is optional and is skipped if the kernel or machine lacks it. :func:`in_force` asks the kernel
-which measures are active. Sources: prctl(2), getrlimit(2), seccomp(2), proc_pid_status(5).
+Each hardening measure is optional and is skipped if the kernel or machine lacks it. :func:`in_force` asks the
+kernel which measures are active. Sources: prctl(2), getrlimit(2), seccomp(2), proc_pid_status(5).
 """
 
 from __future__ import annotations
@@ -47,7 +47,10 @@ class Measure(Enum):
 
 
 def harden_process() -> None:
-    """Disable core dumps, tracing and new privileges. Call it before loading secrets or starting threads."""
+    """Disable core dumps, prevent debuggers from attaching, and prevent the process from gaining privileges.
+
+    Call this before loading secrets or starting threads.
+    """
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     # Other processes of the same user can then neither read the memory or environment, nor attach.
     _libc.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)
@@ -80,7 +83,7 @@ def in_force() -> tuple[Measure, ...]:
 
 
 def drop_all_access() -> tuple[Measure, ...]:
-    """Give up access to TCP, to signaling other processes, and to all files except Python's own.
+    """Use Landlock to block TCP, signals to other processes, and all file access except for Python imports.
 
     Call this while the process has only one thread. It returns the hardening measures that are now active.
     They cannot be queried later, because /proc becomes inaccessible too.

@@ -43,7 +43,7 @@ class CipherKey:
         return 8 * len(self.material)
 
     def cipher(self) -> BlockCipherAlgorithm:
-        """Return the library's algorithm object."""
+        """Return this key as a TripleDES or AES algorithm object of the ``cryptography`` library."""
         if self.algorithm is Algorithm.TDES:
             return TripleDES((self.material * 3)[:24])
         return algorithms.AES(self.material)
@@ -73,12 +73,12 @@ class CipherKey:
 
 
 def tdes(material: bytes) -> CipherKey:
-    """Return a Triple DES key."""
+    """Create a Triple DES CipherKey from raw key bytes."""
     return CipherKey(Algorithm.TDES, material)
 
 
 def aes(material: bytes) -> CipherKey:
-    """Return an AES key."""
+    """Create an AES CipherKey from raw key bytes."""
     return CipherKey(Algorithm.AES, material)
 
 
@@ -89,7 +89,7 @@ def xor(left: bytes, right: bytes) -> bytes:
 
 
 def to_hex(data: bytes) -> str:
-    """Return uppercase hexadecimal digits."""
+    """Encode bytes as uppercase hexadecimal digits."""
     return data.hex().upper()
 
 

@@ -58,7 +58,10 @@ def initial_key(bdk: CipherKey, ksn: bytes) -> CipherKey:
 
 
 def transaction_key(bdk: CipherKey, ksn: bytes) -> CipherKey:
-    """Return the key from which the working keys of one transaction are derived."""
+    """Derive the DUKPT key of one transaction from the base derivation key and the key serial number.
+
+    The transaction's working keys, such as its PIN encryption key, are derived from the result.
+    """
     key = initial_key(bdk, ksn)
     is_aes = bdk.algorithm is Algorithm.AES
     bits = 32 if is_aes else _TDES_COUNTER_BITS

@@ -7,7 +7,10 @@ from hsm_pool.partition.payment.crypto.ciphers import CipherKey, tdes, with_odd_
 
 
 def card_key(issuer_key: CipherKey, card_data: bytes) -> CipherKey:
-    """Derive a card's master key from the issuer master key and the 8 bytes that :func:`option_a` returns.
+    """Derive a card's EMV master key from the issuer's master key.
+
+    ``card_data`` is the 8 bytes that :func:`option_a` builds from the card's account number and sequence
+    number.
 
     Raises:
         Rejected: The issuer master key is not a double-length Triple DES key.
@@ -42,5 +45,8 @@ def arqc(key: CipherKey, data: bytes, padding: int) -> bytes:
 
 
 def arpc_method_1(key: CipherKey, request_cryptogram: bytes, response_code: bytes) -> bytes:
-    """Return the issuer's response cryptogram for a two-byte authorization response code."""
+    """Compute the issuer's response cryptogram (ARPC) for a card's request cryptogram, using EMV method 1.
+
+    ``response_code`` is the two-byte authorization response code.
+    """
     return key.encrypt(xor(request_cryptogram, response_code + bytes(6)))

@@ -35,15 +35,16 @@ _LENGTH_MAX: Final = 9999
 
 
 class Protection:
-    """Wraps and unwraps key blocks of one version under a key block protection key. Thread-safe.
+    """Encrypts keys into TR-31 key blocks, and decrypts such blocks, using one protection key. Thread-safe.
 
     Args:
         kbpk: The protection key.
-        version: The first character of the blocks.
-        reserved: The last two characters of the header: the LMK id in version 1.
+        version: The key block format version, such as "B" or "D". It is the first character of each block.
+        reserved: The last two characters of each block's fixed header. In version "1", they hold the ID of
+            the local master key (LMK).
 
     Raises:
-        Rejected: The version is unknown, or is defined for another algorithm.
+        Rejected: The version is unknown, or cannot be used with the protection key's algorithm.
     """
 
     def __init__(self, kbpk: CipherKey, version: str, reserved: str = "00") -> None:
@@ -67,10 +68,14 @@ class Protection:
         self._decryptor_lock = threading.Lock()
 
     def wrap(self, key: Key) -> str:
-        """Encrypt a key and return its key block. As on a payShield, no padding hides the key's length.
+        """Encrypt a key and return its key block.
+
+        As on a payShield HSM, the key is padded only to whole cipher blocks. No extra padding is added to
+        hide its length.
 
         Raises:
-            Rejected: The version is read-only, or the optional blocks are too long.
+            Rejected: This key block version can only be decrypted (A and C), or the optional blocks are too
+                long.
         """
         if self._uses_variants:
             raise Rejected(Code.KEY_SCHEME)
@@ -120,7 +125,7 @@ class Protection:
         return mac.finalize()[: self._mac_bytes]
 
     def _decrypt(self, iv: bytes, encrypted: bytes) -> bytes:
-        """Decrypt in CBC mode with the shared decryptor.
+        """Decrypt in CBC mode, reusing one decryptor object for all calls.
 
         The decryptor's IV cannot be reset. CBC uses each ciphertext block as the IV of the next one, so
         ``iv`` is passed as an extra first block, whose output is discarded.

@@ -1,4 +1,4 @@
-"""Typed keys: key material with the usage, mode of use and exportability of ANSI X9.143 (TR-31)."""
+"""Payment keys, and the ANSI X9.143 (TR-31) attributes that restrict their use and export."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ class Key(CipherKey):
 
     @property
     def kinds(self) -> list[Kind]:
-        """The kinds of key, such as zone master key (ZMK), that this key can serve as.
+        """The purposes for which this key can be used, for example as a zone master key (ZMK).
 
         They are determined by its TR-31 usage or, if it has no key block attributes, by its key type code.
         """
@@ -122,7 +122,8 @@ class Key(CipherKey):
         """Check that the key's attributes allow an operation.
 
         Raises:
-            Rejected: The usage or the mode of use does not allow it, or the key is a component.
+            Rejected: The key's usage or mode of use does not allow the operation, or the key is only a
+                component of a key that has yet to be combined.
         """
         attributes = self.attributes
         if attributes is None:

@@ -1,4 +1,4 @@
-"""The CBC MACs and padding methods of ISO 9797-1. CMAC is :meth:`.ciphers.CipherKey.cmac`."""
+"""The CBC-based MACs and padding methods of ISO 9797-1. For CMAC, see :meth:`.ciphers.CipherKey.cmac`."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def retail_mac(key: CipherKey, padded: bytes) -> bytes:
 
 
 def halves(key: CipherKey) -> tuple[CipherKey, CipherKey]:
-    """Return the two DES keys of a double-length key.
+    """Split a double-length (16-byte) Triple DES key into its two single DES keys.
 
     Raises:
         Rejected: The key is not a double-length Triple DES key.

@@ -48,7 +48,8 @@ def encrypt(key: CipherKey, block_format: Format, pin: str, account: str) -> byt
         key: An AES key for format 4, and a Triple DES key otherwise.
         block_format: The format.
         pin: 4 to 12 digits.
-        account: The whole PAN for format 4, and otherwise its :func:`account_digits`.
+        account: For format 4, the whole primary account number (PAN). For other formats, the 12 digits of it
+            that :func:`account_digits` returns.
 
     Raises:
         Rejected: The PIN block format cannot be used with this kind of key.

@@ -1,9 +1,9 @@
 """Encrypts keys under Thales' published test LMK (local master key), which provides no security.
 
-This LMK uses the variant scheme. It consists of several double-length keys, called pairs. A key type such as
-402 selects a pair (02) and a variant (4), which is a constant that is XORed into that pair. The scheme and
-the pairs are taken from the HSM guide at github.com/snowch/hsm-guide, and from open simulators that agree
-with it.
+This LMK uses the variant scheme. It consists of several double-length keys, called pairs. A three-digit key
+type code selects how a key is encrypted. For example, in type 402, "02" selects the pair and "4" selects the
+variant, a constant that is XORed into that pair before use. The scheme and the pairs are taken from the HSM
+guide at github.com/snowch/hsm-guide, and from open simulators that agree with it.
 """
 
 from __future__ import annotations
@@ -31,7 +31,11 @@ _PART_VARIANTS: Final = {16: bytes.fromhex("A65A"), 24: bytes.fromhex("6ADE2B")}
 
 
 def encrypt(key_type: str, material: bytes) -> bytes:
-    """Encrypt a double-length (scheme U) or triple-length (scheme T) key of a supported type."""
+    """Encrypt a Triple DES key under the variant of the test local master key that ``key_type`` selects.
+
+    The key must have 16 bytes (payShield key scheme U) or 24 bytes (scheme T), and its type must be
+    supported.
+    """
     return b"".join(key.encrypt(part) for key, part in _parts(key_type, material))
 
 

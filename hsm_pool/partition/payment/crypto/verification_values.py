@@ -1,4 +1,7 @@
-"""Values that an issuer stores or prints to verify a PIN or a card: IBM 3624 offsets, PVVs and CVVs."""
+"""Computes the values with which a card issuer verifies a PIN or a card.
+
+These are IBM 3624 PIN offsets, Visa PIN verification values (PVVs) and card verification values (CVVs).
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,10 @@ def visa_pvv(pvk: CipherKey, key_index: str, pin: str, account: str) -> str:
 
 
 def cvv(cvk: CipherKey, pan: str, expiry: str, service_code: str) -> str:
-    """Return a card verification value. Service code 000 gives the CVV2, and 999 the iCVV.
+    """Compute a card verification value (CVV).
+
+    Pass service code 000 to get the CVV2, which is printed on the card, or 999 to get the iCVV, which is
+    stored in the chip.
 
     Raises:
         Rejected: The key is not a double-length Triple DES key.
@@ -42,7 +48,8 @@ def check_table(table: str) -> None:
     """Reject a decimalization table that would reveal which digits a PIN contains.
 
     Raises:
-        Rejected: The table is not 16 digits, has fewer than 8 different ones, or has one more than 4 times.
+        Rejected: The table is not 16 digits long, contains fewer than 8 different digits, or contains a digit
+            more than 4 times.
     """
     counts = Counter(table)
     valid = len(table) == 16 and table.isascii() and table.isdigit()

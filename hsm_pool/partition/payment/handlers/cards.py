@@ -1,4 +1,7 @@
-"""Card verification values and EMV cryptograms. A failed verification never returns the correct value."""
+"""Handlers for the host commands that generate or verify card verification values and EMV cryptograms.
+
+If a verification fails, the response never reveals the correct value.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Encrypting data, and message authentication codes (MACs)."""
+"""Handlers for the host commands that encrypt or decrypt data, and that generate or verify MACs."""
 
 from __future__ import annotations
 
@@ -48,8 +48,8 @@ def translate(session: Session) -> str:
 def generate_mac(session: Session) -> str:
     """Handle the M6 command: generate a MAC.
 
-    A message may be sent in several parts. For every part but the last, return the intermediate MAC state
-    instead.
+    A message may be sent in several parts. For every part but the last, the response contains the
+    intermediate MAC state, which the host sends back with the next part.
     """
     return _mac(session, Use.GENERATE)
 
@@ -57,8 +57,8 @@ def generate_mac(session: Session) -> str:
 def verify_mac(session: Session) -> str:
     """Handle the M8 command: verify a MAC.
 
-    A message may be sent in several parts. For every part but the last, return the intermediate MAC state
-    instead.
+    A message may be sent in several parts. For every part but the last, the response contains the
+    intermediate MAC state, which the host sends back with the next part.
     """
     result = _mac(session, Use.VERIFY)
     return _compare(session, result) if "mac" in session.values else result

@@ -1,4 +1,4 @@
-"""Status, echo, random bytes and hashes."""
+"""Handlers for the payShield host commands that return status, echo data, random bytes or hashes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _HASHES: Final = {"01": "sha1", "02": "md5", "05": "sha224", "06": "sha256", "07
 
 
 def diagnostics(session: Session) -> str:
-    """Handle the NC command: return the LMK's check value and the firmware number."""
+    """Handle the NC command: return the local master key's check value and the firmware number."""
     return session.lmk.check_value + FIRMWARE
 
 
@@ -35,7 +35,7 @@ def echo(session: Session) -> str:
 
 
 def health(session: Session) -> str:
-    """Handle the JK command: describe the partition and its LMKs."""
+    """Handle the JK command: report the health of the partition and its local master keys (LMKs)."""
     device, state = session.device, session.state
     now_ms, lmks = device.now_ms(), state.current.values()
     entries = []

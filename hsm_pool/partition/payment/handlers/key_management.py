@@ -1,4 +1,4 @@
-"""Generating, forming, importing, exporting and translating keys."""
+"""Handlers for the host commands that generate, import, export and re-encrypt keys, or combine components."""
 
 from __future__ import annotations
 
@@ -142,9 +142,10 @@ def _attributes(values: Values) -> Attributes:
 
 
 def _attributes_for_type(key: Key, attributes: Attributes) -> Attributes:
-    """Check that the TR-31 usage in ``attributes`` is allowed for the key's type code, and return them.
+    """Check that the TR-31 usage in ``attributes`` matches the key's type code, and return ``attributes``.
 
-    ``key`` is a key in the variant scheme, which has a type code instead of key block attributes.
+    ``key`` is in the payShield's variant format, where a three-digit type code states the key's purpose. Such
+    a key has no TR-31 attributes of its own.
     """
     if not any(attributes.usage in kind.usages for kind in key.kinds):
         raise Rejected(Code.KEY_USAGE)
@@ -179,7 +180,11 @@ def _check_new(key: Key, scheme: str) -> None:
 
 
 def _from_key_block(values: Values, key: Key) -> Key:
-    """Validate an imported TR-31 key, and adapt its attributes to the key scheme in the request."""
+    """Validate a key that was imported from a TR-31 key block, and convert it to the requested format.
+
+    If the request asks for a key block (key scheme S), the key keeps its attributes, except that the request
+    may specify an equivalent usage. For other schemes, the request's key type code replaces the attributes.
+    """
     attributes = key.attributes
     assert attributes
     attributes.check()

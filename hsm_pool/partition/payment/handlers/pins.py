@@ -1,4 +1,7 @@
-"""Generating, translating and verifying PINs. No command takes or returns a clear PIN."""
+"""Handlers for the host commands that generate, re-encrypt and verify PINs.
+
+No command takes or returns an unencrypted PIN.
+"""
 
 from __future__ import annotations
 
@@ -152,7 +155,10 @@ def _stored_pin(session: Session) -> str:
 
 
 def _guess(session: Session, key: CipherKey) -> str:
-    """Decrypt the PIN to verify. Reject the request if fraud detection has blocked PIN verification."""
+    """Decrypt the request's PIN block and return the PIN, so that the caller can verify it.
+
+    The request is rejected if PIN verification is blocked because too many verifications have failed.
+    """
     if session.device.fraud.is_detected(session.state.fraud_reset):
         raise Rejected(Code.FRAUD)
     return _decrypt_block(session, key)
@@ -177,7 +183,8 @@ def _pin_of_offset(session: Session, pvk: CipherKey) -> str:
 def _ibm_inputs(session: Session, digits: str) -> tuple[str, bytes]:
     """Return the request's decimalization table and validation data, the inputs of the IBM 3624 algorithm.
 
-    ``digits`` is the PIN or the offset. It must be at least as long as the request's check length.
+    ``digits`` is the PIN or the offset. It must be at least as long as the request's check length, which is
+    the number of PIN digits to verify.
     """
     values = session.values
     if len(digits) < int(values["check_length"]):

@@ -1,4 +1,7 @@
-"""The context of one host command: its fields, its LMK, and the checks on every use of a key."""
+"""The context in which one payShield host command runs.
+
+It holds the request's fields and the selected local master key (LMK), and checks every use of a key.
+"""
 
 from __future__ import annotations
 
@@ -29,13 +32,13 @@ class Device:
 
 
 class Session:
-    """One command in progress.
+    """The state of one payShield host command while its handler runs.
 
     Args:
-        device: The partition.
-        state: The LMKs and the authorized activities.
+        device: The state that all host commands on this partition share.
+        state: The local master keys (LMKs), and the restricted activities that officers have authorized.
         values: The request's fields.
-        rsa_slot: Waits until the command may generate an RSA key.
+        rsa_slot: Returns a context manager that limits how many RSA keys are generated at once.
     """
 
     def __init__(
@@ -67,18 +70,21 @@ class Session:
         return self.values[name].encode("latin-1")
 
     def decoded(self, name: str) -> bytes:
-        """Return the bytes of a hexadecimal field."""
+        """Decode a hexadecimal field of the request into bytes."""
         return bytes.fromhex(self.values[name])
 
     def use_scheme(self, scheme: str, lmk_id: str = "") -> Lmk:
-        """Select the local master key (LMK) for this request, and check that it supports a key scheme.
+        """Select the local master key (LMK) for this request, and check that it supports a key format.
+
+        ``scheme`` is the payShield's letter for the key format, such as S for a key block.
 
         The LMK ID field of the request takes precedence. If there is none, the LMK named in the header of the
         request's first key block (``lmk_id``) is used, or else the first LMK that supports ``scheme``. Unlike
         on a payShield, the TCP port of the connection never selects the LMK.
 
         Raises:
-            Rejected: There is no such LMK, or the request already uses another.
+            Rejected: There is no such LMK, or the request's keys are encrypted under different LMKs, or the
+                LMK does not support ``scheme``.
         """
         if scheme not in "SUT":
             raise Rejected(Code.KEY_LENGTH if scheme == "Z" else Code.KEY_SCHEME)
@@ -93,13 +99,14 @@ class Session:
         return lmk
 
     def key(self, name: str, kind: Kind, use: Use, key_type: str = "") -> Key:
-        """Decrypt a key field, and check that the key may be used in this way.
+        """Decrypt the key in a request field, and check that its attributes allow the intended use.
 
         Args:
-            name: The field.
+            name: The name of the request field.
             kind: The purpose that the key must have.
-            use: What the command does with it.
-            key_type: Its type under a variant LMK, if the request states one.
+            use: The operation that the command performs with the key.
+            key_type: The key's three-digit type code, if the request contains one. It is needed only for keys
+                that are not in key blocks.
         """
         key = self.any_key(name, key_type or (kind.types[0] if kind.types else "FFF"))
         key.require(kind, use)

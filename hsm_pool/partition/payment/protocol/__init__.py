@@ -1,1 +1,4 @@
-"""The payShield host protocol: ``commands.py`` describes each message with the elements of ``fields.py``."""
+"""The message formats of the payShield host protocol.
+
+``fields.py`` defines the types of fields, and ``commands.py`` lists the fields of each request and response.
+"""

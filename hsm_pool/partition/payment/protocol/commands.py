@@ -41,7 +41,7 @@ from hsm_pool.partition.payment.protocol.fields import (
 
 @dataclass(frozen=True)
 class Command:
-    """A host command."""
+    """The definition of a payShield host command: its code, and the fields of its request and response."""
 
     code: str
     title: str
@@ -81,7 +81,11 @@ _AMPERSAND: Final = literal("export_delimiter", "&")
 
 
 def _exports_key_block(values: Values) -> bool:
-    """Return whether the key that A8 exports, or that A0 creates, is under a key block LMK."""
+    """Return whether the key that a request exports is stored as a key block (key scheme S).
+
+    This applies to the A8 (export key) command, and to the A0 (generate key) command, which can export its
+    new key.
+    """
     return (values.get("key") or values["scheme"])[0] == "S"
 
 
@@ -178,12 +182,16 @@ _ENCODING: Final = choice("encoding", {"01": "unsigned integers", "02": "standar
 
 
 def _block(name: str, key_name: str, meaning: str = "") -> Field:
-    """Return a hexadecimal field that is one cipher block long, for the key in the field ``key_name``."""
+    """Define a hexadecimal field that holds one cipher block.
+
+    Its length is 32 digits if the key in the earlier field ``key_name`` is an AES key, and 16 digits
+    otherwise.
+    """
     return sized(name, "16H; 32H with AES", lambda values: 32 if is_aes(values[key_name]) else 16, meaning)
 
 
 def _pin_under_lmk(following: str = "") -> Field:
-    """Return the field for a PIN that is encrypted under the LMK.
+    """Define the message field for a PIN that is encrypted under the local master key (LMK).
 
     Under a variant LMK, the field has a variable length and no delimiter. ``following`` is a regular
     expression for the fields after it, which is used to find where it ends.

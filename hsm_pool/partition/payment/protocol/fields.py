@@ -45,7 +45,7 @@ class Field:
     """The regular expression that defines the field, or None if it is not defined by one."""
 
     def read(self, message: str, offset: int, values: Values) -> int:
-        """Add the field to ``values``, and return the offset after it.
+        """Parse this field at ``offset``, store its value in ``values``, and return the offset after it.
 
         Raises:
             Malformed: The field is invalid or truncated.
@@ -92,7 +92,7 @@ def read(layout: Layout, message: str, offset: int, values: Values) -> int:
 
 
 def pattern(name: str, notation: str, expression: str, meaning: str = "") -> Field:
-    """Return a field that matches a regular expression."""
+    """Define a message field whose value must match a regular expression."""
     compiled = re.compile(expression, re.DOTALL)
 
     def find_end(message: str, offset: int, _: Values) -> int:
@@ -103,32 +103,32 @@ def pattern(name: str, notation: str, expression: str, meaning: str = "") -> Fie
 
 
 def digits(name: str, count: int, meaning: str = "") -> Field:
-    """Return a field of decimal digits."""
+    """Define a message field of ``count`` decimal digits."""
     return pattern(name, f"{count}N", f"[0-9]{{{count}}}", meaning)
 
 
 def hexadecimal(name: str, count: int, meaning: str = "") -> Field:
-    """Return a field of hexadecimal digits."""
+    """Define a message field of ``count`` hexadecimal digits."""
     return pattern(name, f"{count}H", f"{HEX}{{{count}}}", meaning)
 
 
 def characters(name: str, count: int, meaning: str = "") -> Field:
-    """Return a field of printable characters."""
+    """Define a message field of ``count`` printable characters."""
     return pattern(name, f"{count}A", f"[ -~]{{{count}}}", meaning)
 
 
 def binary(name: str, count: int, meaning: str = "") -> Field:
-    """Return a field of raw bytes."""
+    """Define a message field of ``count`` raw bytes."""
     return pattern(name, f"{count}B", f".{{{count}}}", meaning)
 
 
 def literal(name: str, text: str) -> Field:
-    """Return a field with a fixed value, such as a delimiter."""
+    """Define a message field with a fixed value, such as a delimiter."""
     return pattern(name, f"`{text}`" if text.isprintable() else f"0x{ord(text):02X}", re.escape(text))
 
 
 def choice(name: str, options: Mapping[str, str], unknown: Code = Code.MALFORMED) -> Field:
-    """Return a field whose value must be one of a fixed set of options, which all have the same length.
+    """Define a message field whose value must be one of a fixed set of options of equal length.
 
     Args:
         name: The field's name.
@@ -150,7 +150,7 @@ def choice(name: str, options: Mapping[str, str], unknown: Code = Code.MALFORMED
 
 
 def sized(name: str, notation: str, size: Callable[[Values], int], meaning: str = "") -> Field:
-    """Return a field of hexadecimal digits whose count depends on earlier fields."""
+    """Define a hexadecimal message field whose length ``size`` computes from the fields before it."""
     match = re.compile(f"{HEX}*").fullmatch
 
     def find_end(message: str, offset: int, values: Values) -> int:
@@ -161,14 +161,14 @@ def sized(name: str, notation: str, size: Callable[[Values], int], meaning: str 
 
 
 def counted(name: str, length_field: str, base: int = 10, meaning: str = "") -> Field:
-    """Return a field of raw bytes whose count is in an earlier field."""
+    """Define a binary message field whose length in bytes is given by the earlier field ``length_field``."""
     return Field(
         name, f"`{length_field}` bytes", meaning, lambda _, at, values: at + int(values[length_field], base)
     )
 
 
 def der(name: str, meaning: str) -> Field:
-    """Return a field that is a DER sequence."""
+    """Define a message field that holds a DER-encoded SEQUENCE."""
 
     def find_end(message: str, offset: int, _: Values) -> int:
         start = message[offset : offset + 4].encode("latin-1")
@@ -186,7 +186,7 @@ _SINGLE_LENGTH_KEY: Final = re.compile(f"Z?{HEX}{{16}}")
 
 
 def key(name: str, meaning: str = "") -> Field:
-    """Return a field that is an encrypted key, which starts with the letter of its scheme."""
+    """Define a message field that holds an encrypted key. The value's first letter identifies its format."""
 
     def find_end(message: str, offset: int, _: Values) -> int:
         if found := _KEY_BLOCK.match(message, offset):
@@ -203,12 +203,12 @@ def key(name: str, meaning: str = "") -> Field:
 
 
 def is_aes(encrypted_key: str) -> bool:
-    """Return whether a key field is a key block whose header names AES."""
+    """Return whether an encrypted key is a key block that, according to its header, contains an AES key."""
     return encrypted_key[0] == "S" and encrypted_key[8] == "A"
 
 
 def is_bdk(encrypted_key: str) -> bool:
-    """Return whether a key field is a key block whose header names a base derivation key."""
+    """Return whether an encrypted key is a key block whose header marks it as a DUKPT base derivation key."""
     return encrypted_key[0] == "S" and encrypted_key[6:8] == "B0"
 
 

@@ -16,12 +16,15 @@ def is_command_code(code: str) -> bool:
 
 
 def response_code(code: str) -> str:
-    """Return the code of the response to a command, or ZZ if the command code is invalid."""
+    """Return the two-character code that starts the response to a host command, such as "ND" for "NC".
+
+    Return "ZZ" if the command code is malformed.
+    """
     return code[0] + chr(ord(code[1]) + 1) if is_command_code(code) else "ZZ"
 
 
 def read_request(message: str, values: Values) -> Command:
-    """Add a request's fields to ``values``, and return its command.
+    """Parse a host command request, store its fields in ``values``, and return the command's definition.
 
     Raises:
         Malformed: The command is unsupported or a field is invalid. ``values`` then contains the fields that
@@ -38,7 +41,9 @@ def read_request(message: str, values: Values) -> Command:
 
 
 def read_response(message: str, request: Values) -> Values:
-    """Return the fields of the response to a request.
+    """Parse the response to a host command, and return its fields.
+
+    ``request`` holds the parsed fields of the request, which determine the layout of the response.
 
     Raises:
         Malformed: A field is invalid.

@@ -1,8 +1,10 @@
 """The background tasks that every partition runs.
 
-One task continues a restore that has been committed or cancelled. Another fetches a newly proposed
-key-encryption key from a peer. A third saves the audit log's latest checkpoint, and the position of its
-oldest retained record, in the store (guarantee G7, audit). A fourth reports the firmware's security version.
+The tasks are: continuing a backup restore that has been committed or cancelled; fetching a newly proposed
+key-encryption key from a peer; and recording the firmware's security version in the store.
+
+Another task saves the audit log's latest checkpoint, and the position of its oldest retained record, in the
+store. This makes later tampering with the log detectable (guarantee G7, audit).
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ _DECIDED = {RestorePhase.REMOVING, RestorePhase.PLACING, RestorePhase.CANCELLING
 
 
 class ReportFirmware(Protocol):
-    """A callback that tracks the running firmware and decides what to report about it."""
+    """A callback that decides whether to record this partition's firmware security version in the store."""
 
     def __call__(self, pool: PoolRecord, *, serves: bool) -> Command | None:
         """Return a command that reports the firmware's security version, or None if none is needed.
@@ -87,14 +89,17 @@ class Housekeeper(PeriodicJob):
             pass
 
     def _report(self) -> None:
-        """Report the running firmware's security version if the pool has not recorded it."""
+        """Record the running firmware's security version in the store, unless it is already recorded."""
         serves = self._replica.is_available()
         command = self._report_firmware(self._replica.snapshot.state.pool(), serves=serves)
         if command is not None:
             self._submit(command)
 
     def _hold(self) -> None:
-        """Fetch a proposed key-encryption key from a peer, and commit a record that this partition has it."""
+        """During a rotation of the key-encryption key, fetch the proposed new key from another partition.
+
+        Then record in the store that this partition has the new key.
+        """
         snapshot = self._replica.snapshot
         pool, index = snapshot.state.pool(), self._replica.index
         holds = snapshot.keys.holds(pool.next_epoch)
@@ -142,7 +147,10 @@ class Housekeeper(PeriodicJob):
         return found
 
     def _advance(self) -> bool:
-        """Apply one batch of the current restore, and return whether there may be more."""
+        """Process the next batch of records of a backup restore that has been committed or cancelled.
+
+        Return True if a batch was processed, in which case more may remain.
+        """
         record = self._replica.snapshot.state.get(RESTORE)
         if not isinstance(record, RestoreRecord) or record.phase not in _DECIDED:
             return False

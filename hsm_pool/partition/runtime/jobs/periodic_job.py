@@ -19,8 +19,8 @@ class PeriodicJob(ABC):
     Args:
         name: The name of the thread, also used in logs.
         replica: The partition's replica.
-        pause_seconds: The pause between two passes.
-        sleep_seconds: An additional pause between passes while the pool is idle. It ends early when the pool
+        pause_seconds: The pause between two runs of the job.
+        sleep_seconds: An additional pause between runs while the pool is idle. It ends early when the pool
             becomes active again.
     """
 
@@ -36,13 +36,13 @@ class PeriodicJob(ABC):
         self._thread.start()
 
     def close(self) -> None:
-        """Stop the job and wait for its current pass to finish. The caller must stop the replica first."""
+        """Stop the job and wait for its current run to finish. The caller must stop the replica first."""
         self._stopping.set()
         self._thread.join()
 
     @abstractmethod
     def _pass(self) -> None:
-        """Do one round of work. Failed work is left to the next pass or to another partition."""
+        """Run the job once. Work that fails is retried in the next run, or by another partition."""
 
     def _run(self) -> None:
         replica = self._replica

@@ -76,7 +76,7 @@ def rotation(
 
 
 def _all_due(state: State, now_ms: int) -> list[DueAction]:
-    """Scan all objects for due actions."""
+    """Return all purges, key rotations and certificate renewals that are due at ``now_ms``."""
     actions, position = core_rotation.due_work(state, now_ms)
     while position is not None:
         more, position = core_rotation.due_work(state, now_ms, position)
@@ -135,11 +135,12 @@ class DueWork(PeriodicJob):
     def run_all(self, now_ms: int, until: Deadline) -> int:
         """Run all purges, rotations and renewals that are due at ``now_ms``, on the calling thread.
 
-        This works on any partition. Call it on an instance whose background thread was not started. No new
-        action starts after the deadline ``until``.
+        Unlike the background job, this method works on any partition. Call it on an instance whose background
+        thread was not started. No new action starts after the deadline ``until``.
 
         Returns:
-            The number of actions that are still due. If it is 0, all serving partitions have the results.
+            The number of actions that are still due. If it is 0, the changes are also visible on all serving
+            partitions.
         """
         self._clock_offset_ms = self._replica.clock_offset_ms
         while True:
@@ -181,7 +182,7 @@ class DueWork(PeriodicJob):
     def _run_action(self, action: DueAction, now_ms: int) -> str:
         """Run one due action and return its outcome.
 
-        The outcome is "purged", "rotated", "changed" (no longer due) or "put_off" (left to a later pass).
+        The outcome is "purged", "rotated", "changed" (no longer due) or "put_off" (to be retried later).
         """
         try:
             if isinstance(action, PurgeDue):
@@ -208,7 +209,7 @@ class DueWork(PeriodicJob):
         return "rotated"
 
     def _skip(self, action: DueAction) -> str:
-        """Skip this key's rotation for up to an hour."""
+        """Postpone a failed action. A rotation or renewal is not tried again for up to an hour."""
         if not isinstance(action, PurgeDue):
             if len(self._skipped) >= limits.KEYS_MAX:
                 self._skipped.clear()

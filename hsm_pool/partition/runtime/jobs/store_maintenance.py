@@ -10,7 +10,8 @@ While no partition is serving, all partitions do this maintenance. That is safe 
 idempotent, and because a partition reloads all records if a revision that it still needs was compacted.
 
 If etcd reports that its members' data differs, the store and its alarm are left untouched. The partition
-cannot tell which member is correct, and accepting writes again would hide what was lost.
+cannot tell which member is correct. Disarming the alarm would let etcd accept writes again, which would hide
+the data loss.
 """
 
 from __future__ import annotations
@@ -109,7 +110,10 @@ class StoreMaintenance(PeriodicJob):
         return self._store.member_status(self._store.endpoint_count - 1)
 
     def _compact(self, room: StoreRoom, *, alarm: bool) -> None:
-        """Compact etcd's history up to the revision that every live partition has applied, if that is due."""
+        """Compact etcd's history if enough time has passed or the database has grown enough.
+
+        Revisions that a live partition has not applied yet are kept.
+        """
         self._least_in_use_bytes = min(self._least_in_use_bytes or room.in_use_bytes, room.in_use_bytes)
         seconds = _COMPACT_FULL_SECONDS if alarm or room.full else _COMPACT_SECONDS
         due = boot_time() >= self._compacted_at + seconds
@@ -168,9 +172,9 @@ class StoreMaintenance(PeriodicJob):
         """Return whether an etcd member may be defragmented, given the state of another member, ``other``.
 
         A member is unavailable while it is defragmented, and two unavailable members would block the store.
-        The result is therefore false while ``other`` is being defragmented, even if the request for that has
-        timed out. If ``other`` is down, the result is true only if the NOSPACE alarm is already blocking
-        writes.
+        The result is therefore false while ``other`` is being defragmented, which can continue after the
+        defragmentation request has timed out. If ``other`` is down, the result is true only if etcd's NOSPACE
+        alarm is active, because writes are then blocked anyway.
         """
         if self._store.reads(other):
             return True

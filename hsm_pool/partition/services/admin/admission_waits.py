@@ -17,7 +17,7 @@ replica would be woken by every transaction.
 
 
 class AdmissionWaits:
-    """The node agents' requests that wait for an admission (the pool's approval to replace a partition).
+    """Lets node agents wait for an admission, which is the pool's approval to replace their partition.
 
     Thread-safe. :meth:`close` ends all waits.
 
@@ -25,7 +25,8 @@ class AdmissionWaits:
     requests from that agent return immediately.
 
     Args:
-        latest: Returns the latest admission of a partition that its agent may act on, if there is one.
+        latest: Takes a partition's index. Returns the latest approval to replace that partition that its
+            agent may act on, or None.
     """
 
     def __init__(self, latest: Callable[[int], Admission | None]) -> None:

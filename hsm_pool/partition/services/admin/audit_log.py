@@ -55,7 +55,7 @@ class ConsistencyProof:
 
 
 class AuditRecords:
-    """Reads the log of one partition."""
+    """Reads the records, checkpoints and Merkle proofs of one partition's audit log."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
@@ -126,7 +126,7 @@ class AuditRecords:
             size: The size of the newer tree; 0 for the size at the latest checkpoint.
 
         Raises:
-            InvalidField: ``old_size`` exceeds ``size``, or ``size`` exceeds the log.
+            InvalidField: ``old_size`` exceeds ``size``, or ``size`` exceeds the number of records in the log.
             AuditRecordNotFound: The records that the proof needs are no longer retained.
         """
         size = self._size(size)
@@ -147,7 +147,10 @@ class AuditRecords:
         return export.peers_page(self._trail.log.directory, page_token)
 
     def _size(self, size: int) -> int:
-        """Validate and return a requested Merkle tree size. A size of 0 selects the latest checkpoint's."""
+        """Validate and return a requested Merkle tree size.
+
+        If ``size`` is 0, return the size at the latest checkpoint.
+        """
         if size > self._trail.log.size:
             raise InvalidField(
                 f"size must not exceed the number of records in the audit log, got {size}", field="size"

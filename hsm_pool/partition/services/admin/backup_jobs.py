@@ -48,7 +48,7 @@ class BackupJobs:
         self._identity = settings.client_plane
 
     def begin(self, kind: Kind, token: str, storage: Storage, folder: str = "", key: str = "") -> BackupJob:
-        """Submit a job to the backup courier.
+        """Submit a job to the backup courier, the service that copies backups to and from Blob Storage.
 
         Args:
             kind: The type of job.
@@ -58,7 +58,7 @@ class BackupJobs:
             key: The key to restore, for a selective restore.
 
         Raises:
-            CourierMissing: The pool does not run the development issuer, which hosts the courier.
+            CourierMissing: The pool does not run the development token issuer, which hosts the courier.
             CourierUnavailable: The courier is unreachable or rejected the request.
             Overloaded: The courier has reached its job limit.
         """
@@ -66,7 +66,7 @@ class BackupJobs:
         return self._request(self._url, json.dumps(request).encode())
 
     def get(self, job_id: str) -> BackupJob:
-        """Fetch a job's status from the backup courier.
+        """Fetch a job's status from the backup courier, the service that copies backups to and from storage.
 
         Raises:
             BackupJobNotFound: The job id is unknown.
@@ -80,8 +80,8 @@ class BackupJobs:
     def _request(self, url: str, content: bytes | None) -> BackupJob:
         if not self._url:
             raise CourierMissing(
-                "a pool without the development issuer cannot access Blob Storage: use mhsm backup create "
-                "and restore"
+                "Blob Storage is available only if the pool runs the development token issuer: "
+                "use 'mhsm backup create' and 'mhsm backup restore' instead"
             )
         opener = issuer_server.opener(self._identity.ca_file, self._identity)
         try:
@@ -94,7 +94,9 @@ class BackupJobs:
                     "no such job: the backup or restore job may have been lost in a pool restart"
                 ) from None
             if error.code == 429:
-                raise Overloaded("the backup courier has reached its job limit") from None
-            raise CourierUnavailable(f"the backup courier rejected the request (HTTP {error.code})") from None
+                raise Overloaded("the backup transfer service has reached its job limit") from None
+            raise CourierUnavailable(
+                f"the backup transfer service rejected the request (HTTP {error.code})"
+            ) from None
         except (OSError, ValueError, TypeError):
-            raise CourierUnavailable("the backup courier is not responding") from None
+            raise CourierUnavailable("the backup transfer service is not responding") from None

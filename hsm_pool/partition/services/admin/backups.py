@@ -151,7 +151,7 @@ class Backups:
             backup = self._find(backup_id)
             if index >= len(backup.parts):
                 raise InvalidField(
-                    f"index must be less than the backup's {len(backup.parts)} parts, got {index}",
+                    f"index must be less than the number of backup parts ({len(backup.parts)}), got {index}",
                     field="index",
                 )
             backup.used_at = boot_time()
@@ -163,7 +163,9 @@ class Backups:
         return content
 
     def finish(self, backup_id: str) -> bytes:
-        """Finish a backup and return its manifest. A new backup may then replace this one's snapshot.
+        """Finish a full backup and return its manifest.
+
+        The backup's snapshot stays in memory, but is dropped when another backup starts.
 
         Raises:
             RestoreState: This partition has no snapshot with that id, or some parts have not been read.
@@ -173,7 +175,9 @@ class Backups:
             backup = self._find(backup_id)
             missing = len(backup.parts) - len(backup.digests)
             if missing:
-                raise RestoreState(f"{missing} of {len(backup.parts)} parts were not read yet")
+                raise RestoreState(
+                    f"cannot finish the backup: {missing} of {len(backup.parts)} parts were not read yet"
+                )
             backup.finished = True
             digests = [backup.digests[index] for index in range(len(backup.parts))]
             return canonical(backup.sealer.manifest(backup.snapshot, digests))
@@ -245,7 +249,8 @@ class Backups:
         status = self._status_of(call, access, restore_id)
         if status.record.phase is not RestorePhase.STAGING:
             raise RestoreState(
-                "the restore is no longer in the staging phase", phase=status.record.phase.name
+                "cannot add a backup part: the restore is no longer in the staging phase",
+                phase=status.record.phase.name,
             )
         if index in status.record.staged_parts:
             return status
@@ -376,15 +381,15 @@ class Backups:
         *,
         accept_existing: bool = False,
     ) -> A | list[str]:
-        """Restore one key from one part of a full backup.
+        """Look for a key in one part of a full backup, and restore the key if that part contains it.
 
         If ``accept_existing`` is true and the key already exists with all the versions in the backup, the
         request succeeds and leaves the key unchanged.
 
         Returns:
-            The API response, if this part contains a key with exactly the requested name. Otherwise, the ids
-            of this part's keys whose names differ from it only in letter case. The client collects these ids
-            from all parts and then chooses the key to restore.
+            The API response, if this part contains a key with exactly the requested name. Otherwise, nothing
+            is restored, and the result lists the ids of this part's keys whose names match if letter case is
+            ignored. The client collects these ids from all parts and then chooses the key to restore.
 
         Raises:
             BackupRefused: The backup cannot be restored here.

@@ -41,7 +41,10 @@ _log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Stamp:
-    """Replay protection for a command: the controller's counter, and an expiry in Unix milliseconds."""
+    """The values that stop a controller command from being replayed: a counter and an expiry time.
+
+    The expiry time is in Unix milliseconds.
+    """
 
     counter: int
     expires_ms: int
@@ -85,7 +88,7 @@ class Commands:
         self._ending = False
 
     def state(self) -> PartitionState:
-        """Return the partition's state, which is the response to every command."""
+        """Return the partition's current state, which is sent in the response to every controller command."""
         return self._partition.state
 
     def view(self) -> ControllerView:
@@ -108,9 +111,9 @@ class Commands:
     def drain(self, call: Call, stamp: Stamp) -> None:
         """Take the partition out of service.
 
-        Clients are told about the drain only after the pool has accepted it. If they were told earlier, the
-        untrusted fabric controller could send a drain to every partition, and all partitions would report
-        NOT_SERVING at once, even though the pool rejects those drains.
+        The pool rejects a drain that would leave too few partitions serving. Clients are told about the drain
+        only after the pool has accepted it. Otherwise the untrusted fabric controller could send a drain to
+        every partition, and make all of them report NOT_SERVING at once.
         """
         with self._accepted("Drain", stamp) as serving:
             if not serving.replica.drained:
@@ -163,7 +166,7 @@ class Commands:
             self._partition.firmware.stage(version, floor)
 
     def activate_firmware(self, call: Call, stamp: Stamp, version: int) -> None:
-        """Select a staged firmware image for the partition's next start."""
+        """Select an already downloaded firmware image for the partition's next start."""
         call.record.firmware_version = version
         with self._accepted("ActivateFirmware", stamp) as serving:
             firmware = self._partition.firmware
@@ -175,7 +178,8 @@ class Commands:
     def _accepted(self, verb: str, stamp: Stamp) -> Iterator[Serving]:
         """Reject a replayed or expired command; otherwise hold the command lock while the command runs.
 
-        Yields the partition's runtime, even if the partition is drained.
+        Yields the components that serve requests, even if the partition has been taken out of service
+        (drained).
 
         Raises:
             CommandStale: The command is a replay, is out of order or has expired.

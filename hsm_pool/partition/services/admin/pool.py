@@ -171,7 +171,7 @@ class PoolStatus:
         return self._partition.attester.attest(nonce, client_report_data(nonce))
 
     def is_healthy(self) -> bool:
-        """Return whether this partition has the pool's keys, is available and is not draining."""
+        """Return whether this partition has the pool's keys, can serve, and is not leaving service."""
         serving = self._partition.holding_keys()
         if serving is None or self._partition.state is not PartitionState.SERVING:
             return False

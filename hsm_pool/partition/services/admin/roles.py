@@ -140,7 +140,8 @@ class Roles:
 
         Raises:
             InvalidField: The name, scope, principal, role id or condition is malformed.
-            VersionsDiffer: There is a condition, and a partition runs a version without conditions.
+            VersionsDiffer: The assignment has a condition, and some partition runs an older software version
+                that does not support conditions.
             MHSMError: The command is rejected.
         """
         scope = roles.parse_scope(new.scope)
@@ -261,8 +262,8 @@ def _position(assignment: RoleAssignment) -> str:
 def _listed_at(state: State, assigned: str, listed: str) -> bool:
     """Return whether an assignment at scope ``assigned`` appears in the list for scope ``listed``.
 
-    As in Azure, listing any scope that covers the whole pool returns the assignments at all such scopes. It
-    does not return assignments on individual keys.
+    Several scopes cover the whole pool, such as "/" and "/keys". As in Azure, a list for one of these scopes
+    includes the assignments at all of them, but not the assignments on individual keys.
     """
     if listed == _ALL_SCOPES or (roles.is_whole_pool(assigned) and roles.is_whole_pool(listed)):
         return True

@@ -1,4 +1,4 @@
-"""Validates security domain ceremony requests. The ceremonies themselves run in ``runtime/``."""
+"""Validates security domain ceremony requests. The ceremonies themselves are in ``ceremony/``."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class SecurityDomain:
         return self._ceremonies.rotate_shares(officer_certificates(certificates), required)
 
     def new_generation(self, certificates: Iterable[bytes], required: int) -> Ceremony:
-        """Start to replace the security domain; see :meth:`Ceremonies.new_generation`."""
+        """Start a ceremony that replaces the security domain; see :meth:`Ceremonies.new_generation`."""
         return self._ceremonies.new_generation(officer_certificates(certificates), required)
 
     def rotate_key_encryption_key(self, call: Call) -> int:
@@ -97,15 +97,18 @@ class SecurityDomain:
         return Downloaded(header.azure_security_domain_file, header.generation)
 
     def confirm_download(self, call: Call, generation: int | None) -> bool:
-        """Activate the pool, and return whether it was already active.
+        """Confirm that the client has received the security domain file, which activates the pool.
 
         Azure's clients poll the status of a security domain download after they have received the file. That
-        poll calls this method.
+        poll calls this method. The result is True if the pool was already active.
         """
         return self._one_step.confirm(generation, call.requester(), call.deadline)
 
     def uploadable(self) -> Ceremony | None:
-        """Return this partition's recovery ceremony if it accepts a security domain upload, else None."""
+        """Return the recovery ceremony in progress, if it can accept an upload of the security domain.
+
+        Return None if this partition is running no such ceremony.
+        """
         found = self._ceremonies.current()
         return found if found and found.purpose is Purpose.RECOVERY and found.transfer_key else None
 

@@ -1,4 +1,4 @@
-"""State that is needed to check requests against Azure's behavior (the compatibility rules).
+"""State for the compatibility rules, which detect requests that this pool accepts but Azure would not.
 
 It consists of recorded rule violations, throttling counters and simulated pending operations.
 """

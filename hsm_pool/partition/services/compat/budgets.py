@@ -35,12 +35,12 @@ OTHER: Final = Budget("other requests", 4_000)
 
 
 def creation_weight(*, software: bool) -> int:
-    """Return how many units of the KEY_CREATION throttling budget it costs to create or release a key."""
+    """Return how much creating or releasing a key counts against the KEY_CREATION throttling limit."""
     return 1 if software else 2
 
 
 def operation_weight(key: KeyPayload) -> int:
-    """Return how many units of the KEY_OPERATIONS throttling budget it costs to read or use a key."""
+    """Return how much reading or using this key counts against the KEY_OPERATIONS throttling limit."""
     weight = _RSA_WEIGHTS.get(key.size_bits, 1) if key.key_type is KeyType.RSA else 1
     return weight if key.software else 2 * weight
 

@@ -55,9 +55,11 @@ class Report:
 
 
 class Compatibility:
-    """A partition's recorded rule violations, throttling budgets and simulated pending operations.
+    """The state that a partition needs to simulate cases in which Azure is stricter than this pool.
 
-    All of them are held in memory and use real time, not the test clock. Thread-safe.
+    It consists of the recorded violations of compatibility rules, the throttling counters, and the operations
+    that would still be pending on Azure. All of it is held in memory and uses real time, not the test clock.
+    Thread-safe.
     """
 
     def __init__(self, partition: Partition) -> None:
@@ -74,7 +76,10 @@ class Compatibility:
         self._peers.close()
 
     def enforces(self, rule: CompatRule) -> bool:
-        """Return whether strict mode enforces this rule, so that the pool responds as Azure would."""
+        """Return whether the pool is configured to enforce an Azure compatibility rule (strict mode).
+
+        If so, a request that violates the rule gets the response that Azure would send.
+        """
         return rule.name in self.strict_rules
 
     # -- findings ------------------------------------------------------------------------
@@ -117,9 +122,9 @@ class Compatibility:
     # -- transitions ---------------------------------------------------------------------
 
     def set_phase(self, call: Call, object_id: ObjectId, phase: Phase | None) -> None:
-        """Tell all partitions that Azure would still be working on an object, for example deleting it.
+        """Mark an object on all partitions as having a simulated pending operation, such as a deletion.
 
-        If ``phase`` is None, tell them that the operation has finished.
+        This imitates Azure, where such operations take time. If ``phase`` is None, the mark is removed.
 
         A partition that does not respond is skipped, because the client's request has already succeeded.
 
@@ -136,7 +141,11 @@ class Compatibility:
         self._peers.call("SetTransition", request, call.deadline, _SHARE_SECONDS)
 
     def phase(self, object_id: ObjectId) -> Phase | None:
-        """Return the operation that Azure would still be running on an object (e.g. deletion), or None."""
+        """Return the simulated operation that is pending on an object, or None.
+
+        This pool completes operations such as deletion at once. It reports them as pending here for the time
+        that Azure would need.
+        """
         phase = self.transitions.phase(object_id, system_time_ms())
         if phase is None:
             return None

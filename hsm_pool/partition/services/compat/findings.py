@@ -1,4 +1,4 @@
-"""A partition's bounded, in-memory log of requests that broke a compatibility rule."""
+"""A partition's bounded, in-memory log of requests that violated an Azure compatibility rule."""
 
 from __future__ import annotations
 
@@ -59,9 +59,9 @@ class FindingLog:
     def since(self, since_ms: int) -> list[Finding]:
         """Return the rule violations that were recorded at or after ``since_ms``.
 
-        Each result counts the requests that violated a rule in the same way. If the first of them is older
-        than ``since_ms``, the count is computed from the stored timestamps. Only the last FINDING_TIMES_MAX
-        timestamps are stored, so such a count never exceeds that number.
+        Each result counts the requests that violated one rule in the same way. If some of those requests are
+        older than ``since_ms``, the newer ones are counted from their stored timestamps. Only the last
+        FINDING_TIMES_MAX timestamps are stored, so in that case the count is capped at that number.
         """
         found = []
         with self._lock:

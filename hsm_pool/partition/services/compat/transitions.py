@@ -16,7 +16,7 @@ from hsm_pool.partition.core.objects.ids import ObjectId
 
 
 class Phase(Enum):
-    """The kind of operation that Azure would still be running on an object.
+    """The kind of a simulated pending operation, such as a deletion that would not have finished on Azure.
 
     The numbers match mhsm.peer.v1.TransitionPhase.
     """
@@ -28,7 +28,10 @@ class Phase(Enum):
 
 
 class Transition(NamedTuple):
-    """An operation that Azure would still be running on an object until ``ends_ms`` (Unix milliseconds)."""
+    """A simulated pending operation on an object, such as a deletion, that ends at ``ends_ms``.
+
+    ``ends_ms`` is in Unix milliseconds.
+    """
 
     phase: Phase
     ends_ms: int

@@ -28,7 +28,7 @@ def recovery_level(retention: Retention) -> str:
 
 
 def attributes(version: ObjectVersion, retention: Retention) -> dict[str, Any]:
-    """Return the attributes of a version; times are Unix seconds."""
+    """Return the ``attributes`` object of a key version in Azure's JSON format. Times are Unix seconds."""
     return {**common_attributes(version, retention), "exportable": version.key.exportable}
 
 

@@ -189,7 +189,10 @@ class Crypto:
         items: Batch[I],
         operate: Callable[[LoadedKey, Algorithm, I], O],
     ) -> BatchResult[O]:
-        """Authorize and run a batch. Return results only if the key and caller's roles are unchanged."""
+        """Authorize and run a batch of cryptographic operations.
+
+        The results are returned only if neither the key nor the caller's roles changed while the batch ran.
+        """
         serving = self._partition.serving()
         replica = serving.replica
         if not items:

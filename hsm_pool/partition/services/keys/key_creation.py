@@ -78,7 +78,7 @@ class NewVersion:
     def key_payload(
         self, material: KeyMaterial, operations: tuple[KeyOperation, ...], origin: KeyOrigin
     ) -> KeyPayload:
-        """Combine these options with the public properties of the key material."""
+        """Build a key version's metadata from these options and the key's type, size and public key."""
         return KeyPayload(
             key_type=material.key_type,
             curve=material.curve,
@@ -207,9 +207,9 @@ def commit(
 ) -> A:
     """Encrypt the key material for storage, commit the new version and return the response.
 
-    The encryption binds the material to the key's stored name, which may differ in letter case from the
-    requested name. If another request concurrently creates the key under a different spelling, the commit
-    fails with a conflict. The material is then encrypted again for the stored name.
+    Key names are case-insensitive, but the encryption binds the material to the exact spelling of the key's
+    stored name. If another request concurrently creates the same key with different letter case, the commit
+    fails with a conflict. The material is then encrypted again with the spelling that was stored.
 
     ``produce`` supplies the material and may be slow. It is called at most once, and only if the request is
     authorized and is not a retry.
@@ -261,7 +261,8 @@ def _imported(serving: Serving, call: Call, new: NewVersion, form: Form, data: b
     algorithms.check_key_operations(*kind, operations)
     if not _GENERATED_KEYS_ONLY.isdisjoint(operations):
         raise InvalidField(
-            "a key with the import or secure wrap operations must be generated in the pool, not imported",
+            "an imported key cannot allow the 'import', 'secureWrapKey' or 'secureUnwrapKey' operations: "
+            "such a key must be generated in the pool",
             field="key_operations",
         )
     return new.key_payload(material, operations, KeyOrigin.IMPORTED), material.material
@@ -286,9 +287,10 @@ def imported_material(serving: Serving, call: Call, form: Form, data: bytes) -> 
 
 
 def _transferred(serving: Serving, call: Call, document: bytes) -> KeyMaterial:
-    """Decrypt a key transfer blob. Its key exchange key must be in the same vault or HSM as the new key.
+    """Decrypt a key transfer blob (BYOK) with the key exchange key that the blob names.
 
-    The caller also needs import permission on the key exchange key. Otherwise a caller could import another
+    The key exchange key must be in the same vault or Managed HSM as the new key. The caller needs import
+    permission on the key exchange key as well as on the new key. Otherwise a caller could import another
     user's blob under any name.
     """
     blob = key_transfer.parse(document)

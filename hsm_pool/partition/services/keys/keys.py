@@ -1,4 +1,4 @@
-"""Reads, lists, updates, deletes and restores keys. Secrets and certificates share these operations."""
+"""Reads, lists, updates, deletes and restores keys. The same code also handles secrets and certificates."""
 
 from __future__ import annotations
 
@@ -48,7 +48,10 @@ _IDS_PER_READ = 100
 
 @dataclass(frozen=True, slots=True)
 class KeyChange:
-    """The fields to update; None leaves one unchanged. The audit log records field names, not values."""
+    """The fields of a key version to update. A field that is None is left unchanged.
+
+    The audit log records the names of the updated fields, but not their values.
+    """
 
     enabled: bool | None = None
     not_before_ms: int | None = None

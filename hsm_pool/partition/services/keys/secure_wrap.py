@@ -111,7 +111,10 @@ class SecureWraps:
         operation: KeyOperation,
         compute: Callable[[LoadedKey, ObjectVersion, Algorithm], T],
     ) -> T:
-        """Authorize and run an operation. Return its result only if the key and roles are unchanged."""
+        """Authorize and run a secure wrap or unwrap operation.
+
+        The result is returned only if neither the key nor the caller's roles changed while the operation ran.
+        """
         serving = self._partition.serving()
         replica = serving.replica
 

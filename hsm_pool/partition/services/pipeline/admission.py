@@ -75,8 +75,8 @@ class QueueSlot:
     def __enter__(self) -> Deadline:
         """Wait until the concurrency limit allows the call to run.
 
-        Return the call's deadline, which now carries a reference to this object so that the call can
-        :meth:`pause` while it is blocked.
+        Return the call's deadline, with this object attached to it. Code that blocks uses the deadline to
+        find this object and call :meth:`pause`.
 
         Raises:
             Overloaded: The call could not start in time. The error includes a retry delay.
@@ -126,7 +126,7 @@ class CallQueues:
         self._waiting: dict[Ticket, threading.Event] = {}
 
     def check(self, principal: str, load: Load) -> None:
-        """Reject a call before its request is read if the queue would reject it anyway.
+        """Reject a call early, before its request is read, if its queue is too full to accept it.
 
         Args:
             principal: The caller's identity.
@@ -183,7 +183,7 @@ class CallQueues:
             raise WouldBlock
 
     def end_inline(self, principal: str, load: Load, seconds: float) -> None:
-        """Record how long a call ran after :meth:`begin_inline` allowed it.
+        """Record the duration of a call that ran without queuing (see :meth:`begin_inline`).
 
         The time counts toward the caller's usage, which the queue uses to schedule callers fairly.
         """

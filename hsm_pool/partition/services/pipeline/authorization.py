@@ -39,7 +39,7 @@ def identify(uris: list[str], pool_id: str) -> Caller:
         Unauthenticated: There is not exactly one URI, or it is not an identity in this pool.
     """
     if len(uris) != 1:
-        raise Unauthenticated("the client certificate must hold exactly one URI name")
+        raise Unauthenticated("the client certificate must hold exactly one URI subject alternative name")
     prefix = f"spiffe://{pool_id}/"
     if not uris[0].startswith(prefix):
         raise Unauthenticated("the client certificate does not belong to this pool")
@@ -57,7 +57,7 @@ def identify(uris: list[str], pool_id: str) -> Caller:
 
 
 def authorize(caller: Caller, method: str) -> Rule:
-    """Return a method's rule from the operations table, if this kind of caller may call it.
+    """Check that this kind of caller may call a method, and return the method's access rule.
 
     Raises:
         PermissionDenied: The method is unknown or not allowed for this kind of caller.

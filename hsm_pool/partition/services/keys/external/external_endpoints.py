@@ -34,7 +34,7 @@ class ExternalEndpoints:
         return self._partition.serving().replica.read(decision, call.deadline).value
 
     def change_of(self, call: Call, job_id: str) -> ExternalEndpointChange:
-        """Return a recent create or delete operation by its job id.
+        """Look up a recent creation or deletion of a private endpoint by its job id.
 
         Raises:
             ExternalKeyManagerMissing: The job id is unknown or no longer retained.

@@ -121,7 +121,7 @@ class ExternalKeys:
         return self._partition.serving().replica.read(decision, call.deadline).value
 
     def connect(self, call: Call, connection: Connection) -> ExternalKeyManagerRecord:
-        """Create the connection.
+        """Configure the pool's connection to an external key manager.
 
         Raises:
             InvalidField: A setting is invalid, or partitions are not allowed to reach the host.
@@ -133,7 +133,9 @@ class ExternalKeys:
     def update_connection(
         self, call: Call, merge: Callable[[ExternalKeyManagerRecord], Connection]
     ) -> ExternalKeyManagerRecord:
-        """Replace the connection with the settings that ``merge`` builds from the stored one.
+        """Update the settings of the connection to the external key manager.
+
+        ``merge`` receives the stored settings and returns the new ones.
 
         Raises:
             InvalidField: A setting is invalid, or partitions are not allowed to reach the host.
@@ -228,10 +230,13 @@ class ExternalKeys:
             raise InvalidField("external keys are not supported in a vault", field="attributes.external_key")
         external_keys.check_key_id(new.external_key_id, "attributes.external_key.id")
         if new.exportable or new.release_policy:
-            raise InvalidField("an external key cannot be released", field="attributes.exportable")
+            raise InvalidField(
+                "an external key cannot be exportable or have a release policy", field="attributes.exportable"
+            )
         if new.key_operations and set(new.key_operations) != set(external_keys.OPERATIONS):
             raise InvalidField(
-                "an external key must have exactly the wrap and unwrap operations", field="key_operations"
+                "an external key must allow both wrap and unwrap, and no other operations",
+                field="key_operations",
             )
 
         def fetch_metadata() -> key_creation.Content:
@@ -307,7 +312,7 @@ class ExternalKeys:
 
     @contextmanager
     def _client(self, call: Call) -> Iterator[Proxy]:
-        """Yield a client for the external key manager. Fail if the connection settings change during use.
+        """Yield a client for the external key manager. Fail if the connection settings change during its use.
 
         While the ``with`` block runs, this call does not count against the partition's limit on concurrent
         calls, so other calls can run while it waits for the network.
@@ -386,7 +391,9 @@ def _path_prefix(text: str) -> str:
     prefix = f"/{found}" if found else ""
     if not _PATH_PREFIX.fullmatch(prefix) or len(prefix) > _PATH_PREFIX_LENGTH_MAX:
         raise InvalidField(
-            "path_prefix must have the form /NAME/NAME and at most 64 characters", field="path_prefix"
+            "path_prefix must be a URL path of at most 64 characters, whose segments contain only "
+            "letters, digits and hyphens",
+            field="path_prefix",
         )
     return prefix
 
