@@ -25,7 +25,9 @@ DOMAIN = "mhsm"
 
 
 class Cause(Enum):
-    """Reasons why a partition is not serving that each need a different fix. Each value is an error message.
+    """Specific reasons why a partition is not serving requests.
+
+    They are distinguished because each one needs a different fix. A member's value is its error message.
 
     The member names match mhsm.pool.v1.StateCause and appear in the ``cause`` metadata of an error.
     """
@@ -138,7 +140,7 @@ class SecretNotFound(KeyNotFound):
 
 
 class CertificateNotFound(KeyNotFound):
-    """The certificate or its version does not exist, or has no operation in progress."""
+    """The certificate, certificate version, pending operation, issuer or contact list does not exist."""
 
     reason = "CERTIFICATE_NOT_FOUND"
 
@@ -245,7 +247,7 @@ class KeyNotUsable(StateError):
 
 
 class KeyChanged(StateError):
-    """The key was modified concurrently, which invalidated the request's earlier checks."""
+    """Another request changed the key while this request was being processed. Send a new request."""
 
     code = "ABORTED"
     reason = "KEY_CHANGED"
@@ -258,7 +260,7 @@ class PurgeProtected(StateError):
 
 
 class RotationPolicyMissing(StateError):
-    """The key has no rotation policy: it needs one before it is rotated."""
+    """The key cannot be rotated, because it has no rotation policy."""
 
     reason = "ROTATION_POLICY_MISSING"
 
@@ -270,7 +272,15 @@ class ReleasePolicyImmutable(StateError):
 
 
 class OperationNotPermitted(StateError):
-    """The operation is not among the key's key_operations."""
+    """The key's settings (such as key_operations) or the Payment HSM's state do not allow the operation.
+
+    For a key, the operation is missing from its ``key_operations``, or the key is of the wrong kind. For
+    example, a key that is not exportable cannot be released, and some operations are impossible if the key
+    material is in an external key manager.
+
+    For the Payment HSM, the pool was started without it, or its local master keys do not allow the proposed
+    change.
+    """
 
     reason = "OPERATION_NOT_PERMITTED"
 
@@ -301,7 +311,10 @@ class AlreadyActivated(StateError):
 
 
 class PoolLocked(StateError):
-    """No partition holds the keys: a quorum of officers must unlock the pool."""
+    """The partition lacks the pool's keys. If no partition has them, officers must unlock the pool.
+
+    Unlocking needs the security-domain shares of a quorum of officers.
+    """
 
     reason = "POOL_LOCKED"
 
@@ -326,20 +339,20 @@ class BackupJobNotFound(StateError):
 
 
 class CourierMissing(StateError):
-    """The pool cannot copy backups to storage, because it does not use the development token issuer."""
+    """The pool cannot use Azure Blob Storage for backups: that requires the development token issuer."""
 
     reason = "COURIER_MISSING"
 
 
 class ExternalKeyManagerMissing(StateError):
-    """No connection or private endpoint to an external key manager exists, or its host is not allowed."""
+    """The external key manager's connection or private endpoint is missing, or its host is not allowed."""
 
     code = "NOT_FOUND"
     reason = "EXTERNAL_KEY_MANAGER_MISSING"
 
 
 class ExternalKeyManagerExists(StateError):
-    """The external key manager connection or private endpoint already exists, or is still in use."""
+    """An external key manager connection or private endpoint already exists, or is in use (on deletion)."""
 
     code = "ALREADY_EXISTS"
     reason = "EXTERNAL_KEY_MANAGER_EXISTS"
@@ -376,7 +389,7 @@ class PartitionReplaced(StateError):
 
 
 class CommandStale(StateError):
-    """A fabric controller command is replayed, out of order or expired."""
+    """A command from the fabric controller was rejected because it is a replay, out of order or expired."""
 
     code = "ABORTED"
     reason = "COMMAND_STALE"
@@ -407,7 +420,7 @@ class PartitionQuarantined(AvailabilityError):
 
 
 class NotFresh(AvailabilityError):
-    """The partition's data may be stale: it does not currently hold the lease that allows it to serve."""
+    """The partition cannot confirm that its data is up to date, for example because its lease expired."""
 
     reason = "NOT_FRESH"
 
@@ -502,13 +515,13 @@ class EvidenceRefused(AccessError):
 
 
 class FirmwareRefused(AccessError):
-    """The firmware is a downgrade, unsigned, modified or not staged, or its metadata expired."""
+    """The firmware is a downgrade, is unsigned or modified, has expired metadata, or has not been staged."""
 
     reason = "FIRMWARE_REFUSED"
 
 
 class CheckpointRefused(AccessError):
-    """Another partition's audit log checkpoint does not extend the last one that this partition cosigned."""
+    """This partition will not cosign a peer's audit log checkpoint that conflicts with an earlier one."""
 
     reason = "CHECKPOINT_REFUSED"
 

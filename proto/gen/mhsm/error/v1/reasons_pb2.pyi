@@ -47,7 +47,7 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     REASON_KEY_NOT_USABLE: _Reason.ValueType  # 10
     """The key version is disabled, not yet valid, or expired."""
     REASON_OPERATION_NOT_PERMITTED: _Reason.ValueType  # 11
-    """The operation is not among the key's key_operations."""
+    """The key's settings (such as key_operations) or the Payment HSM's state do not allow the operation."""
     REASON_DECRYPTION_FAILED: _Reason.ValueType  # 12
     """Decrypt or unwrap failed, whatever the cause."""
     REASON_LIMIT_EXCEEDED: _Reason.ValueType  # 13
@@ -189,7 +189,7 @@ REASON_KEY_EXISTS: Reason.ValueType  # 9
 REASON_KEY_NOT_USABLE: Reason.ValueType  # 10
 """The key version is disabled, not yet valid, or expired."""
 REASON_OPERATION_NOT_PERMITTED: Reason.ValueType  # 11
-"""The operation is not among the key's key_operations."""
+"""The key's settings (such as key_operations) or the Payment HSM's state do not allow the operation."""
 REASON_DECRYPTION_FAILED: Reason.ValueType  # 12
 """Decrypt or unwrap failed, whatever the cause."""
 REASON_LIMIT_EXCEEDED: Reason.ValueType  # 13
