@@ -1,4 +1,7 @@
-"""The synchronous client's stream to one partition; see :mod:`hsm_pool.client.streamed_calls`."""
+"""Lets the synchronous client send many small calls to a partition over one gRPC stream.
+
+:mod:`hsm_pool.client.streamed_calls` explains which calls use a stream, and why.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,10 @@ _exchanges: weakref.WeakSet[_Exchange] = weakref.WeakSet()
 
 
 class CallStream:
-    """Sends calls to a partition over a stream, which is open only while calls are frequent. Thread-safe."""
+    """Sends calls to one partition over a shared gRPC stream. Thread-safe.
+
+    The stream is opened when calls become frequent, and is closed when it is idle.
+    """
 
     def __init__(self) -> None:
         self._policy = OpeningPolicy()
@@ -57,7 +63,10 @@ class CallStream:
 
 
 class _Exchange:
-    """One StreamCalls RPC, which runs on gRPC's daemon threads until it ends or is idle. Thread-safe."""
+    """Manages one open gRPC stream (a StreamCalls RPC) to a partition. Thread-safe.
+
+    The work is done on gRPC's daemon threads, until the RPC ends or the stream becomes idle.
+    """
 
     def __init__(self, state: StreamState, start: _Start) -> None:
         self._state = state

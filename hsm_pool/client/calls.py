@@ -1,4 +1,7 @@
-"""Builds the request and response parser of each RPC, for both the synchronous and asyncio clients."""
+"""Prepares RPCs for both the synchronous and the asyncio client.
+
+For each RPC, a function builds the request message and supplies a parser for the response.
+"""
 
 from __future__ import annotations
 
@@ -366,7 +369,10 @@ def verify(name: str, algorithm: str, digest: bytes, signature: bytes) -> Call[N
 def encrypt(
     name: str, algorithm: str, plaintext: bytes, additional_data: bytes, initialization_vector: bytes
 ) -> Call[crypto_pb2.Ciphertext]:
-    """Build an Encrypt call for one plaintext. The IV applies only to CBC and may be empty."""
+    """Build an Encrypt call for one plaintext.
+
+    ``initialization_vector`` is used only by the AES-CBC algorithms, and may be empty.
+    """
     item = message(
         crypto_pb2.Plaintext,
         plaintext=plaintext,
@@ -380,7 +386,11 @@ def encrypt(
 def encrypt_batch(
     name: str, algorithm: str, items: Sequence[tuple[bytes, bytes] | tuple[bytes, bytes, bytes]]
 ) -> Call[list[crypto_pb2.Ciphertext]]:
-    """Build an Encrypt call for (plaintext, additional data) tuples; a third element is a CBC IV."""
+    """Build an Encrypt call for a batch of plaintexts.
+
+    Each item is a (plaintext, additional data) tuple. For AES-CBC, the tuple may have the initialization
+    vector as a third element.
+    """
     texts = [
         message(
             crypto_pb2.Plaintext,

@@ -36,7 +36,10 @@ def create_certificate(
     keep_order: bool = False,
     request_id: str | None = None,
 ) -> Call[certificates_pb2.CreateCertificateResponse]:
-    """Build a CreateCertificate call. The policy is in Azure's JSON format; None reuses the current one."""
+    """Build a CreateCertificate call.
+
+    ``policy`` is in Azure's JSON format. If it is None, the certificate's current policy is reused.
+    """
     request = message(
         certificates_pb2.CreateCertificateRequest,
         name=name,

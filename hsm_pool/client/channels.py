@@ -38,7 +38,7 @@ OPTIONS = (
 def open_channels(
     connection: Connection, client: str, token: str | None, channel: Callable[..., T]
 ) -> list[T]:
-    """Return a channel to each partition, with a client certificate or with a bearer token.
+    """Open one gRPC channel per partition, authenticated with a client certificate or a bearer token.
 
     Args:
         connection: The connection file's content.
@@ -75,7 +75,10 @@ def options_for(endpoint: str) -> tuple[tuple[str, int], ...]:
 
 
 def credentials(connection: Connection, client: str) -> grpc.ChannelCredentials:
-    """Return the TLS credentials of a client in the connection file or the ``clients`` directory.
+    """Return the mutual TLS credentials of the named client.
+
+    The client's certificate is looked up in the connection file first, and then in the ``clients``
+    subdirectory of the data directory.
 
     Raises:
         NoClient: No client has that name.

@@ -121,9 +121,9 @@ class GatewayConnection:
 
 @dataclass(frozen=True, slots=True)
 class PaymentConnection:
-    """The settings with which a host application connects to the Payment HSM.
+    """The settings with which an application connects to the Payment HSM to send payShield commands.
 
-    The certificate is the one that ``mhsm up --payment`` creates for development.
+    The client certificate in these settings is the one that ``mhsm up --payment`` creates for development.
     """
 
     endpoint: str
@@ -175,7 +175,7 @@ class Connection:
 
     @property
     def observer(self) -> str:
-        """The name of the client to use for querying partition status."""
+        """The name of the client certificate to authenticate with when querying the partitions' status."""
         return next(iter(self.clients)) if self.is_machine_directory else "administrator"
 
 
@@ -214,7 +214,7 @@ def load_running(path: Path) -> Connection:
 
 
 def is_locked(lock: Path) -> bool | None:
-    """Return whether a process holds a lock file; None if the file is missing or inaccessible."""
+    """Return whether some process holds the lock on a file, or None if the file cannot be opened."""
     try:
         import fcntl
     except ImportError:  # Windows, where no pool runs

@@ -54,7 +54,7 @@ class Balancer:
         self.counts = RetryCounts()
 
     def stay(self, index: int) -> None:
-        """Record that a call over a stream to this partition succeeded, so the next call may go there too."""
+        """Prefer partition ``index`` for the next call, because a streamed call to it has just succeeded."""
         with self.lock:
             self.rotation.stay(index)
 
@@ -173,12 +173,14 @@ class HedgedCall:
         return len(self._attempts.tried | self._in_flight.keys()) < self._balancer.partitions
 
     def _settle(self, *, late: bool) -> None:
-        """Update the hedging statistics if the last attempt was sent with a shortened timeout.
+        """Account for a finished attempt that was sent with a shortened timeout; otherwise do nothing.
 
-        A read-only call gets a short timeout so that a slow partition leaves time to try another. Doing so
-        costs one credit from a budget that limits such extra requests. If the attempt timed out (``late`` is
-        true), the call is counted as hedged. Otherwise no extra request was needed, and the credit is
-        refunded.
+        A read-only call gets a short timeout, so that there is time to try another partition if the first one
+        is slow. The client has a limited number of credits for such extra requests, and shortening the
+        timeout takes one credit in advance.
+
+        If the attempt timed out (``late`` is true), the credit stays spent and the call is counted as late.
+        Otherwise no extra request is needed, so the credit is refunded.
         """
         if self._short and late:
             self._shortened += 1

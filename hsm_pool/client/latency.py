@@ -14,7 +14,7 @@ class LatencyEstimate:
 
     @property
     def late_seconds(self) -> float:
-        """The duration after which an operation counts as late."""
+        """The latency above which an operation counts as unusually slow: the mean plus four deviations."""
         return self.mean + 4 * self.deviation
 
     def add_sample(self, seconds: float) -> None:

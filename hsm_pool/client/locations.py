@@ -105,7 +105,9 @@ class _Directory:
 
 
 class _ObjectStore:
-    """An fsspec object store. Writes are atomic, and S3 and Azure reject overwrites themselves.
+    """A backup location in an object store, accessed through fsspec.
+
+    Writes are atomic. S3 and Azure Blob Storage reject an attempt to overwrite an object on the server side.
 
     Any exception from the storage driver is converted to an OSError that has the first line of its message.
     URL query strings are removed from the message, because they may contain a secret signature.

@@ -85,7 +85,10 @@ def _link(source: str, path: Path, directory: int) -> None:
 
 @contextmanager
 def _temporary_file(path: Path, directory: int, mode: int) -> Iterator[tuple[int, str]]:
-    """Yield a temporary file's descriptor and the source path for linking it into place."""
+    """Create a temporary file, and yield its descriptor and a path that refers to it.
+
+    The caller hard-links that path to the final name once the content is written.
+    """
     hidden = ""
     try:
         descriptor = _open_unnamed(path.parent, mode)

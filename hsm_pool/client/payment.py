@@ -18,13 +18,13 @@ _FRAME_BYTES_MAX: Final = 0xFFFF
 
 
 def payment_of(connection: Connection) -> PaymentConnection:
-    """Return the ``payment`` object of a connection file.
+    """Return the Payment HSM's connection settings from a pool's connection file.
 
     Raises:
         OperationNotPermitted: The pool has no Payment HSM.
     """
     if connection.payment is None:
-        raise OperationNotPermitted("the pool was not started with mhsm up --payment")
+        raise OperationNotPermitted("the pool has no Payment HSM: it was not started with mhsm up --payment")
     return connection.payment
 
 
@@ -124,7 +124,11 @@ class PaymentAdmin:
         self._pool = pool
 
     def status(self) -> payment_pb2.GetPaymentStatusResponse:
-        """Return the local master keys (LMKs), the authorized activities and the recent ceremonies."""
+        """Return the status of the Payment HSM.
+
+        The status lists the local master keys (LMKs), the restricted activities that are currently
+        authorized, and the recent approval ceremonies.
+        """
         request = payment_pb2.GetPaymentStatusRequest()
         found: payment_pb2.GetPaymentStatusResponse = self._run("GetPaymentStatus", request, "read")
         return found

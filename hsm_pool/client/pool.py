@@ -91,10 +91,13 @@ class Pool(Methods):
     def stream(
         self, requests: Iterable[crypto_pb2.StreamOperationsRequest], partition: int | None = None
     ) -> Iterator[crypto_pb2.StreamOperationsResponse]:
-        """Send batches over one stream to one partition and yield the responses in order.
+        """Send batches of cryptographic operations over one gRPC stream, and yield the responses in order.
 
-        The partition defaults to the one this client is pinned to, or else 0. A rejected batch gets a
-        response with an error status. A broken stream raises an exception; nothing is retried.
+        If ``partition`` is None, the stream goes to the partition that this client was restricted to when it
+        was created, or to partition 0 if it has no such restriction.
+
+        If a batch is rejected, its response contains an error status. If the stream breaks, an exception is
+        raised. Nothing is retried.
         """
         index = partition if partition is not None else self._pinned or 0
         stream = self._start(self._stub(stubs.crypto_service, index).StreamOperations, iter(requests))

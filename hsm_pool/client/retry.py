@@ -40,10 +40,11 @@ def retriable(error: MHSMError) -> bool:
 
 @dataclass(slots=True)
 class Rotation:
-    """Round-robin partition selection that tries unresponsive partitions last. Not thread-safe.
+    """Chooses the partition for each attempt, round-robin, with unresponsive ones last. Not thread-safe.
 
-    Mutations always start at the first partition, which batches concurrent ones into one transaction. Writes
-    through different partitions would conflict with each other.
+    Mutations are an exception: they always try the first partition first. That partition can then combine
+    concurrent mutations into one etcd transaction, whereas transactions from different partitions would
+    conflict with each other.
     """
 
     count: int
@@ -78,7 +79,7 @@ class Rotation:
             self._next = index
 
     def check_due(self, now: float) -> int | None:
-        """Return an unhealthy partition whose health check is due, or None."""
+        """Return the index of an unhealthy partition that is due for a health check, or None if none is."""
         for index, at in self._check_at.items():
             if at <= now:
                 self._check_at[index] = now + UNHEALTHY_SECONDS

@@ -120,7 +120,7 @@ class StreamState:
             self.waiting.remove(pending)
 
     def next_message(self, now: float) -> crypto_pb2.StreamCallsRequest:
-        """Return a message with the waiting calls."""
+        """Take calls from the queue, and return the next request message of the stream, which holds them."""
         self._sent = self.waiting[: limits.STREAMED_CALLS_MAX]
         del self.waiting[: limits.STREAMED_CALLS_MAX]
         message = crypto_pb2.StreamCallsRequest()
@@ -148,9 +148,10 @@ class StreamState:
             pending.wake()
 
     def end(self, error: Callable[[], MHSMError] | None) -> None:
-        """Stop the stream, and fail each call that was already sent with the result of ``error()``.
+        """Stop the stream, and complete the calls that were sent but have no response yet.
 
-        If ``error`` is None, those calls are sent again as unary calls.
+        Each of these calls fails with an exception that ``error()`` creates. If ``error`` is None, they do
+        not fail, and are sent again as unary calls instead.
         """
         self.stop()
         sent, self._sent = self._sent, []

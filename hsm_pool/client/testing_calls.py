@@ -135,7 +135,10 @@ def clear_faults(fault_id: int | None = None, request_id: str | None = None) -> 
 def set_baseline(
     vaults: Sequence[str], objects: Sequence[str], grants: Sequence[tuple[str, str, str]], *, replace: bool
 ) -> Call[None]:
-    """Build a SetBaseline call. A grant is a principal id, a role definition id and a scope."""
+    """Build a SetBaseline call, which defines the state that a later Reset call restores.
+
+    Each item of ``grants`` is a role assignment, given as (principal id, role definition id, scope).
+    """
     request = testing_pb2.SetBaselineRequest(
         vaults=vaults, objects=objects, replace=replace, request_id=request_id_or_new(None)
     )
@@ -147,16 +150,19 @@ def set_baseline(
 
 
 def reset(request_id: str | None = None) -> Call[int]:
-    """Build a Reset call, whose result is the approximate number of objects that remain to be reset.
+    """Build a Reset call, which returns a test pool to its saved state.
 
-    Repeat the call until the result is 0.
+    One call may do only part of the work. Its result is the approximate number of objects that remain to be
+    reset, so repeat the call until the result is 0.
     """
     request = message(testing_pb2.ResetRequest, request_id=request_id_or_new(request_id))
     return _call("Reset", request, "mutation", lambda response: int(response.remaining_objects))
 
 
 def check_reset_progress(calls: int) -> None:
-    """Limit the number of Reset calls that one reset may take.
+    """Give up on resetting the pool if too many Reset calls have not been enough to finish.
+
+    ``calls`` is the number of Reset calls made so far.
 
     Raises:
         CommitUnknown: The reset is still incomplete after several minutes.

@@ -22,16 +22,21 @@ class NoIssuer(Exception):
 
 
 def development_token(connection: Connection, name: str, groups: Sequence[str] = ()) -> dict[str, Any]:
-    """Request an access token and return {"access_token", "oid", "groups", "exp"}.
+    """Request an access token for the principal ``name`` from the pool's built-in token issuer.
+
+    The result has the fields "access_token", "oid", "groups" and "exp".
 
     Raises:
-        NoIssuer: The pool has no issuer, or it does not respond or rejects the names.
+        NoIssuer: The pool has no built-in issuer, the issuer does not respond, or it rejects the name of the
+            principal or of a group.
     """
     return _post(connection, "/token", {"name": name, "groups": list(groups)})
 
 
 def principal_credentials(connection: Connection, name: str) -> dict[str, Any]:
-    """Return {"client_id", "client_secret", "federated_token"} for signing in through the gateway.
+    """Request the credentials with which the principal ``name`` can sign in to the simulated Entra ID.
+
+    The result has the fields "client_id", "client_secret" and "federated_token".
 
     Raises:
         NoIssuer: There is no issuer, it does not respond, or it rejects the name.

@@ -49,7 +49,7 @@ class CloudApi:
         directory: The token issuer's directory.
         settings: The token issuer's settings.
         signing_key: Signs tokens.
-        pool_url: The first pool's REST URL.
+        pool_url: The REST URL of the pool that ``mhsm up`` started.
     """
 
     def __init__(
@@ -123,7 +123,7 @@ class CloudApi:
 
 
 class CloudHandler(RequestHandler):
-    """Serves one connection with a :class:`CloudApi`."""
+    """The HTTP request handler of one connection. It passes each request to a :class:`CloudApi`."""
 
     body_bytes_max = limits.REST_BODY_BYTES_MAX
 

@@ -58,11 +58,15 @@ def prepare(
     credential: str = "all",
     vault: str = "",
 ) -> Environment:
-    """Write the files that a program needs into the data directory, and return its variables.
+    """Prepare the environment for running a program against the simulated Azure cloud.
+
+    This writes the files that the program needs, such as CA bundles, into the data directory, and returns the
+    changes to make to its environment variables.
 
     Args:
         connection: The running pool's connection details.
-        gateway: The pool's gateway, or one for this program only.
+        gateway: The HTTPS proxy that the program will use: the pool's shared one, or one that was started for
+            this program only.
         inherited: The current environment.
         principal: The name to sign in as.
         credential: One of :data:`CREDENTIALS`.
@@ -88,10 +92,14 @@ def prepare(
 
 
 def _urls(gateway: GatewayConnection, inherited: Mapping[str, str], vault: str) -> dict[str, str]:
-    """Return the URL variables. A production URL that the user has already set is kept.
+    """Return the values for the environment variables AZURE_KEYVAULT_URL and AZURE_MANAGEDHSM_URL.
 
-    If AZURE_KEYVAULT_URL holds a vault's localhost URL, as set by ``mhsm env --vault`` or a pytest fixture,
-    it is replaced by that vault's URL under vault.azure.net.
+    Each variable keeps its inherited value if that is a production URL of a vault or Managed HSM, and is
+    otherwise set to this pool's Managed HSM URL.
+
+    There are two exceptions, in which AZURE_KEYVAULT_URL is set to a vault's URL under vault.azure.net: if
+    ``vault`` is given, or if the variable holds a vault's localhost URL, as set by ``mhsm env --vault`` or a
+    pytest fixture.
     """
     urls = {}
     if not vault and (local := _LOCAL_VAULT_URL.fullmatch(inherited.get("AZURE_KEYVAULT_URL", ""))):

@@ -82,7 +82,7 @@ class Gateway:
         self._logged: set[str] = set()
 
     def protocol(self) -> asyncio.Protocol:
-        """Return the protocol for a new connection."""
+        """Return the asyncio protocol that reads the CONNECT request of a new client connection."""
         return _Request(self)
 
     def rest_protocol(self) -> asyncio.Protocol:
@@ -102,7 +102,7 @@ class Gateway:
             next(iter(self._reading)).reject(HTTPStatus.REQUEST_TIMEOUT, "the request is incomplete")
 
     def end_reading(self, request: _Request) -> None:
-        """Unregister a connection whose request is complete or has failed."""
+        """Stop counting a connection as pending, because its CONNECT request was read or reading failed."""
         self._reading.pop(request, None)
 
     def forget(self, client: asyncio.Transport) -> None:
@@ -295,10 +295,11 @@ class _Relay(asyncio.Protocol):
         self._on_close = on_close
 
     def connection_made(self, _transport: asyncio.BaseTransport) -> None:
-        """Send the client the response to its CONNECT request, if it made one.
+        """Tell the client that its tunnel is open, if it asked for one with a CONNECT request.
 
-        This happens as soon as the server is connected, so the response precedes any data from the server.
-        asyncio calls this method only on the relay that reads from the server.
+        A tunnel has two relays, one for each direction. asyncio calls this method only on the relay from the
+        server to the client, as soon as the connection to the server is established. The CONNECT response
+        therefore reaches the client before any data from the server.
         """
         self.data_received(self._greeting)
 
@@ -331,7 +332,7 @@ def _respond(client: asyncio.Transport, status: HTTPStatus, message: str) -> Non
 
 
 def _tunnels_max() -> int:
-    """Raise the limit of open files, and return how many tunnels fit within it."""
+    """Increase the process's limit on open files, and return how many CONNECT tunnels it then allows."""
     others = limits.GATEWAY_PENDING_MAX + limits.GATEWAY_WATCHERS_MAX + _SPARE_FILES
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -67,7 +67,7 @@ class Principals:
         self._development_client_id = development_client_id
 
     def object_id(self, name: str) -> str:
-        """Return the id to which roles are assigned. It is also the client id."""
+        """Return the object id of the named principal. The same GUID is also its client id."""
         return development_client.object_id(self._pool_id, name)
 
     def has_client_id(self, name: str, client_id: str) -> bool:
@@ -103,7 +103,7 @@ class Principals:
         return self._sign(claims, limits.DEVELOPMENT_TOKEN_SECONDS)
 
     def name_of_secret(self, secret: str) -> str | None:
-        """Return the principal that a secret belongs to, or None."""
+        """Return the name of the principal that has this client secret, or None if the secret is invalid."""
         if not (secret and secret.isascii()):
             return None
         if hmac.compare_digest(secret, self._development_secret):  # a chosen one may contain the separator

@@ -22,7 +22,9 @@ _LINE_BYTES_MAX: Final = 4096
 
 @contextmanager
 def report_rejections(proxy_url: str, report: Callable[[str], None]) -> Iterator[None]:
-    """Call ``report`` from another thread, once for each host that is rejected within the context.
+    """Report the hosts that the gateway (the HTTPS proxy) rejects while the ``with`` block runs.
+
+    ``report`` is called from a background thread, once for each rejected host.
 
     Raises:
         OSError: The gateway does not respond.

@@ -144,7 +144,10 @@ def read(file: Path) -> Routes:
 
 
 def gateway_command(listener: socket.socket, file: Path, also_allowed: tuple[str, ...] = ()) -> list[str]:
-    """Return the command line of a gateway, which must inherit the listening socket."""
+    """Return the command line that starts a gateway process.
+
+    The caller must let that process inherit the socket ``listener``.
+    """
     options = [f"--socket={listener.fileno()}", f"--routes={file}"]
     options += [f"--allow-host={pattern}" for pattern in also_allowed]
     return [sys.executable, "-P", "-m", "hsm_pool.cloud.gateway", *options]

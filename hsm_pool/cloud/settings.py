@@ -111,10 +111,10 @@ def hosted_directory(first_pool: Path, name: str) -> Path:
 
 
 def is_supported(directory: Path) -> bool:
-    """Return whether the pool in ``directory`` can run the gateway.
+    """Return whether the pool in ``directory`` can run the gateway, the proxy for Azure's host names.
 
-    It must run on one machine, use the development token issuer, and not be one of the additional pools that
-    Resource Manager creates.
+    This requires a single-machine pool that uses the development token issuer. A pool that was created
+    through the simulated Resource Manager cannot run a gateway of its own.
     """
     has_issuer = (directory / "token-issuer" / "token-issuer.json").is_file()
     return has_issuer and pool_settings(directory)["format"] == POOL_FORMAT and not load(directory).hosted

@@ -208,7 +208,10 @@ def _size(key_type: KeyType, size_bits: int) -> str:
 
 @lru_cache(maxsize=32)
 def _supported_operations(key_type: KeyType, size_bits: int) -> frozenset[KeyOperation]:
-    """Return the operations that some algorithm supports for this key. An EC key's size may be 0."""
+    """Return the operations that at least one algorithm supports for a key of this type and size.
+
+    For an EC key, the caller may pass 0 as ``size_bits``.
+    """
     matching = (a for a in ALGORITHMS if a.key_type is key_type and a.size_bits in {0, size_bits})
     return frozenset[KeyOperation]().union(*(algorithm.operations for algorithm in matching))
 
@@ -221,7 +224,7 @@ def default_key_operations(key_type: KeyType, size_bits: int) -> tuple[KeyOperat
 
 
 def check_key_operations(key_type: KeyType, size_bits: int, operations: Iterable[KeyOperation]) -> None:
-    """Check that key operations fit a key type and size.
+    """Check that the listed operations are valid for a key of this type and size.
 
     Raises:
         InvalidField: An operation is duplicated or unsupported by the key, or import is combined with another
@@ -232,7 +235,7 @@ def check_key_operations(key_type: KeyType, size_bits: int, operations: Iterable
         raise InvalidField("key operations must not contain duplicates", field="key_operations")
     if KeyOperation.IMPORT in listed and len(listed) > 1:
         raise InvalidField(
-            "the import key operation must not be combined with other operations", field="key_operations"
+            "the key operation 'import' must not be combined with other operations", field="key_operations"
         )
     possible = _supported_operations(key_type, size_bits) | (
         {KeyOperation.IMPORT} if key_type is KeyType.RSA else set()
@@ -244,7 +247,9 @@ def check_key_operations(key_type: KeyType, size_bits: int, operations: Iterable
 
 
 def check_key_size(key_type: KeyType, curve: Curve, size_bits: int) -> None:
-    """Validate the size and curve of a new key. An EC key's size may be 0, as its curve implies it.
+    """Validate the size and curve of a new key.
+
+    For an EC key, the caller may pass 0 as ``size_bits``, because the curve determines the size.
 
     Raises:
         InvalidField: The size or curve is not supported for the key type.

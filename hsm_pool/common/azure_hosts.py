@@ -19,12 +19,12 @@ DOMAINS: Final = (*API_HOSTS, *DATA_PLANE_DOMAINS)
 
 
 def normalize(host: str) -> str:
-    """Return a host name or Host header in lower case, without the default port and a final dot."""
+    """Normalize a host name or Host header: convert it to lower case, and strip ":443" and a final dot."""
     return host.lower().removesuffix(":443").rstrip(".")
 
 
 def is_simulated(host: str) -> bool:
-    """Return whether a host is one of :data:`DOMAINS`, or below one."""
+    """Return whether a host is one of the simulated Azure domains (:data:`DOMAINS`) or a subdomain."""
     return any(f".{normalize(host)}".endswith(f".{domain}") for domain in DOMAINS)
 
 

@@ -34,9 +34,10 @@ class CloudIdentity:
 
 
 def files(settings: PartitionSettings) -> tuple[Path, Path]:
-    """Return the paths of the settings file and TLS certificate for Azure's host names.
+    """Return the paths of the two files that a partition needs to serve Azure's production host names.
 
-    The files may not exist.
+    The first is the settings file and the second is the TLS certificate. This function does not check that
+    they exist.
     """
     directory = Path(settings.client_plane.certificate_file).parent
     return directory / SETTINGS_FILE, directory / CERTIFICATE_FILE

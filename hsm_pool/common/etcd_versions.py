@@ -55,7 +55,10 @@ FAULTS = (
 
 
 def parse(text: str) -> Version | None:
-    """Parse the version at the start of a string such as 3.5.30 or 3.6.0-rc.1; None if there is none."""
+    """Parse the version number at the start of a string such as "3.5.30" or "3.6.0-rc.1".
+
+    Return None if the string does not start with a version number.
+    """
     match = re.match(r"(\d{1,5})\.(\d{1,5})\.(\d{1,5})(?!\d)", text)
     return (int(match[1]), int(match[2]), int(match[3])) if match else None
 

@@ -242,9 +242,12 @@ def current_name(name: str) -> str | None:
 
 
 class _FormerNames:
-    """Resolves an old name to the current module object, so that its classes are not duplicated.
+    """An import hook that makes the old name of a moved module an alias of its new name.
 
-    It is a finder and a loader. It has no base classes, because importing ``importlib.abc`` is slow.
+    Both names refer to the same module object, so the module's classes are not defined twice.
+
+    The class implements importlib's finder and loader interfaces. It does not inherit from them, because
+    importing ``importlib.abc`` is slow.
     """
 
     def find_spec(
@@ -277,7 +280,7 @@ class _FormerNames:
         return cast("InspectLoader", spec.loader).get_code(spec.name)
 
     def get_source(self, fullname: str) -> str | None:
-        """Return None; the source belongs to the current module."""
+        """Return None, because an old module name is only an alias and has no source code of its own."""
         del fullname
         return None
 

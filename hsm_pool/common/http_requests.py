@@ -30,7 +30,9 @@ make a body six times larger, so this allows any chunk size.
 
 
 def split_target(target: str) -> tuple[str, str]:
-    """Return the authority ("" if there is none) and the path and query of a target (RFC 9112, 3.2).
+    """Split an HTTP request target (RFC 9112, 3.2) into its authority and its path with the query.
+
+    The authority (host and port) is "" unless the target is an absolute URL.
 
     Raises:
         ValueError: The target is not a path, an http or https URL without user information, or ``*``.
@@ -160,7 +162,7 @@ class RequestHandler(BaseHTTPRequestHandler):
         self.rfile = io.BufferedReader(self._reader)
 
     def parse_request(self) -> bool:
-        """Parse the request line and the headers, within the size limit of the REST API."""
+        """Parse the request line and headers, limiting their total size as the pool's REST API does."""
         stream = self.rfile
         remaining = limits.REST_HEADER_BYTES_MAX - len(self.raw_requestline)  # type: ignore[attr-defined]
         self.rfile = _LimitedLines(stream, remaining)  # type: ignore[assignment]

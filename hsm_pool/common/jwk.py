@@ -37,7 +37,9 @@ _OPERATIONS = {operation.azure_name.lower(): operation for operation in KeyOpera
 
 
 def material(jwk: Mapping[str, Any] | bytes) -> dict[str, bytes]:
-    """Convert a private or symmetric JWK to the keyword argument that ``import_key`` takes.
+    """Convert a private or symmetric JWK to key material for the client's ``import_key`` method.
+
+    The result is a dict with one keyword argument for that method: ``pkcs8_der`` or ``octets``.
 
     ``kty`` may use Azure's names (RSA-HSM, EC-HSM, oct-HSM), and ``crv`` may use OpenSSL's or Azure's curve
     names. Usage fields (``key_ops``, ``alg``, ``kid``) are ignored here and must be passed to the import
@@ -55,7 +57,9 @@ def material(jwk: Mapping[str, Any] | bytes) -> dict[str, bytes]:
     if kind not in _PRIVATE:
         raise _import_error("kty must be RSA, EC or oct, with or without -HSM")
     if _PRIVATE[kind] not in fields:
-        raise _import_error(f"{_PRIVATE[kind]} is missing, so the key is public or incomplete")
+        raise _import_error(
+            f"the field '{_PRIVATE[kind]}' is missing, so this is a public key or an incomplete one"
+        )
     given = {name: _number(name, fields[name]) for name in _NUMBERS if name in fields}
     if kind == "EC":
         given["crv"] = _curve(fields.get("crv"))
@@ -67,7 +71,7 @@ def material(jwk: Mapping[str, Any] | bytes) -> dict[str, bytes]:
             {"octets": key.raw_value} if isinstance(key, OctKey) else {"pkcs8_der": key.as_der(private=True)}
         )
     except (JoseError, UnreadableFile, ValueError, KeyError, TypeError, AttributeError):
-        raise _import_error("its parameters do not form a valid key") from None
+        raise _import_error("the values of its fields do not form a valid key") from None
 
 
 def operations(jwk: Mapping[str, Any] | bytes) -> list[KeyOperation]:
@@ -119,7 +123,7 @@ def _fields(jwk: Mapping[str, Any] | bytes) -> Mapping[str, Any]:
             raise _import_error(f"a key set must contain exactly one key, got {len(found['keys'])} keys")
         found = found["keys"][0]
     if not isinstance(found, Mapping):
-        raise _import_error("it must be a JSON object")
+        raise _import_error("the key must be a JSON object")
     return found
 
 

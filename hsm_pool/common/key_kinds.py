@@ -21,7 +21,7 @@ class KeyType(IntEnum):
 
 
 class Curve(IntEnum):
-    """Curve of an EC key; numbers as in mhsm.keys.v1.Curve."""
+    """The curve of an EC key. The values match the protobuf enum mhsm.keys.v1.Curve."""
 
     NONE = 0
     P256 = 1
@@ -41,7 +41,7 @@ class Curve(IntEnum):
 
 
 class KeyOperation(IntEnum):
-    """What a key may be used for; numbers as in mhsm.keys.v1.KeyOperation."""
+    """An operation that a key may be used for. The values match the protobuf enum of the same name."""
 
     ENCRYPT = 1
     DECRYPT = 2
@@ -61,7 +61,7 @@ class KeyOperation(IntEnum):
 
 
 def contract_name(member: KeyType | Curve | KeyOperation) -> str:
-    """Return the name of a value in mhsm.keys.v1, such as CURVE_P256."""
+    """Return the protobuf enum name of a key type, curve or key operation, such as CURVE_P256."""
     prefix = {KeyType: "KEY_TYPE", Curve: "CURVE", KeyOperation: "KEY_OPERATION"}[type(member)]
     return f"{prefix}_{member.name}"
 
@@ -92,7 +92,11 @@ class EnumMessage(str):
 
 
 def enum_message(contract: str) -> EnumMessage:
-    """Build an EnumMessage from a text that uses the .proto enum names."""
+    """Build an error message that can be shown with either Azure's or protobuf's names for enum values.
+
+    ``contract`` is the message written with the protobuf names, such as CURVE_P256. The result reads with
+    Azure's names, such as P-256, and keeps the original text for use in gRPC responses.
+    """
     message = EnumMessage(with_azure_names(contract))
     message.contract = contract
     return message

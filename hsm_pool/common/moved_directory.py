@@ -15,7 +15,9 @@ _NO_PATHS = frozenset({"prefix"})
 
 
 def relocate(settings: Any, file: Path) -> Any:
-    """Return settings with each path under the old data directory moved under the new one.
+    """Return the settings with their paths updated, if the data directory has been moved or copied.
+
+    In each path that starts with the old data directory, that prefix is replaced with the new directory.
 
     Other paths, such as a firmware repository or an external store's certificates, are unchanged.
 
@@ -33,7 +35,7 @@ def relocate(settings: Any, file: Path) -> Any:
 
 
 def _original_directory(settings: Any) -> Path | None:
-    """Return the directory that a settings file was written into."""
+    """Infer the original directory of a settings file from the absolute paths that it contains."""
     match settings:
         case {"partition_settings_file": str(file)}:  # a node agent's
             return Path(file).parent
@@ -45,7 +47,10 @@ def _original_directory(settings: Any) -> Path | None:
 
 
 def _root(home: Path) -> Path | None:
-    """Return the data directory that a node's or the token issuer's directory belongs to."""
+    """Return the pool's data directory, given the subdirectory of a node or of the token issuer.
+
+    Return None if ``home`` is neither of these subdirectories.
+    """
     if home.name == _TOKEN_ISSUER:
         return home.parent
     return home.parents[1] if home.parent.name == _NODES else None

@@ -84,13 +84,16 @@ def from_rpc(error: grpc.RpcError) -> MHSMError:
 
 
 def from_status(status: status_pb2.Status) -> MHSMError:
-    """Like :func:`from_rpc`, for a status that arrived inside a message."""
+    """Convert a google.rpc.Status that is embedded in a response message to the matching MHSMError."""
     code = next((code for code in grpc.StatusCode if code.value[0] == status.code), grpc.StatusCode.UNKNOWN)
     return _typed(status) or _from_code(code, status.message.lower())
 
 
 def _typed(status: status_pb2.Status) -> MHSMError | None:
-    """Return the error that a status names in its ErrorInfo, or None if the reason is missing or unknown."""
+    """Build the exception that matches the ErrorInfo reason in a gRPC status.
+
+    Return None if the status has no reason, or one that this client does not know.
+    """
     from google.rpc import error_details_pb2
 
     info = error_details_pb2.ErrorInfo()
@@ -122,7 +125,7 @@ def _metadata(sent: Mapping[str, str]) -> dict[str, str]:
 
 
 def _retry_seconds(status: status_pb2.Status) -> float:
-    """Return the delay of google.rpc.RetryInfo in seconds, or the default delay."""
+    """Return the retry delay in seconds from the status's RetryInfo detail, or a default if it has none."""
     from google.rpc import error_details_pb2
 
     later = error_details_pb2.RetryInfo()

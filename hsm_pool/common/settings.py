@@ -79,7 +79,10 @@ class StoreSettings:
 
 @dataclass(frozen=True, slots=True)
 class PlatformSettings:
-    """The files of a node's simulated hardware root of trust: PEM, except for the raw sealing key."""
+    """The paths of the files that simulate a node's hardware root of trust.
+
+    The sealing key file contains raw bytes. The other files are in PEM format.
+    """
 
     certificate_file: str
     key_file: str
@@ -89,9 +92,10 @@ class PlatformSettings:
 
 @dataclass(frozen=True, slots=True)
 class OwnerSettings:
-    """The PEM files of the signing key that the pool's owner has certified for a partition.
+    """The paths of the PEM files for a partition's signing key that is certified by the pool's owner.
 
-    They hold the key, its certificate from the owner's CA, and that CA's root certificate.
+    The three files contain the private key, the certificate that the owner's CA issued for it, and that CA's
+    root certificate.
     """
 
     certificate_file: str
@@ -121,7 +125,10 @@ class TokenSettings:
 
 @dataclass(frozen=True, slots=True)
 class AttestationAuthority:
-    """An attestation authority that is trusted for key release. The fields are as in TokenSettings."""
+    """An attestation authority whose tokens the pool trusts when it releases a key.
+
+    Each field has the same meaning as the field of that name in :class:`TokenSettings`.
+    """
 
     issuer: str
     keys: str
@@ -147,7 +154,7 @@ class RestSettings:
         if not all(isinstance(value, str) for value in dataclasses.astuple(self)):
             raise ValueError("rest: all fields must be strings")
         if not self.authority.isprintable() or '"' in self.authority:
-            raise ValueError("rest: authority must be printable and contain no double quote")
+            raise ValueError("rest: 'authority' must contain only printable characters and no double quotes")
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,7 +197,7 @@ class PaymentSettings:
 
     @property
     def endpoints(self) -> list[str]:
-        """All endpoints."""
+        """Every host:port on which the partition accepts payShield host commands."""
         return [self.endpoint, self.shared_endpoint, *filter(None, [self.plain_endpoint])]
 
     def __post_init__(self) -> None:
@@ -290,10 +297,11 @@ class PartitionSettings:
 
     @property
     def has_development_issuer(self) -> bool:
-        """Whether Azure's clients get their tokens from the pool's own issuer.
+        """Whether Azure SDK clients get their tokens from the pool's built-in development token issuer.
 
-        The development issuer is recognized by its OAuth authority URL, which is the issuer URL plus a tenant
-        path. For any other issuer, the two URLs are equal.
+        This is detected by comparing two settings, ``rest.authority`` and ``tokens.issuer``. With the
+        development issuer they differ, because the authority URL has an additional tenant path. With any
+        other issuer they are equal.
         """
         return bool(self.rest and self.tokens and self.rest.authority != self.tokens.issuer)
 
@@ -408,7 +416,7 @@ def _check_loopback(name: str, endpoint: str) -> None:
     """Require a loopback host:port, for endpoints that have no TLS or authentication."""
     host, _, port = endpoint.rpartition(":")
     if host not in _LOOPBACK or not (port.isascii() and port.isdigit() and 1 <= int(port[:6]) <= _PORT_MAX):
-        raise ValueError(f"{name} must be host:port on loopback")
+        raise ValueError(f"{name} must be host:port with a loopback address as the host")
 
 
 def is_local_key_set(keys: str) -> bool:
@@ -420,9 +428,9 @@ def is_local_key_set(keys: str) -> bool:
 
 
 def _check_key_set(keys: str) -> None:
-    """Require a JWKS source that needs no connection to another machine."""
+    """Raise ValueError unless the key set (JWKS) can be read without connecting to another machine."""
     if not is_local_key_set(keys):
-        raise ValueError("'keys' must be a file, or an https URL on loopback")
+        raise ValueError("'keys' must be a file path, or an https URL whose host is a loopback address")
 
 
 def _check_quota(quota_bytes: int) -> None:

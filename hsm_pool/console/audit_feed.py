@@ -84,7 +84,10 @@ class AuditFeed:
         self._views: dict[tuple[Pool, Filter], dict[int, _Cursor]] = {}
 
     def newest(self, pool: Pool, wanted: Filter) -> tuple[list[Record], dict[int, str]]:
-        """Return the newest matching records, newest first, and the error of each unreadable partition.
+        """Return the most recent audit records that match the filter, together with any read errors.
+
+        The records are sorted newest first. The errors are a dict from the index of each partition that could
+        not be read to its error message.
 
         Raises:
             MHSMError: The request is invalid or denied, or no partition could be read.
@@ -140,7 +143,7 @@ class Outcome:
 
 
 class Verification:
-    """Runs one verification of the logs at a time, in the background. Thread-safe."""
+    """Verifies the integrity of the audit logs in a background thread, one run at a time. Thread-safe."""
 
     def __init__(self) -> None:
         self._running = threading.Lock()
@@ -152,7 +155,7 @@ class Verification:
         return self._running.locked()
 
     def start(self, words: Sequence[str], data_directory: Path) -> None:
-        """Run the verify command, unless it is already running."""
+        """Start the ``mhsm audit verify`` command given in ``words``, unless one is already running."""
 
         def verify() -> None:
             began = datetime.now(UTC)

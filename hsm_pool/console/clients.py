@@ -21,19 +21,19 @@ _WITHOUT_AS: Final = frozenset({"audit", "security-domain"})
 
 
 class Operand(str):
-    """Marks a word of a command as an object's name, which must not be parsed as an option.
+    """A command-line argument that is the name of an object, such as a key, and never an option.
 
-    This matters because a name may start with a hyphen.
+    Such arguments are marked with this type because a name may start with a hyphen.
     """
 
     __slots__ = ()
 
 
 def split_operands(words: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Split a command's words into two lists, so that no name is parsed as an option.
+    """Separate the object names that start with a hyphen from the other arguments of a command.
 
-    Operands that start with a hyphen are moved to the second list, after "--". If there are none, the second
-    list is empty.
+    Return two lists. The first has the other arguments. The second has "--" followed by those names, so that
+    they are not parsed as options. It is empty if there are no such names.
     """
     moved = [isinstance(word, Operand) and word.startswith("-") for word in words]
     start = [word for word, moves in zip(words, moved, strict=True) if not moves]
@@ -93,7 +93,7 @@ class Clients:
             PermissionDenied: The console was started with another identity.
         """
         if not self.is_administrator:
-            raise PermissionDenied(f"only a console that runs as client/{ADMINISTRATOR} may do this")
+            raise PermissionDenied(f"this action requires the console to run as client/{ADMINISTRATOR}")
 
     def principal(self, default: str) -> str:
         """Return the id of the principal that makes the console's requests.
@@ -131,7 +131,10 @@ class Clients:
             return self._pools[key]
 
     def options(self, words: Sequence[str], *, own_identity: bool = True) -> list[str]:
-        """Return the options that make the command ``words`` use the console's pool and identity."""
+        """Return the options to add to a command so that it uses the same pool and identity as the console.
+
+        ``words`` is the command line. If ``own_identity`` is false, the identity options are omitted.
+        """
         options = ["--data-dir", str(self.data_directory)] if self._show_data_directory else []
         if not own_identity or words[0] != "mhsm" or words[1] in _WITHOUT_CALLER:
             return options

@@ -73,7 +73,10 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """Describes one action on a specific target: its inputs, its equivalent command and how to run it."""
+    """A web form for one action, such as deleting a particular key.
+
+    It has the input fields, the equivalent mhsm command, and the function that performs the action.
+    """
 
     title: str
     button: str
@@ -91,11 +94,11 @@ class Form:
 
     @property
     def start(self) -> str:
-        """The part of the command line before the fields' arguments."""
+        """The beginning of the form's equivalent mhsm command, up to the arguments that its fields add."""
         return shlex.join(split_operands(self.words)[0])
 
     def ending(self, clients: Clients) -> str:
-        """Return the part of the command line after the fields' arguments."""
+        """Return the end of the form's equivalent mhsm command, after the arguments that its fields add."""
         second = f" && {clients.command(*self.then)}" if self.then else ""
         return (shlex.join([*clients.options(self.words), *split_operands(self.words)[1]]) + second).strip()
 
@@ -111,7 +114,11 @@ Action = Callable[[Visit], Form]
 
 
 def choices(option: str, names: Sequence[str]) -> dict[str, str]:
-    """Return the choices of a drop-down field in which each name adds ``option NAME`` to the command."""
+    """Build the choices of a drop-down field.
+
+    Each name is mapped to the arguments ``option NAME``, which the form adds to the displayed mhsm command
+    when the user selects that name.
+    """
     return {name: shlex.join([option, name]) for name in names}
 
 
@@ -147,7 +154,9 @@ def _submitted(field: Field, form: Values) -> str:
 
 def _validate(form: Form, values: Values, confirmation: str) -> None:
     if form.typed_confirmation and confirmation.strip() != form.typed_confirmation:
-        raise InvalidField(f"type {form.typed_confirmation} to confirm", field="confirm")
+        raise InvalidField(
+            f"this action must be confirmed by typing {form.typed_confirmation}", field="confirm"
+        )
     if form.destructive and not confirmation:
         raise InvalidField("this action must be confirmed", field="confirm")
     for each in form.fields:

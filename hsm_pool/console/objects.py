@@ -41,7 +41,7 @@ class Kind:
 
     @property
     def plural(self) -> str:
-        """The kind's segment in resource names and URLs."""
+        """The plural noun used in resource names and URLs: "keys", "secrets" or "certificates"."""
         return f"{self.noun}s"
 
     def path(self, vault: str, name: str = "") -> str:
@@ -103,7 +103,11 @@ class Item:
 
 
 def item_of(kind: Kind, found: Any, now: datetime) -> Item:
-    """Convert a Key, Secret or Certificate message. ``now`` is the pool's time."""
+    """Convert a Key, Secret or Certificate protobuf message to an Item for display.
+
+    ``now`` is the current time on the pool's clock. It determines whether the object is shown as expired or
+    not yet valid.
+    """
     attributes = found.attributes
     not_before, expires = time_of(attributes, "not_before"), time_of(attributes, "expires")
     if kind is CERTIFICATE and not found.thumbprint:

@@ -31,7 +31,7 @@ class Grant:
 
     @property
     def vault(self) -> str:
-        """The vault that contains the scope, or ""."""
+        """The name of the vault that the assignment's scope is in, or "" if the scope is not in a vault."""
         return vault_of_scope(self.scope)
 
     @property

@@ -88,7 +88,7 @@ class Sessions:
         return self._create()
 
     def find(self, cookie: str) -> Session | None:
-        """Return the session of a cookie, unless it is unknown or has been idle for too long."""
+        """Return the session that a cookie identifies, or None if it is unknown or was idle for too long."""
         session = self._sessions.get(_digest(cookie))
         if session is None or self._clock() - session.used_at > IDLE_SECONDS:
             return None

@@ -27,7 +27,10 @@ class Span:
 
 @dataclass(frozen=True, slots=True)
 class Series:
-    """A chart as SVG path data, scaled so that ``peak`` is near the top."""
+    """One line chart of the timeline, as SVG path data.
+
+    The y axis is scaled so that the value ``peak`` is near the top of the chart.
+    """
 
     line: str
     area: str

@@ -30,7 +30,7 @@ _FETCH_HEADER: Final = "x-console-fetch"
 
 
 def url(path: str, **query: object) -> str:
-    """Return a path with the query parameters that have a value."""
+    """Append a query string to ``path``, leaving out the parameters whose value is None or ""."""
     encoded = urlencode({name: value for name, value in query.items() if value not in {"", None}})
     return f"{path}?{encoded}" if encoded else path
 
@@ -105,15 +105,16 @@ class Visit:
         return self.console.clients
 
     def pool(self, default: str, timeout_seconds: float | None = None) -> Pool:
-        """Return a gRPC client, as :meth:`Clients.pool` does.
+        """Return a cached gRPC client for the pool. See :meth:`Clients.pool` for the arguments.
 
-        The client's name is remembered, so that :meth:`problem` can say which principal lacks a permission.
+        This also remembers ``default``, the name of the client certificate. If a call is then denied,
+        :meth:`problem` can report which principal lacks the permission.
         """
         self._caller = default
         return self.clients.pool(default, timeout_seconds)
 
     def parameter(self, name: str) -> str:
-        """Return a parameter of the path or the query, or ""."""
+        """Return the value of the request's path or query parameter ``name``, or "" if it is absent."""
         return str(self.request.path_params.get(name) or self.request.query_params.get(name, ""))
 
     def name(self, parameter: str, *, required: bool = True) -> str:
@@ -122,7 +123,7 @@ class Visit:
         return valid_name(value, parameter) if value or required else ""
 
     def number(self, parameter: str, maximum: int) -> int:
-        """Return a parameter that is a whole number from 0 to ``maximum``."""
+        """Parse a request parameter as a whole number from 0 to ``maximum``, or raise InvalidField."""
         return valid_number(self.parameter(parameter), parameter, maximum)
 
     def problem(self, error: Exception) -> Problem:

@@ -44,7 +44,9 @@ class AttestationAuthority:
         """
         claims, keys = request.get("claims"), request.get("keys")
         if not isinstance(claims, dict) or not isinstance(keys, list) or len(keys) > _KEYS_MAX:
-            raise ValueError(f"claims must be an object and keys an array of at most {_KEYS_MAX} keys")
+            raise ValueError(
+                f"'claims' must be an object, and 'keys' must be an array of at most {_KEYS_MAX} keys"
+            )
         now = int(time.time())
         expires = now + limits.DEVELOPMENT_TOKEN_SECONDS
         payload = {

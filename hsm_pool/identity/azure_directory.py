@@ -22,14 +22,16 @@ VAULT_DOMAIN: Final = "vault.localhost"
 
 
 def build_document(path: str, url: str, pool_id: str, keys_path: str, pool_url: str) -> dict[str, Any] | None:
-    """Return the JSON document for a path, or None if the path is unknown.
+    """Return the JSON response of the discovery endpoint at ``path``, or None if there is no such endpoint.
 
     Args:
         path: The request path without its query string.
-        url: The token issuer's URL, used for all other Azure services.
+        url: The token issuer's URL. It is advertised as the endpoint of every Azure service except Resource
+            Manager.
         pool_id: Used as both the tenant id and the subscription id.
         keys_path: The path of the issuer's key set.
-        pool_url: The pool's URL, used for Azure Resource Manager; "" if the pool does not serve REST.
+        pool_url: The pool's REST URL, which is advertised as the Resource Manager endpoint. It is "" if the
+            pool does not serve REST, and ``url`` is then advertised instead.
     """
     tenant = str(uuid.UUID(pool_id))
     found = _CONFIGURATION.fullmatch(path)

@@ -363,7 +363,10 @@ class _Handler(RequestHandler):
             self._send_json(404, {"error": "not_found"})
 
     def _begin_job(self, body: bytes) -> None:
-        """Handle a partition's request to start a backup job. The partition has authorized the user."""
+        """Handle a partition's request to start a backup or restore job.
+
+        The user's permissions are not checked here, because the partition has already checked them.
+        """
         if not self._is_partition():
             self._send_json(403, {"error": "access_denied"})
             return

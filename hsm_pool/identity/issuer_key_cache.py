@@ -33,7 +33,9 @@ _PUBLIC = 0o644
 
 
 def check_url(name: str, url: object) -> str:
-    """Return a URL that the fetcher may request.
+    """Check that ``url`` is acceptable for downloading a token issuer's keys, and return it.
+
+    ``name`` identifies the setting in the error message.
 
     Raises:
         ValueError: It is not an https URL, or it contains credentials, which would appear in logs.
@@ -89,7 +91,10 @@ def stored_source(data_directory: Path) -> KeySource | None:
 
 
 class KeyCache:
-    """The files that cache an issuer's keys. They are not secret, and the key fetcher owns them."""
+    """The files that cache a remote token issuer's public keys.
+
+    The files are not secret. They are owned by the process that downloads the keys.
+    """
 
     def __init__(self, data_directory: Path) -> None:
         self._data_directory = data_directory

@@ -38,9 +38,10 @@ class FetchFailed(Exception):
 
 
 def refresh(source: KeySource, cache: KeyCache) -> float:
-    """Fetch the keys once and record the result; return the seconds until the next attempt.
+    """Download the issuer's keys into the cache, and return the seconds until the next refresh.
 
-    Main thread only.
+    If the download fails, the error is recorded in the cache instead of being raised. This function must be
+    called from the main thread.
     """
     error = ""
     try:
@@ -84,7 +85,7 @@ def _discover(source: KeySource) -> str:
             f"{url}: the response is not an OpenID configuration with 'issuer' and 'jwks_uri'"
         ) from None
     if issuer != source.issuer:
-        raise FetchFailed(f"{url}: the document is for another issuer: {_quote(issuer)}")
+        raise FetchFailed(f"{url}: the OpenID configuration names another issuer: {_quote(issuer)}")
     try:
         return check_url("jwks_uri", keys_url)
     except ValueError as error:

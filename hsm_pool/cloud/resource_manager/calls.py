@@ -55,7 +55,7 @@ class Route:
 
 
 def page(items: Iterable[Mapping[str, Any]]) -> Response:
-    """Return a whole list as one page."""
+    """Return a Resource Manager list response that contains all of ``items``, without pagination."""
     return Response(200, {"value": list(items)})
 
 

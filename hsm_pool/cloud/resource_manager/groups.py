@@ -50,10 +50,10 @@ class Groups:
         )
 
     def require(self, call: Call) -> Group:
-        """Return the call's resource group.
+        """Return the resource group that the request's URL names.
 
         Raises:
-            ApiError: It does not exist.
+            ApiError: The resource group does not exist.
         """
         name = call.names["group"]
         group = self._store.read().groups.get(name.lower())

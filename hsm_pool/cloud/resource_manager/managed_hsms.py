@@ -76,7 +76,10 @@ class ManagedHsms:
         )
 
     def documents(self, call: Call) -> list[dict[str, Any]]:
-        """Return the Managed HSMs in the call's resource group, or in all groups if it names none."""
+        """Return the JSON of each Managed HSM in the resource group that the request names.
+
+        If the request names no resource group, return the Managed HSMs of all groups.
+        """
         group, routes = call.names.get("group", "").lower(), self._read_routes()
         found = [item for item in self._running(self._store.read()) if group in ("", item.group.lower())]
         return [self._document(call, item, routes) for item in found]
@@ -85,7 +88,7 @@ class ManagedHsms:
         """Soft-delete the Managed HSMs of a resource group, within the caller's transaction.
 
         Raises:
-            ApiError: The group contains the first pool.
+            ApiError: The group contains the pool that ``mhsm up`` started, which cannot be deleted.
         """
         for hsm in self._running(resources):
             if hsm.group.lower() == group.lower():
@@ -122,7 +125,10 @@ class ManagedHsms:
         return Response(200, {"nameAvailable": False, "reason": reason, "message": message})
 
     def _get_operation(self, call: Call) -> Response:
-        """Return the status of a delete or purge. The operation's id is the Managed HSM's instance id."""
+        """Return the status of a long-running operation that deletes or purges a Managed HSM.
+
+        The operation id in the request's URL is the ``instance_id`` of that Managed HSM.
+        """
         hsms = self._store.read().hsms.values()
         hsm = next((item for item in hsms if item.instance_id == call.names["operation"]), None)
         if hsm and hsm.deleted_at and _status(hsm, self._read_routes()) != hsm.wanted(self._now()):
@@ -135,7 +141,7 @@ class ManagedHsms:
         body, name = self._body(call), call.names["name"]
         mode = body.nested("properties").string("createMode").lower()
         if mode not in {"", "default", "recover"}:
-            raise body.nested("properties").field_error("must be default or recover", "createMode")
+            raise body.nested("properties").field_error("must be 'default' or 'recover'", "createMode")
         if not is_hsm_name(name):
             raise ApiError(
                 400, "InvalidResourceName", f"The name of a Managed HSM must have {HSM_NAME_RULE}."
@@ -243,7 +249,9 @@ class ManagedHsms:
         body = call.body(documents.SCHEMA)
         properties = body.nested("properties")
         if properties.string("tenantId").lower() not in ("", self._tenant_id):
-            raise properties.field_error(f"must be {self._tenant_id}, the only tenant", "tenantId")
+            raise properties.field_error(
+                f"must be {self._tenant_id}, because the simulator has no other tenant", "tenantId"
+            )
         return body
 
     def _is_first_pool(self, hsm: ManagedHsm) -> bool:
@@ -293,7 +301,7 @@ def _named(hsms: Sequence[ManagedHsm], name: str) -> ManagedHsm | None:
 
 
 def _group_name(resources: Resources, call: Call) -> str:
-    """Return the call's resource group in the letter case that it was created with."""
+    """Return the name of the request's resource group, in the letter case used when it was created."""
     group = resources.groups.get(call.names["group"].lower())
     return group.name if group else call.names["group"]
 

@@ -1,4 +1,7 @@
-"""The stored resources. Resource Manager is the only writer; the supervisor reads them."""
+"""Stores the simulated Resource Manager's resource groups and Managed HSMs in a JSON file.
+
+Only Resource Manager writes the file. The supervisor process reads it to find out which pools to run.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +64,9 @@ class ManagedHsm:
         # The supervisor may run as root, and uses the name as a directory.
         valid = is_hsm_name(self.name) and isinstance(self.instance_id, str)
         if not (valid and type(self.deleted_at) is int and type(self.retention_days) is int):
-            raise ValueError("a Managed HSM has an invalid name, instance_id, deleted_at or retention_days")
+            raise ValueError(
+                "a stored Managed HSM has an invalid 'name', 'instance_id', 'deleted_at' or 'retention_days'"
+            )
 
     @property
     def purge_at(self) -> int:
@@ -88,7 +93,7 @@ class Resources:
 
 
 def read(file: Path) -> Resources:
-    """Return the resources in a file; none if it does not exist.
+    """Read the stored resources from a file. The result is empty if the file does not exist.
 
     Raises:
         StateUnreadable: It cannot be read.
@@ -128,7 +133,7 @@ class Store:
 
     @contextmanager
     def transaction(self) -> Iterator[Resources]:
-        """Give exclusive access to the resources, and save them unless an exception is raised."""
+        """Lock and yield the stored resources, then save the changes unless the block raised an exception."""
         with self._lock:
             resources = self.read()
             yield resources

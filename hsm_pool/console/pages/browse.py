@@ -25,9 +25,9 @@ from mhsm.keys.v1 import keys_pb2
 
 
 def enter(visit: Visit, kind: Kind) -> str:
-    """Select the request's vault or the Managed HSM, and update the page's navigation to match.
+    """Return the name of the vault in the request's URL, or "" if the request is for the Managed HSM.
 
-    Return the vault's name, or "" for the Managed HSM.
+    This also records the vault in ``visit``, and sets the page's active menu section and breadcrumbs.
     """
     vault = visit.vault = visit.name("vault", required=kind is not KEY)
     visit.section = "vaults" if vault else "keys"
@@ -36,7 +36,7 @@ def enter(visit: Visit, kind: Kind) -> str:
 
 
 def vault_option(vault: str) -> list[str]:
-    """Return the option that selects a vault in a command."""
+    """Return the command-line arguments ``--vault NAME``, or an empty list if ``vault`` is empty."""
     return ["--vault", vault] if vault else []
 
 
@@ -88,7 +88,7 @@ def _show(kind: Kind, visit: Visit, status: int = 200, **revealed: Any) -> Respo
 
 
 def reveal(visit: Visit) -> Response:
-    """Show a secret version with its value. This is the only place where the console reads a value."""
+    """Show the page of a secret version with its value revealed. No other page reads secret values."""
     name = SECRET.resource(enter(visit, SECRET), visit.name("name"), visit.name("version"))
     try:
         value = visit.pool(APPLICATION).get_secret(name).value

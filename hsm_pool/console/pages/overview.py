@@ -55,7 +55,10 @@ def _control(
     destructive: bool = False,
     version: Field | None = None,
 ) -> Form:
-    """Return a form that runs the command ``words`` as a subprocess and notes it on the timeline."""
+    """Build a form that runs the command line ``words`` as a subprocess when it is submitted.
+
+    The action is then shown on the overview page's timeline, with the text ``done``.
+    """
     visit.section = "overview"
     visit.clients.require_administrator()
 

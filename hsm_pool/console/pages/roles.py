@@ -21,7 +21,10 @@ _ASSIGNMENTS_SHOWN: Final = 200
 
 
 def _enter(visit: Visit) -> str:
-    """Select the request's vault or the Managed HSM, update the navigation, and return its roles page URL."""
+    """Return the URL of the roles page for the vault that the request names, or for the Managed HSM.
+
+    This also records the vault in ``visit``, and sets the page's active menu section and breadcrumbs.
+    """
     vault = visit.vault = visit.name("vault", required=False)
     visit.section = "vaults" if vault else "roles"
     visit.trail = [("Vaults", "/vaults")] if vault else []
@@ -29,7 +32,7 @@ def _enter(visit: Visit) -> str:
 
 
 def _roles(pool: Pool, vault: str) -> list[roles_pb2.RoleDefinition]:
-    """Return the roles that have an effect in a vault, or in the Managed HSM."""
+    """Return the role definitions that apply to vaults, or to the Managed HSM if ``vault`` is empty."""
     return [role for role in definitions(pool) if (role.role_definition_id in VAULT_ROLES) == bool(vault)]
 
 

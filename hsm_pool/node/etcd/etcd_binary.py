@@ -70,7 +70,7 @@ def configured_or_fallback(configured: str) -> str:
 
 
 def check_version(binary: str) -> tuple[str, str]:
-    """Return (version, warning or "") of a binary.
+    """Return the version of an etcd binary, and a warning about that version ("" if there is none).
 
     Raises:
         EtcdUnusable: See :func:`usable_version`.

@@ -43,14 +43,14 @@ class NotFetched(Exception):
 
 
 def fetch(binary: Path, on_progress: Callable[[str], None]) -> None:
-    """Put a usable etcd at a path, from the first source that has one: apt, then conda-forge.
+    """Download a usable etcd binary to the path ``binary``. Try apt first, and then conda-forge.
 
     Args:
         binary: The destination path; parent directories are created.
         on_progress: Called with a line of progress.
 
     Raises:
-        NotFetched: No source has one; the message gives the reason for each.
+        NotFetched: Neither source provided a usable binary. The message says why each one failed.
         OSError: The destination cannot be written.
     """
     reasons = []
@@ -113,7 +113,7 @@ def _from_conda(work: Path, on_progress: Callable[[str], None]) -> bytes:
     names = [*_CONDA_CLIENTS, *filter(None, map(os.environ.get, _CONDA_VARIABLES))]
     client = next(filter(None, map(shutil.which, names)), None)
     if client is None:
-        raise NotFetched("micromamba, mamba and conda were not found")
+        raise NotFetched("the programs micromamba, mamba and conda were not found")
     on_progress(f"fetching {package} from conda-forge with {Path(client).name}")
     options = ("--yes", "--quiet", "--override-channels", "--channel", "conda-forge")
     failure = _run(
@@ -162,7 +162,7 @@ def _run(work: Path, *command: str) -> str:
 
 
 def main() -> int:
-    """Put etcd into a directory."""
+    """Download the etcd binary into the directory that is given on the command line."""
     try:
         fetch(Path(sys.argv[1]) / "etcd", lambda line: print(f"setup: {line}", file=sys.stderr))
     except (NotFetched, OSError) as error:

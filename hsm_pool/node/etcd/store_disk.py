@@ -24,7 +24,9 @@ _FILE = "store-member.json"
 
 
 class StoreDisk:
-    """Tracks whether a node's etcd member still has its data. Not thread-safe; driven by the agent's loop.
+    """Tracks whether a node's etcd member still has its data.
+
+    It is not thread-safe. Only the node agent's main loop calls it.
 
     Args:
         settings: The node's settings.
@@ -58,17 +60,23 @@ class StoreDisk:
         return self._had_log or self._settings.store_member is None
 
     def admit(self, number: int) -> None:
-        """Reset the state for a new member that starts with an empty directory."""
+        """Start tracking a new etcd member, which replaces the old one and has an empty data directory.
+
+        ``number`` identifies the partition replacement that created the new member.
+        """
         self._admission, self._had_log, self.lost = number, False, False
 
     def poll(self) -> None:
-        """Record that the member has a write-ahead log, once it has one."""
+        """Check whether the etcd member has created its write-ahead log. If so, record that fact on disk."""
         if self._settings.store_member and not self._had_log and store_member.has_joined(self._settings):
             write_atomically(self._path, json.dumps({"admission": self._admission}).encode())
             self._had_log = True
 
     def may_start(self) -> bool:
-        """Return whether the member's data is intact. Call after preparing its directory."""
+        """Return whether the etcd member may start: False if it once had a write-ahead log and has lost it.
+
+        Call this after the member's data directory has been prepared.
+        """
         lost = self._had_log and not store_member.has_joined(self._settings)
         if lost and not self.lost:
             _log.error("the store member's disk is lost; it does not start without its data")

@@ -57,12 +57,13 @@ def with_binary(settings: NodeSettings) -> NodeSettings:
 
 
 def has_joined(settings: NodeSettings) -> bool:
-    """Return whether the node's etcd member has obtained its member id; True if the node has no member.
+    """Return whether the node's etcd member has obtained its member id.
 
-    etcd stores the id when it creates its write-ahead log, so this checks that the log exists.
+    A member that joins a running cluster obtains its id by looking up its own address in the cluster's
+    current member list. etcd stores the id when it creates its write-ahead log, so this function checks that
+    the log exists.
 
-    A member that joins a running cluster looks up its own address in the cluster's member list, and takes the
-    id that is listed at that moment.
+    The result is True for a node that runs no etcd member.
     """
     return settings.store_member is None or has_log(Path(settings.store_member.data_directory))
 
@@ -180,6 +181,10 @@ def _corruption_checks(version: Version, *, comparing: bool) -> dict[str, str]:
 
 
 def _listened_on(url: str) -> str:
-    """Return the listen URL for an advertised URL; etcd requires an IP address there."""
+    """Convert an etcd member's advertised URL to the URL that it must listen on.
+
+    The two differ if the advertised URL has a DNS name, because etcd accepts only IP addresses in listen
+    URLs.
+    """
     scheme, _, endpoint = url.partition("://")
     return f"{scheme}://{listened_on(endpoint)}"

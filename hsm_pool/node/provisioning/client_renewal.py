@@ -33,7 +33,10 @@ class NotRenewable(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Renewal:
-    """The result of preparing a client certificate's renewal. :func:`store` writes it to disk."""
+    """A prepared renewal of a client's certificate, which has not been saved yet.
+
+    Pass it to :func:`store` to replace the certificate file.
+    """
 
     name: str
     file: Path

@@ -36,7 +36,10 @@ def issue_for_first_pool(directory: Path, hsm_name: str) -> None:
 
 
 def issue_for_hosted_pool(first_pool: Path, directory: Path, hsm_name: str) -> None:
-    """Issue server certificates for the host name of one Managed HSM only. Its pool must not be running."""
+    """Issue TLS server certificates for a pool that was created through the simulated Resource Manager.
+
+    The certificates are valid only for the Azure host name of that Managed HSM. The pool must not be running.
+    """
     _issue_for_partitions(first_pool, directory, hsm_name, [f"{hsm_name.lower()}.{azure_hosts.HSM_DOMAIN}"])
 
 

@@ -184,7 +184,7 @@ def provision(directory: Path, new: NewPool, machines: Machines | None = None) -
     try:
         directory = directory.resolve()
     except RuntimeError:  # Python 3.11 and 3.12; later versions raise OSError when the path is used
-        raise DirectoryRefused(f"{directory} is a link to itself") from None
+        raise DirectoryRefused(f"{directory} cannot be resolved: it has a loop of symbolic links") from None
     if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
         raise DirectoryRefused(f"{directory} exists and is not a pool's data directory")
     if not limits.RECOVERABLE_DAYS_MIN <= new.recoverable_days <= limits.RECOVERABLE_DAYS_MAX:
@@ -271,7 +271,12 @@ class _Builder:
         return self._pool_id
 
     def _machines_and_operator(self, machines: Machines, pool: dict[str, Any]) -> None:
-        """Write pool.json for each machine and for the operator, and the operator's connection file."""
+        """Write the files that only a three-machine pool has.
+
+        Each machine's directory gets its own pool.json, and a client certificate for querying partition
+        status. The "operator" directory, which the pool's clients use, gets a pool.json and a connection
+        file.
+        """
         common = pool | {"format": MACHINE_FORMAT, "partitions": list(map(remote_entry, self._partitions))}
         client = self._planes.client
         for index in range(PARTITIONS):
@@ -290,7 +295,10 @@ class _Builder:
         self._write_json(f"{prefix}connection.json", connection)
 
     def _machine_prefix(self, index: int) -> str:
-        """Return the path prefix of a node's machine directory; "" for a single-machine pool."""
+        """Return the subdirectory for the files of machine ``index``, such as "machine-0/".
+
+        For a single-machine pool, return "".
+        """
         return f"machine-{index}/" if self._machines else ""
 
     def _operators_directory(self) -> str:

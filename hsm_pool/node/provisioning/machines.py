@@ -77,7 +77,7 @@ class Machines:
 
     @staticmethod
     def client(index: int) -> str:
-        """Return the client name that a machine uses to query partition status."""
+        """Return the name of the client certificate with which machine ``index`` queries partition status."""
         return f"machine-{index}"
 
 
@@ -89,7 +89,10 @@ def is_host(text: str) -> bool:
 
 
 def remote_entry(partition: PartitionSettings) -> dict[str, Any]:
-    """Return the entry of a partition in the connection file of another machine."""
+    """Describe a partition for the connection files on other machines, which reach it over the network.
+
+    Details that only the partition's own machine knows, such as process ids, are left empty.
+    """
     return {
         "index": partition.index,
         "endpoint": partition.client_endpoint,
@@ -114,7 +117,9 @@ def operators_connection(
     client_secret: str,
     pin: SecretBytes | None,
 ) -> dict[str, Any]:
-    """Return the operator's connection file, whose paths are relative to the file's directory.
+    """Build the connection file that the clients of a three-machine pool use.
+
+    The file belongs in the "operator" directory. The paths in it are relative to that directory.
 
     Args:
         machines: The pool's machines.

@@ -49,7 +49,7 @@ class _Reservation:
 
 
 class Reservations:
-    """The reservations of all pools that still exist."""
+    """The port reservations of all of this user's pools that still exist."""
 
     def __init__(self, entries: Iterable[_Reservation]) -> None:
         self.entries = [entry for entry in entries if entry.is_current()]
@@ -60,7 +60,7 @@ class Reservations:
         return {port for entry in self.entries for port in entry.ports}
 
     def reserve(self, directory: Path, ports: Iterable[int], building: Path | None = None) -> None:
-        """Set the ports of the pool in a data directory.
+        """Record that ``ports`` are reserved for the pool in ``directory``.
 
         Args:
             directory: The data directory. The reservation ends when it no longer holds a pool.
@@ -79,7 +79,7 @@ class Reservations:
 
 @contextmanager
 def locked() -> Iterator[Reservations]:
-    """Give exclusive access to the reservations, and save them afterwards."""
+    """Lock the file of port reservations, yield its content, and save the changes when the block ends."""
     directory = PARENT / f"mhsm-ports-{os.geteuid()}"
     with ExitStack() as stack:
         try:
@@ -96,13 +96,16 @@ def locked() -> Iterator[Reservations]:
 
 
 def _lock(directory: Path, stack: ExitStack) -> None:
-    """Lock the directory until the stack is closed; raise OSError if it is not private or stays locked."""
+    """Take an exclusive lock on ``directory``, and hold it until ``stack`` is closed.
+
+    Raise OSError if another user owns the directory or can write to it, or if waiting for the lock times out.
+    """
     directory.mkdir(mode=0o700, exist_ok=True)
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
     stack.callback(os.close, descriptor)
     status = os.fstat(descriptor)
     if status.st_uid != os.geteuid() or status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
-        raise PermissionError(f"{directory} must be accessible only to its owner")
+        raise PermissionError(f"{directory} must belong to this user and not be writable by others")
     deadline = time.monotonic() + _LOCK_SECONDS
     while True:
         try:

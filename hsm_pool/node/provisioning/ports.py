@@ -132,7 +132,9 @@ def has_shared_port(directory: Path) -> bool:
 
 
 def rest_port(directory: Path) -> int | None:
-    """Return the pool's shared REST port, or None if it is unset or clashes with another of its ports.
+    """Return the stored REST port that all of the pool's partitions share.
+
+    Return None if no port is stored, or if the pool already uses that port for something else.
 
     Raises:
         DirectoryRefused: The file is damaged.
@@ -152,12 +154,12 @@ def rest_port(directory: Path) -> int | None:
 
 
 def set_rest_port(directory: Path, port: int) -> None:
-    """Store the port of the pool's URL; it applies from the next start."""
+    """Save the REST port that the pool's partitions share. It takes effect when the pool next starts."""
     write_atomically(directory / REST_PORT_FILE, str(port).encode())
 
 
 def own_ports(directory: Path) -> set[int]:
-    """Return the ports of a stored pool on this machine, without the shared REST port."""
+    """Return the ports that the pool in ``directory`` uses on this machine, except the shared REST port."""
     return {int(endpoint.rpartition(":")[2]) for endpoint in endpoints_in(directory)}
 
 
@@ -178,7 +180,7 @@ def endpoints_of(partitions: Iterable[PartitionSettings]) -> Iterator[str]:
 
 
 def endpoints_in(directory: Path) -> list[str]:
-    """Return every host:port that a stored pool's processes listen on, on this machine."""
+    """Return each host:port on this machine that the pool in ``directory`` is configured to listen on."""
     files = [
         directory / "nodes" / str(index) / "partition.json"
         for index in data_directory.local_nodes(data_directory.pool_settings(directory))
@@ -202,7 +204,7 @@ def first_taken(endpoints: Iterable[str]) -> TakenPort | None:
 
 
 def first_foreign(endpoints: Iterable[str]) -> str | None:
-    """Return the first endpoint host that is not an address of this machine, or None."""
+    """Return the first host in ``endpoints`` that is not an address of this machine; None if all are."""
     for host in dict.fromkeys(listened_on(endpoint).rpartition(":")[0] for endpoint in endpoints):
         with socket.socket() as candidate:
             try:
@@ -277,7 +279,10 @@ def _command(process_id: int | None) -> list[str]:
 
 
 def _pool_of(process_id: int | None) -> str:
-    """Return the data directory of the supervisor among a process's ancestors, or ""."""
+    """Return the data directory of the pool that a process belongs to, or "" if it belongs to none.
+
+    This looks for a pool supervisor among the process and its ancestors, and reads its --data-dir option.
+    """
     while process_id and process_id > 1:
         words = _command(process_id)
         if "hsm_pool.node.supervisor" in words and "--data-dir" in words[:-1]:

@@ -225,7 +225,7 @@ def test_attestation_tokens_and_access_tokens_are_not_interchangeable(tmp_path: 
     with pytest.raises(errors.KeyReleaseRefused):
         verifier.verify(issuer.token("alice", [])["access_token"])
     for bad in ({}, {"claims": []}, {"claims": {}, "keys": {}}, {"claims": {}, "keys": [JWK] * 9}):
-        with pytest.raises(ValueError, match="claims must be an object and keys an array"):
+        with pytest.raises(ValueError, match="'claims' must be an object, and 'keys' must be an array"):
             issuer.attestation.token(bad)
 
 
