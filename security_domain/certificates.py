@@ -152,7 +152,7 @@ def leaf(content: bytes) -> x509.Certificate:
 
 
 def root(content: bytes) -> x509.Certificate:
-    """Return the top CA certificate in a file: the one that none of the others issued.
+    """Return the top CA certificate in a file: the one that no other certificate in the file issued.
 
     Raises:
         UnreadableFile: There is no certificate, or the choice is ambiguous; the error lists the subjects.

@@ -82,7 +82,11 @@ class SecurityDomainFile:
     payload: bytes
 
     def header(self) -> bytes:
-        """Return the payload's AES-GCM additional data: all fields of the file except the payload."""
+        """Return all of the file's fields except the encrypted payload, as canonical JSON.
+
+        These bytes are the AES-GCM additional data for the payload, so decryption fails if any field is
+        changed.
+        """
         return canonical({name: value for name, value in self._fields().items() if name != "payload"})
 
     def serialise(self) -> bytes:
@@ -90,7 +94,7 @@ class SecurityDomainFile:
         return canonical(self._fields())
 
     def officer(self, thumbprint: str) -> OfficerEntry | None:
-        """Return the entry with this certificate thumbprint, or None."""
+        """Return the entry of the officer whose certificate has this thumbprint, or None if there is none."""
         return next((entry for entry in self.officers if entry.thumbprint == thumbprint), None)
 
     def _fields(self) -> dict[str, Any]:
@@ -163,7 +167,7 @@ def parse(file: bytes) -> SecurityDomainFile:
 
 
 def check_identity(pool_id: str, generation: int) -> None:
-    """Validate the pool id and the generation of a security domain.
+    """Validate a security domain's pool ID and its generation (version number).
 
     Raises:
         InvalidFile: The pool id is not 1-64 printable ASCII characters without spaces, or the
@@ -186,7 +190,7 @@ def _officer(value: object) -> OfficerEntry:
     if officer.thumbprint != fields["thumbprint"]:
         raise InvalidFile("an officer's thumbprint does not match the certificate")
     if len(fields["share_jwe"]) > JWE_CHARACTERS_MAX:
-        raise InvalidFile(f"share_jwe must be at most {JWE_CHARACTERS_MAX} characters")
+        raise InvalidFile(f"field 'share_jwe' must be at most {JWE_CHARACTERS_MAX} characters")
     return OfficerEntry(
         fields["index"],
         fields["thumbprint"],

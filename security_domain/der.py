@@ -21,12 +21,12 @@ def check(data: bytes) -> bytes:
         ValueError: The data contains such a run.
     """
     if _LONG_RUN in data.translate(_HIGH_BIT):
-        raise ValueError("a tag or an object identifier is too long")
+        raise ValueError("an ASN.1 tag or object identifier is too long")
     return data
 
 
 def first(data: bytes) -> bytes:
-    """Return the first encoded value, without the bytes that follow it.
+    """Return the bytes of the first ASN.1 value in ``data``, without any bytes that follow it.
 
     Raises:
         ValueError: The value is malformed or truncated.

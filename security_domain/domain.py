@@ -1,4 +1,9 @@
-"""Creates a security domain: its root secret, owner key, one-time wrapping key, shares and file."""
+"""Creates a security domain.
+
+This generates the domain's secrets (a root secret and an owner key) and encrypts them under a single-use
+wrapping key. That key is split into one share per officer. The security-domain file holds the encrypted
+secrets and the encrypted shares.
+"""
 
 from __future__ import annotations
 
@@ -60,13 +65,15 @@ class Core:
         return Core(fields["pool_id"], fields["generation"], Secret(root), Secret(owner_key))
 
     def check(self, file: SecurityDomainFile) -> None:
-        """Check that a file belongs to this domain.
+        """Check that a security-domain file belongs to these secrets.
 
         Raises:
             InvalidFile: The file is for another pool or generation, or was changed.
         """
         if (self.pool_id, self.generation) != (file.pool_id, file.generation):
-            raise InvalidFile("the payload belongs to another pool or generation")
+            raise InvalidFile(
+                "the payload belongs to another pool or generation than the security-domain file states"
+            )
         derived = self.derived
         stated = (file.key_check_value, file.recovery_public_key, file.backup_public_key)
         found = (

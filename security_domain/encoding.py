@@ -19,7 +19,7 @@ It limits how long parsing can hold the GIL. The largest valid document has abou
 
 
 def canonical(value: Mapping[str, Any]) -> bytes:
-    """Return JSON with sorted keys, no white space, ASCII only."""
+    """Serialize ``value`` as canonical JSON: sorted keys, no whitespace and only ASCII characters."""
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=True).encode()
 
 

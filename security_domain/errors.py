@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class WhyRefused(StrEnum):
-    """Reasons why an officer's share was rejected, in cases where submitting it again cannot succeed.
+    """Reasons for rejecting an officer's share that are permanent: submitting the share again will not help.
 
     Callers compare against these values to handle such rejections differently from other errors.
     """
@@ -58,11 +58,11 @@ class InvalidShare(SecurityDomainError):
 
 
 class QuorumMissing(SecurityDomainError):
-    """Fewer shares than the quorum were accepted."""
+    """Too few officers have provided a valid share to decrypt the security domain."""
 
 
 class SubmissionRefused(SecurityDomainError):
-    """A submission was rejected before its share was checked.
+    """The message in which an officer submitted a share was rejected, before the share itself was checked.
 
     Args:
         why: A message, or a :class:`WhyRefused` value that programs can match on.

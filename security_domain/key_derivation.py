@@ -83,8 +83,8 @@ def pbkdf2(name: str, salt: bytes, iterations: int, length: int) -> Derivation:
 def scrypt(salt: bytes, n: int, r: int, p: int, length: int) -> Derivation:
     """Return an scrypt key derivation with these parameters (RFC 7914).
 
-    For the limit on key derivation work per file, it counts as N * r * p iterations. scrypt takes about as
-    long as that many hash iterations.
+    The total key derivation work for one file is limited, and is measured in hash iterations. This derivation
+    counts as N * r * p iterations, because scrypt takes about as long as that many hash iterations.
     """
     _check(salt, min(n, r, p), length)
     if max(r, p) > _SCRYPT_FACTOR_MAX or 128 * n * r > SCRYPT_BYTES_MAX:
@@ -161,6 +161,6 @@ def _iterate(new: Callable[..., Any], data: bytes, iterations: int) -> bytes:
 
 
 def _repeated(data: bytes, size: int) -> bytes:
-    """Repeat the data until it fills whole blocks."""
+    """Repeat ``data`` to extend it to the next multiple of ``size`` bytes, truncating the last copy."""
     length = _blocks(len(data), size) * size
     return (data * (length // max(len(data), 1) + 1))[:length]

@@ -98,7 +98,7 @@ def certificate_key(certificate: x509.Certificate) -> CertificatePublicKeyTypes:
 
 
 def _check_algorithm(fields: Iterator[bytes]) -> None:
-    """Reject a DSA or Diffie-Hellman key if the next DER field is its AlgorithmIdentifier."""
+    """Read the next DER field, and raise an error if it is a DSA or Diffie-Hellman AlgorithmIdentifier."""
     field = next(fields, b"")
     if field.startswith(_SEQUENCE) and (name := _REJECTED_DER.get(next(der.children(field), b""))):
         raise _rejected(name)

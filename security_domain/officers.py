@@ -1,4 +1,7 @@
-"""Officers' certificates and keys. An officer holds the RSA key to which one share is encrypted."""
+"""Parses and creates the certificates and keys of security officers.
+
+Each officer holds an RSA private key that decrypts one share of the security domain.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,7 @@ def _check_size(bits: int) -> None:
 
 
 def check_officers(certificates_der: Sequence[bytes], required: int) -> list[Officer]:
-    """Parse the officers of a new security domain.
+    """Parse the officers' certificates for a new security domain, and validate their number and the quorum.
 
     Raises:
         InvalidOfficers: There are too few or too many officers, two share a key, or the quorum is invalid.

@@ -22,7 +22,7 @@ def paced(count: int, step: int) -> Iterator[range]:
 
 
 class Cooldown:
-    """Inserts pauses between library calls that hold the GIL, so that they hold it at most half the time.
+    """Spaces out slow library calls that hold the GIL, so that other threads can run at least half the time.
 
     Without the pauses, a few such calls in a row would starve the thread that renews a partition's lease. The
     partition would then stop serving requests.

@@ -128,7 +128,7 @@ class Scheme:
 
 
 class Mac:
-    """The MAC of a PFX.
+    """Computes the password-based MAC that protects the integrity of a PFX (PKCS #12) file.
 
     Args:
         mac_data: A MacData of asn1crypto; its digest is ignored.

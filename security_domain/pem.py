@@ -43,7 +43,7 @@ class Block:
 
     @property
     def headers(self) -> dict[str, str]:
-        """The headers that OpenSSL's legacy encryption puts before the base64."""
+        """The PEM header fields, such as DEK-Info, that OpenSSL's legacy encryption adds to the block."""
         return dict(_HEADER.findall(self.body))
 
     def decode(self, name: str) -> bytes:
@@ -116,7 +116,10 @@ def from_base64(data: bytes) -> bytes:
 
 
 def der_of(content: bytes) -> bytes:
-    """Return the DER in a file that is raw DER, or base64 without PEM BEGIN and END lines; otherwise b""."""
+    """Return the DER bytes of a file that contains either binary DER or base64-encoded DER.
+
+    The base64 must not have PEM BEGIN and END lines. Return b"" for any other content.
+    """
     if content.startswith(_SEQUENCE) and not content.isascii():
         return content
     decoded = from_base64(content)
@@ -164,7 +167,10 @@ def _describe_label(label: str) -> str:
 
 
 def wrong_content_error(content: bytes, wanted: str) -> UnreadableFile:
-    """Return the error for a file with the wrong kind of content, with a conversion command if known."""
+    """Build the error for a file that does not contain what the caller expected (``wanted``).
+
+    If a command is known that converts the file, the error suggests it.
+    """
     if not content.strip():
         return UnreadableFile("it is empty")
     description = describe(content)

@@ -1,6 +1,6 @@
 """RC2 decryption (RFC 2268), for files that older programs encrypted with 40-bit keys.
 
-cryptography's RC2 supports only 128-bit keys. Nothing is ever encrypted with this module.
+This module is needed because RC2 in pyca/cryptography supports only 128-bit keys. It only decrypts.
 """
 
 from __future__ import annotations
@@ -28,11 +28,14 @@ _MASHED_BEFORE: Final = (43, 19)
 
 
 def decrypt_cbc(key: bytes, iv: bytes, data: bytes) -> bytes:
-    """Decrypt whole blocks in CBC mode. The effective key length equals the key's actual length."""
+    """Decrypt data with RC2 in CBC mode, without removing the padding.
+
+    RC2's "effective key bits" parameter is set to the length of ``key`` in bits.
+    """
     words = _expand_key(key)
     plain = bytearray()
     if len(data) % _BLOCK_BYTES:
-        raise ValueError("the data must be a multiple of the block size")
+        raise ValueError("the length of the data must be a multiple of the block size")
     for step in paced(len(data) // _BLOCK_BYTES, _BLOCKS_PER_STEP):
         for index in step:
             block = data[index * _BLOCK_BYTES : (index + 1) * _BLOCK_BYTES]

@@ -119,10 +119,10 @@ class Recovery:
         return list(self._mnemonics)
 
     def accept(self, core: Core) -> None:
-        """Complete the recovery without shares, using secrets (``core``) that were already decrypted.
+        """Complete the recovery with security domain secrets (``core``) that are already decrypted.
 
-        The secrets come from a restore blob, which is what Azure's clients upload to recover a security
-        domain.
+        No officers' shares are needed in this case. The secrets come from a restore blob, which is what
+        Azure's clients upload to recover a security domain.
 
         Raises:
             SubmissionRefused: The quorum is complete already.
@@ -169,7 +169,7 @@ class Recovery:
         """
         self._submissions += 1
         if self._submissions > SUBMISSIONS_MAX:
-            raise SubmissionRefused(f"one attempt accepts at most {SUBMISSIONS_MAX} submissions")
+            raise SubmissionRefused(f"one run of a ceremony accepts at most {SUBMISSIONS_MAX} submissions")
         if self._core is not None:
             raise SubmissionRefused("the quorum is already complete")
         entry, mnemonic = open_submission(submission, self._domain, self._context, self._exchange_key)
@@ -214,14 +214,14 @@ class Recovery:
             QuorumMissing: The quorum is not complete.
         """
         if self._core is None:
-            raise QuorumMissing("the quorum is not complete")
+            raise QuorumMissing("the quorum is not complete: more officers must submit their shares")
         return self._core
 
     def _open_all(self, mnemonics: list[str]) -> Core:
-        """Decrypt the file's payload, and verify that each share in ``mnemonics`` works.
+        """Decrypt the security domain's secrets, and check that every share in ``mnemonics`` is usable.
 
-        Decryption uses exactly a quorum of shares. If there are more, it is repeated with overlapping subsets
-        until every share has been used.
+        One decryption uses exactly as many shares as the quorum. If more shares were submitted, the
+        decryption is repeated with different subsets until every share has been used at least once.
         """
         required = self._domain.required
         starts = range(len(mnemonics) - required + 1)

@@ -17,7 +17,7 @@ _VALIDATIONS: Final = Cooldown()
 
 
 def validate(numbers: rsa.RSAPrivateNumbers) -> None:
-    """Check that the numbers are consistent, and that the factors are prime.
+    """Check that an RSA private key's components are consistent with each other, and that p and q are prime.
 
     Raises:
         UnreadableFile: The key is too large or invalid.
@@ -52,7 +52,7 @@ def check_consistency(numbers: rsa.RSAPrivateNumbers) -> None:
 
 
 def from_exponents(n: int, e: int, d: int) -> rsa.RSAPrivateNumbers:
-    """Recover the factors of a key from its exponents (NIST SP 800-56B, C.2).
+    """Compute an RSA key's prime factors from its modulus and exponents (NIST SP 800-56B, C.2).
 
     This method is fast, because it needs no exponentiation. It requires factors of equal size and a small
     public exponent, which every importable key has. The method in pyca/cryptography is not used, because it

@@ -36,7 +36,9 @@ def load(data: bytes) -> Any:
 
 
 def canonicalize(data: bytes) -> bytes:
-    """Return a JSON object in canonical form, which restores the original bytes of a reformatted file.
+    """Parse a JSON object and serialize it again as canonical JSON (sorted keys, no whitespace).
+
+    If a file was written as canonical JSON and reformatted later, this restores its original bytes.
 
     Raises:
         UnreadableFile: The data is not a JSON object.
@@ -48,7 +50,7 @@ def canonicalize(data: bytes) -> bytes:
 
 
 class _Refused(ValueError):
-    """An error raised by this module, whose message is known to contain no document content."""
+    """A JSON parsing error whose message is safe to display, because it quotes nothing from the document."""
 
 
 def reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Decodes text files as editors and Windows save them: byte-order marks, UTF-16 and any line ending."""
+"""Decodes text files, including those with a byte-order mark, UTF-16 encoding or Windows line endings."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def decode(data: bytes) -> str:
 
 
 def decode_line(data: bytes) -> str:
-    """Return the single value in a file, such as a token, without surrounding quotes and whitespace.
+    """Decode a text file that holds one value, such as a token. Strip surrounding quotes and whitespace.
 
     Raises:
         UnreadableFile: The data is not text.

@@ -32,7 +32,10 @@ _EXPONENT = 0
 
 
 def split(key: Secret, required: int, total: int) -> list[str]:
-    """Split a 32-byte key into mnemonics of 33 words, with fresh random coefficients."""
+    """Split a 32-byte key into ``total`` SLIP-39 shares, of which any ``required`` can recover the key.
+
+    Each share is a mnemonic of 33 words. Every call uses new random polynomial coefficients.
+    """
     if len(key) != WRAPPING_KEY_BYTES:
         raise InvalidShare(f"the key to split must be {WRAPPING_KEY_BYTES} bytes, got {len(key)}")
     identifier = int.from_bytes(os.urandom(2), "big") & ((1 << constants.ID_LENGTH_BITS) - 1)
@@ -43,7 +46,7 @@ def split(key: Secret, required: int, total: int) -> list[str]:
 
 
 def parse(mnemonic: str, required: int) -> Share:
-    """Parse a mnemonic, checking all limits before any expensive work.
+    """Parse a share from its SLIP-39 mnemonic. Its length and parameters are checked before any costly work.
 
     Raises:
         InvalidShare: The mnemonic is not a share with the parameters that :func:`split` uses.
@@ -78,7 +81,7 @@ def commitment(pool_id: str, generation: int, index: int, mnemonic: str) -> byte
 
 
 def combine(mnemonics: Sequence[str], required: int) -> Secret:
-    """Combine exactly the required number of shares.
+    """Recover the key from its SLIP-39 shares. ``mnemonics`` must hold exactly ``required`` different shares.
 
     Raises:
         InvalidShare: The number of distinct shares is wrong, or they are from different splits.
@@ -89,4 +92,4 @@ def combine(mnemonics: Sequence[str], required: int) -> Secret:
         raise InvalidShare(f"exactly {required} different shares are needed")
     with contextlib.suppress(MnemonicError, ValueError):
         return Secret(recover_ems(decode_mnemonics(mnemonics)).ciphertext)
-    raise InvalidShare("the shares do not belong together")
+    raise InvalidShare("the shares do not belong together: they cannot be combined into one key")

@@ -88,16 +88,19 @@ class AttemptContext:
             )
         if self.purpose not in PURPOSES or len(self.detail) != (32 if self.purpose in WITH_OFFICERS else 0):
             raise SubmissionRefused(
-                "the purpose must be a known one, with a 32-byte detail for share_rotation and none otherwise"
+                "the ceremony's purpose is unknown, or 'detail' has the wrong length: "
+                "it must be 32 bytes for 'share_rotation' and empty for other purposes"
             )
 
     @property
     def exchange_key_digest(self) -> bytes:
-        """SHA-256 of the exchange key."""
+        """The SHA-256 digest of the ceremony's exchange key, the public key to which shares are encrypted."""
         return hashlib.sha256(self.exchange_public_key).digest()
 
     def hpke_info(self, label: str, *domain: str | int | bytes, officer: str) -> bytes:
-        """Return the HPKE ``info`` value that binds an officer's encrypted share to this ceremony run.
+        """Return the HPKE ``info`` parameter with which an officer's share is encrypted.
+
+        It identifies this run of the ceremony, so the encrypted share cannot be reused in another run.
 
         ``domain`` identifies the security domain: by pool ID and generation in the native format, and by the
         document's digest in Azure's format.
@@ -118,12 +121,15 @@ class Context(AttemptContext):
     generation: int
 
     def info(self, officer: str) -> bytes:
-        """Return the HPKE ``info`` value that binds an officer's encrypted share to this ceremony run."""
+        """Return the HPKE ``info`` parameter with which an officer's share is encrypted.
+
+        It identifies this run of the ceremony, so the encrypted share cannot be reused in another run.
+        """
         return self.hpke_info("mhsm-sd/submission/v1", self.pool_id, self.generation, officer=officer)
 
 
 def own_entry(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> OfficerEntry:
-    """Find the officer's entry that matches a private key.
+    """Return the entry in a security-domain file for the officer who holds ``private_key``.
 
     Raises:
         InvalidShare: No share is for this key.
@@ -136,7 +142,7 @@ def own_entry(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> Offic
 
 
 def open_own_share(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> tuple[OfficerEntry, str]:
-    """Find the officer's entry that matches a private key, and decrypt its share.
+    """Decrypt the share of the officer who holds ``private_key``. Return the officer's entry and the share.
 
     Raises:
         InvalidShare: No share is for this key, or the share fails decryption or its commitment check.
@@ -159,7 +165,8 @@ def open_own_share(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> 
 def officers_digest(thumbprints: Sequence[str], required: int) -> bytes:
     """Return a digest of the new officers' thumbprints and the new quorum for a share rotation.
 
-    Each submission includes it as ``detail``, so an officer approves exactly these new officers.
+    Each officer's signed submission includes this digest in its ``detail`` field. The submission therefore
+    approves only this set of new officers and this quorum.
     """
     return hashlib.sha256(bind("mhsm-sd/new-officers/v1", required, *thumbprints)).digest()
 
@@ -207,9 +214,10 @@ def make_submission(
 
 
 def seal_submission(context: Context, officer: str, private_key: rsa.RSAPrivateKey, mnemonic: str) -> bytes:
-    """Encrypt a share's mnemonic to the exchange key and sign the result.
+    """Build an officer's submission: encrypt the share to the ceremony's exchange key, and sign the message.
 
-    The mnemonic is not validated here; :func:`make_submission` does that before it calls this function.
+    The share (``mnemonic``) is not validated here; :func:`make_submission` does that before it calls this
+    function.
 
     Raises:
         SubmissionRefused: The exchange key is a low-order point.
@@ -230,7 +238,7 @@ def seal_submission(context: Context, officer: str, private_key: rsa.RSAPrivateK
 
 
 def seal_to_exchange_key(share: bytes, exchange_public_key: bytes, info: bytes) -> bytes:
-    """Encrypt a share to the exchange key with HPKE.
+    """Encrypt an officer's share with HPKE to the exchange key, the public key generated for this ceremony.
 
     Raises:
         SubmissionRefused: The exchange key is a low-order point.
@@ -252,7 +260,7 @@ def open_with_exchange_key(sealed: bytes, key: X25519PrivateKey, info: bytes, of
         return SUITE.decrypt(sealed, key, info)
     except Exception:  # noqa: BLE001 - HPKE raises several types
         raise ShareRefused(
-            "the share cannot be decrypted with this attempt's exchange key", officer
+            "the share cannot be decrypted with the current ceremony's exchange key", officer
         ) from None
 
 
@@ -301,11 +309,18 @@ def open_submission(
     officer = entry.thumbprint
     check_signature(fields, entry.public_key, officer)
     if (fields["pool_id"], fields["generation"]) != (context.pool_id, context.generation):
-        raise SubmissionRefused("the submission is for another pool or generation", officer)
+        raise SubmissionRefused(
+            "the submission is for another pool or generation of the security domain", officer
+        )
     if attempt_id != context.attempt_id or key_digest != context.exchange_key_digest:
-        raise SubmissionRefused("the submission is for another attempt", officer)
+        raise SubmissionRefused(
+            "the submission is for another attempt at the ceremony, not the current one", officer
+        )
     if (fields["purpose"], detail) != (context.purpose, context.detail):
-        raise SubmissionRefused("the officer approved a different purpose or different new officers", officer)
+        raise SubmissionRefused(
+            "the officer approved a different purpose or different new officers than those of this ceremony",
+            officer,
+        )
     mnemonic = open_with_exchange_key(sealed, exchange_key, context.info(officer), officer).decode(
         "ascii", "replace"
     )

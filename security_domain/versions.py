@@ -8,7 +8,11 @@ from __future__ import annotations
 
 
 def other_version(found: object, known: int | str) -> str | None:
-    """Return error text if ``found`` is a newer or older version of the format ``known``, otherwise None."""
+    """Return text for an error message if a file uses a newer or older version of the expected format.
+
+    ``found`` is the format identifier in the file, and ``known`` is the identifier that this program
+    supports. Return None if they are the same, or if ``found`` is not a version of this format.
+    """
     name, _, number = str(known).rpartition("/")
     found_name, _, found_number = str(found).rpartition("/")
     if type(found) is not type(known) or found_name != name or not found_number.isdecimal():

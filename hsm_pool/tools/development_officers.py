@@ -96,7 +96,7 @@ def unlock(data_directory: Path) -> None:
 
 
 def verify(data_directory: Path, partition: int) -> None:
-    """Run a ceremony on one partition to verify that the development officers can decrypt the domain.
+    """Verify that the development officers can decrypt the security domain, in a ceremony on one partition.
 
     Raises:
         MHSMError: The pool rejected the verification, or the partition did not respond.
@@ -165,7 +165,7 @@ def _submit(
 
 
 def _await_serving(pool: Pool) -> None:
-    """Wait until all partitions serve.
+    """Wait until all partitions are serving requests.
 
     Return without an error on timeout, because clients can use the partitions that are already serving.
     """

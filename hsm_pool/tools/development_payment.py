@@ -23,12 +23,12 @@ _POLL_SECONDS: Final = 0.05
 
 
 def prepare(data_directory: Path) -> None:
-    """Create test local master keys (LMKs) if the pool has none, and give the built-in hosts access.
+    """Create test local master keys (LMKs) if the pool has none, and let the built-in clients use them.
 
-    The test LMKs have the IDs 00 (a key block LMK) and 01 (a variant LMK). The hosts are the client
-    identities that the pool provides for developing payment applications.
+    The test LMKs have the IDs 00 (a key block LMK) and 01 (a variant LMK). The built-in clients are the
+    payment host identities that the pool provides for developing payment applications.
 
-    If the pool has live (non-test) LMKs, nothing is changed, so these hosts never get access to live keys.
+    If the pool has live (non-test) LMKs, nothing is changed, so these clients never get access to live keys.
 
     Raises:
         MHSMError: The pool rejected a change, or does not accept connections from payment hosts.

@@ -69,7 +69,9 @@ def load_key(path: Path) -> CryptoSigner:
     try:
         key = key_files.private_key(content)
     except UnreadableFile:
-        raise FirmwareRefused(f"{path.name} is not a firmware key") from None
+        raise FirmwareRefused(
+            f"{path.name} is not a firmware key: expected an unencrypted Ed25519 private key"
+        ) from None
     if not isinstance(key, Ed25519PrivateKey):
         raise FirmwareRefused(f"{path.name} is not an Ed25519 key")
     return CryptoSigner(key)
@@ -113,7 +115,7 @@ class Repository:
     def publish(
         self, content: bytes, published: Published, offline: Sequence[Path], snapshot: Path, timestamp: Path
     ) -> None:
-        """Add an image.
+        """Publish a firmware image: add it to the repository and sign the updated metadata.
 
         Args:
             content: The image.
@@ -138,7 +140,7 @@ class Repository:
         least = max((image.manifest.security_version for image in known.values()), default=0)
         if published.manifest.security_version < least:
             raise FirmwareRefused(
-                f"security version {least} is already published: a new one must not be lower"
+                f"security version {least} is already published: a new image must not have a lower one"
             )
         name = target_path(published.manifest.version)
         target = TargetFile.from_data(name, content, ["sha256", "sha512"])
@@ -270,7 +272,7 @@ class Repository:
             root.verify_delegate(role, metadata.signed_bytes, metadata.signatures)
         except RepositoryError:
             raise FirmwareRefused(
-                f"these keys are not authorized to sign the {role} of this repository"
+                f"these keys are not authorized to sign the {role} metadata of this repository"
             ) from None
 
     def _newest(self, role: str) -> Metadata[Any]:

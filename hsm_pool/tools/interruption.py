@@ -25,7 +25,10 @@ class _Interrupted(KeyboardInterrupt):
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Raise KeyboardInterrupt on the first signal, and ignore later ones so that cleanup can finish."""
+    """Within the ``with`` block, raise KeyboardInterrupt on the first SIGINT, SIGTERM or SIGHUP.
+
+    Later signals are ignored, so that they cannot interrupt the cleanup.
+    """
     received: list[int] = []
 
     def interrupt(number: int, _: Any) -> None:
@@ -39,7 +42,7 @@ def interruptible() -> Iterator[None]:
 
 @contextmanager
 def defer_signals() -> Iterator[None]:
-    """Defer signals until the block has finished."""
+    """Delay the handling of SIGINT, SIGTERM and SIGHUP until the ``with`` block has finished."""
     received: list[int] = []
     with _handled(lambda number, _: received.append(number)):
         yield

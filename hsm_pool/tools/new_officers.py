@@ -1,4 +1,6 @@
-"""Generates the keys of development officers in the background, so that a new pool can start meanwhile.
+"""Generates RSA keys for development officers in the background, while a new pool is starting.
+
+Development officers are stand-ins for security officers. Their keys are stored in the pool's data directory.
 
 Keep this module's imports light: ``mhsm up --activate`` imports it before it creates the pool.
 """
@@ -19,7 +21,10 @@ NewOfficers = list[Future[rsa.RSAPrivateKey]]
 
 
 def generate() -> NewOfficers:
-    """Start generating the keys in another thread. Key generation releases the GIL."""
+    """Start generating the officers' RSA keys in a background thread, and return one future per key.
+
+    Key generation releases the GIL, so the calling thread can continue to work.
+    """
     executor = ThreadPoolExecutor(1, thread_name_prefix="officers")
     generating = [executor.submit(rsa.generate_private_key, 65537, _RSA_BITS) for _ in range(COUNT)]
     executor.shutdown(wait=False)

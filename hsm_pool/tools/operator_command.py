@@ -15,7 +15,7 @@ from hsm_pool.tools.interruption import defer_signals
 
 
 class _StillStarting(RuntimeError):
-    """``mhsm up`` timed out, and the pool continues to start."""
+    """``mhsm up`` stopped waiting before the pool was ready. The pool is still starting in the background."""
 
 
 def mhsm(*arguments: str) -> dict[str, Any]:
@@ -56,13 +56,19 @@ def _run(arguments: tuple[str, ...]) -> tuple[int, str, str]:
 
 
 def start_existing(data: Path) -> None:
-    """Start an existing pool. If ``mhsm up`` times out, return while the pool continues to start."""
+    """Start an existing pool with ``mhsm up``.
+
+    If the command times out, return without an error. The pool then continues to start in the background.
+    """
     with suppress(_StillStarting):
         mhsm("up", "--ignore-env", "--data-dir", str(data))
 
 
 def down(data: Path) -> None:
-    """Stop a pool, whether it is ready, starting or not yet created. Signals are deferred meanwhile."""
+    """Stop a pool with ``mhsm down``, even if it is still starting. Do nothing if ``data`` does not exist.
+
+    Signals such as Ctrl-C are deferred until the command has finished.
+    """
     if data.exists():
         with defer_signals():
             mhsm("down", "--data-dir", str(data))

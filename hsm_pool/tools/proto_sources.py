@@ -22,7 +22,7 @@ _CHECKOUT = Path(__file__).resolve().parents[2] / "proto"
 
 
 def proto_sources() -> dict[str, bytes]:
-    """Return the content of each file by its import path."""
+    """Return the .proto files of the public gRPC API and their imports, as contents keyed by import path."""
     files = client_files(payment_pb2.DESCRIPTOR)
     return {file.name: _source(file) for file in sorted(files, key=lambda file: file.name)}
 

@@ -78,9 +78,10 @@ class Document:
 
 
 def commitment(thumbprint: str, share: Secret) -> str:
-    """Return a commitment to a share: a hash of the share and its officer's certificate thumbprint.
+    """Return a hash (commitment) with which an officer's share can later be recognized as correct.
 
-    The result is a version 8 UUID (RFC 9562) that holds 122 bits of the SHA-256 digest.
+    The hash covers the share and the thumbprint of the officer's certificate. It is formatted as a version 8
+    UUID (RFC 9562) that holds 122 bits of the SHA-256 digest.
 
     It is stored in the ``kid`` header of the share's JWE, which Azure's clients ignore. During a recovery,
     comparing each submitted share with its commitment identifies an officer whose share is wrong. The hash
@@ -94,7 +95,10 @@ def commitment(thumbprint: str, share: Secret) -> str:
 
 
 def make(items: Sequence[Item], officer_certificates_der: Sequence[bytes], required: int) -> bytes:
-    """Create a document under a new master key, which is wiped afterwards.
+    """Create a security-domain document in Azure's format.
+
+    The secrets in ``items`` are encrypted under a new master key, which is split among the officers and then
+    wiped from memory.
 
     Args:
         items: 1 to 16 items of up to 32 KiB each.
@@ -143,10 +147,10 @@ def parse(data: bytes) -> Document:
     """
     fields = parse_json(data, {"EncData": dict, "SharedKeys": dict, "version": int})
     if fields["version"] != VERSION:
-        raise InvalidFile(f"version must be {VERSION}")
+        raise InvalidFile(f"field 'version' must be {VERSION}")
     shared = check_object(fields["SharedKeys"], {"enc_shares": list, "key_algorithm": str, "required": int})
     if shared["key_algorithm"] != KEY_ALGORITHM:
-        raise InvalidFile(f"key_algorithm must be {KEY_ALGORITHM}")
+        raise InvalidFile(f"field 'key_algorithm' must be {KEY_ALGORITHM}")
     if not OFFICERS_MIN <= len(shared["enc_shares"]) <= OFFICERS_MAX:
         raise InvalidFile(
             f"the number of officers must be {OFFICERS_MIN} to {OFFICERS_MAX}, got "
@@ -184,7 +188,9 @@ def open_share(document: Document, private_key: rsa.RSAPrivateKey, thumbprint: s
 
 
 def open_items(document: Document, shares: Sequence[Secret]) -> list[Item]:
-    """Decrypt all items with exactly the required number of shares.
+    """Combine the officers' shares into the master key, and use it to decrypt the document's entries (items).
+
+    ``shares`` must contain exactly as many shares as the document's quorum.
 
     Raises:
         QuorumMissing: There are too few shares.
@@ -206,9 +212,10 @@ def _share(value: object) -> WrappedShare:
 
 
 def _committed(key_id: str) -> str:
-    """Return a share's JWE key ID if it is a hash of the share (see :func:`commitment`), otherwise "".
+    """Return ``key_id`` if it holds a hash of the share (see :func:`commitment`), and "" if it does not.
 
-    Such a hash is a version 8 UUID. The key IDs that Azure writes are version 4 UUIDs.
+    ``key_id`` is the ``kid`` header of the share's JWE. This simulator stores the hash there as a version 8
+    UUID. Azure writes a version 4 UUID instead, so the UUID version tells the two apart.
     """
     with contextlib.suppress(ValueError):
         if uuid.UUID(key_id).version == 8 and str(uuid.UUID(key_id)) == key_id:

@@ -23,7 +23,10 @@ _PIECE_BYTES = 24 * 1024
 
 
 def make(core: Core, file: bytes, officer_certificates_der: Sequence[bytes], required: int) -> bytes:
-    """Create a security domain's Azure-format document, with the officers and quorum of its native ``file``.
+    """Export a security domain as a document in Azure's format.
+
+    ``core`` holds the domain's secrets, and ``file`` is its security-domain file in the simulator's native
+    format. The officers and the quorum must be the same as in that file.
 
     Raises:
         InvalidOfficers: The officers or the quorum are not acceptable.
@@ -40,9 +43,10 @@ def make(core: Core, file: bytes, officer_certificates_der: Sequence[bytes], req
 
 
 def open_core(items: Sequence[Item]) -> tuple[Core, bytes]:
-    """Return the domain's secrets and its native-format file, given the decrypted items.
+    """Extract the security domain's secrets and its native-format file from decrypted Azure-format items.
 
-    The items come from a restore blob, or from a document that a quorum of officers decrypted.
+    An item is one data entry of Azure's format. The items come from a restore blob, or from a security-domain
+    document that a quorum of officers decrypted.
 
     Raises:
         InvalidFile: The items are not from this simulator, or the secrets do not match the file.
@@ -50,7 +54,7 @@ def open_core(items: Sequence[Item]) -> tuple[Core, bytes]:
     by_tag = {item.tag: item.plaintext for item in items}
     core_item = by_tag.pop(CORE_TAG, None)
     if core_item is None or set(by_tag) != {f"{FILE_TAG}_{number}" for number in range(len(by_tag))}:
-        raise InvalidFile("the items do not contain a security domain created by this simulator")
+        raise InvalidFile("the decrypted data does not contain a security domain created by this simulator")
     core = Core.parse(core_item.reveal())
     file = b"".join(by_tag[f"{FILE_TAG}_{number}"].reveal() for number in range(len(by_tag)))
     core.check(container.parse(file))

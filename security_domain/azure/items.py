@@ -25,7 +25,7 @@ _TAG = re.compile(r"[A-Za-z0-9_.-]{1,64}")
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A tagged secret in a security domain, in plaintext."""
+    """A plaintext data entry of an Azure security-domain document: a secret and its name (tag)."""
 
     tag: str
     plaintext: Secret
@@ -33,14 +33,14 @@ class Item:
 
 @dataclass(frozen=True, slots=True)
 class SealedItem:
-    """An encrypted item, as stored in a file."""
+    """One encrypted data entry of an Azure security-domain document, as stored in the file."""
 
     tag: str
     token: str
 
 
 def seal_all(master: Secret, items: Sequence[Item]) -> dict[str, Any]:
-    """Encrypt the items and return the ``EncData`` object.
+    """Encrypt a document's data entries (items), and return them as the ``EncData`` object of Azure's format.
 
     Raises:
         InvalidFile: There are no items or too many, one is too large, or a tag is malformed or repeated.
@@ -64,7 +64,7 @@ def parse_all(value: object) -> tuple[SealedItem, ...]:
     """
     fields = check_object(value, {"data": list, "kdf": str})
     if fields["kdf"] != key_derivation.NAME:
-        raise InvalidFile(f"kdf must be {key_derivation.NAME}")
+        raise InvalidFile(f"field 'kdf' must be {key_derivation.NAME}")
     checked = [check_object(item, {"compact_jwe": str, "tag": str}) for item in fields["data"]]
     _check_tags([item["tag"] for item in checked])
     for item in checked:
@@ -73,7 +73,7 @@ def parse_all(value: object) -> tuple[SealedItem, ...]:
 
 
 def open_all(master: Secret, sealed: Sequence[SealedItem]) -> list[Item]:
-    """Decrypt all items.
+    """Decrypt all data entries (items) of a security-domain document, using keys derived from ``master``.
 
     Raises:
         InvalidFile: An item cannot be decrypted.

@@ -74,7 +74,7 @@ class AzureRecovery:
         """
         self._submissions += 1
         if self._submissions > SUBMISSIONS_MAX:
-            raise SubmissionRefused(f"one attempt accepts at most {SUBMISSIONS_MAX} submissions")
+            raise SubmissionRefused(f"one run of a ceremony accepts at most {SUBMISSIONS_MAX} submissions")
         if self._decrypted is not None:
             raise SubmissionRefused("the quorum is already complete")
         officer, share = open_submission(submission, self._document, self._context, self._exchange_key)
@@ -91,11 +91,11 @@ class AzureRecovery:
         return Progress(len(accepted), self.needed, complete)
 
     def opened(self) -> tuple[Core, bytes]:
-        """Return the domain's secrets and its native-format file, as decrypted with a quorum of shares.
+        """Return the recovered security domain: its secrets, and its file in the simulator's native format.
 
         Raises:
             QuorumMissing: The quorum is not complete.
         """
         if self._decrypted is None:
-            raise QuorumMissing("the quorum is not complete")
+            raise QuorumMissing("the quorum is not complete: more officers must submit their shares")
         return self._decrypted

@@ -1,7 +1,9 @@
-"""The restore blob: a security domain's secrets, re-encrypted to the target pool's exchange certificate.
+"""Creates and decrypts restore blobs, which Azure's clients upload to recover a security domain.
 
-This is how Azure's clients recover a security domain: a single process on one workstation holds the private
-keys of a quorum of officers, and sees the decrypted secrets.
+A restore blob holds the security domain's secrets, re-encrypted so that only the target pool can read them.
+
+To create one, a single process on one workstation must hold the private keys of a quorum of officers. That
+process sees the decrypted secrets.
 """
 
 from __future__ import annotations

@@ -99,7 +99,7 @@ def combine(shares: Sequence[Secret], required: int) -> Secret:
     parsed = [parse_share(share) for share in shares[: required + 1]]
     numbers = [number for number, _ in parsed]
     if len(numbers) != required or len(set(numbers)) != required:
-        raise InvalidShare(f"exactly {required} shares with different numbers are needed")
+        raise InvalidShare(f"exactly {required} shares are needed, each with a different share number")
     weights = [_weight(number, numbers) for number in numbers]
     data = [
         sum(weight * value for weight, value in zip(weights, column, strict=True)) % FIELD
@@ -111,7 +111,7 @@ def combine(shares: Sequence[Secret], required: int) -> Secret:
 
 
 def check_quorum(required: int, total: int) -> None:
-    """Validate a quorum size.
+    """Check that a key can be split into ``total`` shares, of which ``required`` are needed to recover it.
 
     Raises:
         InvalidOfficers: ``required`` is not 2 to ``total``, or ``total`` is more than 10.

@@ -62,7 +62,10 @@ class Context(AttemptContext):
     document_digest: bytes
 
     def info(self, officer: str) -> bytes:
-        """Return the HPKE ``info`` value that binds an officer's encrypted share to this ceremony run."""
+        """Return the HPKE ``info`` parameter with which an officer's share is encrypted.
+
+        It identifies this run of the ceremony, so the encrypted share cannot be reused in another run.
+        """
         return self.hpke_info("mhsm-sd/azure-submission/v1", self.document_digest, officer=officer)
 
 
@@ -108,7 +111,7 @@ def make_submission(
 def seal_submission(
     context: Context, certificate_der: bytes, private_key: rsa.RSAPrivateKey, share: Secret
 ) -> bytes:
-    """Encrypt a share to the exchange key and sign the result.
+    """Build an officer's submission: encrypt the share to the ceremony's exchange key, and sign the message.
 
     The share is not validated here; :func:`make_submission` does that before it calls this function.
     """
@@ -165,10 +168,13 @@ def open_submission(
     if fields["format"] != FORMAT or document_digest != context.document_digest:
         raise SubmissionRefused("the submission is for another security-domain document", thumbprint)
     if (attempt_id, key_digest) != (context.attempt_id, context.exchange_key_digest):
-        raise SubmissionRefused("the submission is for another attempt", thumbprint)
+        raise SubmissionRefused(
+            "the submission is for another attempt at the ceremony, not the current one", thumbprint
+        )
     if (fields["purpose"], detail) != (context.purpose, context.detail):
         raise SubmissionRefused(
-            "the officer approved a different purpose or different new officers", thumbprint
+            "the officer approved a different purpose or different new officers than those of this ceremony",
+            thumbprint,
         )
     share = Secret(open_with_exchange_key(sealed, exchange_key, context.info(thumbprint), thumbprint))
     try:

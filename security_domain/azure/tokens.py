@@ -37,7 +37,7 @@ _DIRECT = Registry(algorithms=["dir", _ENCRYPTION])
 
 
 def wrap(public_key: rsa.RSAPublicKey, plaintext: Secret, key_id: str) -> str:
-    """Encrypt a share or a key to an RSA key."""
+    """Encrypt an officer's share or a master key with an RSA public key, and return it as a compact JWE."""
     header = {"alg": "RSA-OAEP-256", "enc": _ENCRYPTION, "kid": key_id}
     return jwe.encrypt_compact(header, plaintext.reveal(), RSAKey.import_key(public_key), registry=_WRAPPING)
 
@@ -106,7 +106,10 @@ def check_form(token: str, algorithm: str, characters_max: int) -> dict[str, Any
     if not isinstance(header, dict) or set(header) != {"alg", "enc", "kid"}:
         raise InvalidFile("a JWE header must have exactly the fields alg, enc and kid")
     if header["alg"] != algorithm or header["enc"] != _ENCRYPTION or not isinstance(header["kid"], str):
-        raise InvalidFile(f"the JWE header must have alg {algorithm}, enc {_ENCRYPTION} and a string kid")
+        raise InvalidFile(
+            f"in the JWE header, 'alg' must be {algorithm}, 'enc' must be {_ENCRYPTION}, "
+            "and 'kid' must be a string"
+        )
     decode(initialization_vector, _IV_BYTES)
     decode(tag, _TAG_BYTES)
     return header

@@ -89,7 +89,8 @@ class Parameter:
 class Step:
     """One step of a ceremony plan.
 
-    A step without a command is a manual check, for which exit_code and expected_output are unused.
+    A step without a command is a check that a person performs by hand. Such a step does not use ``exit_code``
+    or ``expected_output``.
     """
 
     actor: str
@@ -109,7 +110,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A plan, and the text that it was read from."""
+    """A parsed ceremony plan, together with the YAML text that it was parsed from."""
 
     title: str
     purpose: str
@@ -156,7 +157,9 @@ class Plan:
             for step in self.steps
         )
         if sum(len(text) for step in filled for text in step.texts()) > FILLED_LENGTH_MAX:
-            raise PlanRefused(f"the plan with its parameters has more than {FILLED_LENGTH_MAX} characters")
+            raise PlanRefused(
+                f"the plan exceeds {FILLED_LENGTH_MAX} characters after its parameter values are inserted"
+            )
         return filled
 
 
@@ -176,11 +179,11 @@ def check_value(parameter: Parameter, value: str) -> str:
         try:
             value = str(Path(value).expanduser())
         except RuntimeError:
-            raise PlanRefused(f"{where}: no such home directory") from None
+            raise PlanRefused(f"{where}: cannot expand '~' in the path: no such home directory") from None
     if not value or len(value) > VALUE_LENGTH_MAX:
-        raise PlanRefused(f"{where}: must have 1 to {VALUE_LENGTH_MAX} characters")
+        raise PlanRefused(f"{where}: the value must have 1 to {VALUE_LENGTH_MAX} characters")
     if not value.isprintable() or value.startswith("-"):
-        raise PlanRefused(f"{where}: must be printable and not begin with a dash")
+        raise PlanRefused(f"{where}: the value must be printable and must not begin with a dash")
     if parameter.kind == "integer":
         if not (value.isascii() and value.isdigit() and int(value) <= INTEGER_MAX):
             raise PlanRefused(f"{where}: must be a whole number up to {INTEGER_MAX}")
@@ -232,7 +235,9 @@ def parse_plan(data: bytes) -> Plan:
     )
     names = {parameter.name for parameter in parameters} | {DATA_DIRECTORY}
     if len(names) != len(parameters) + 1:
-        raise PlanRefused(f"the plan: parameter names must be unique and must not be {DATA_DIRECTORY}")
+        raise PlanRefused(
+            f"the plan: parameter names must be unique and must not be {DATA_DIRECTORY}, which is reserved"
+        )
     steps = tuple(
         _step(value, f"step {number}", names)
         for number, value in enumerate(_list(fields, "steps", STEPS_MAX, "the plan"), start=1)
@@ -281,7 +286,10 @@ def _parameter(value: object, where: str) -> Parameter:
     if not _NAME.fullmatch(name):
         raise PlanRefused(f"{where}: name must consist of lower-case letters, digits and underscores")
     if _SECRET_WORDS & set(name.split("_")):
-        raise PlanRefused(f"{where}: secrets are never parameters; the command itself asks for them")
+        raise PlanRefused(
+            f"{where}: the name suggests a secret, but secrets are never parameters; "
+            "a command that needs a secret prompts for it"
+        )
     if kind not in KINDS:
         raise PlanRefused(f"{where}: kind must be one of {', '.join(KINDS)}")
     parameter = Parameter(name, _text(fields, "prompt", where), kind, None)
@@ -339,7 +347,7 @@ def _list(fields: Mapping[str, Any], name: str, length_max: int, where: str) -> 
     if not isinstance(value, list):
         raise PlanRefused(f"{where}: {name} must be a list")
     if len(value) > length_max:
-        raise PlanRefused(f"{where}: more than {length_max} {name}")
+        raise PlanRefused(f"{where}: more than {length_max} {name} are listed")
     return value
 
 
@@ -357,7 +365,9 @@ def _texts(fields: Mapping[str, Any], name: str, where: str) -> tuple[str, ...]:
 
 def _checked_text(value: object, where: str) -> str:
     if not isinstance(value, str) or not value.strip():
-        raise PlanRefused(f"{where} must be text, in quotes if it looks like a number or a date")
+        raise PlanRefused(
+            f"{where} must be text and not empty; quote a value that looks like a number or a date"
+        )
     # Allow line feeds only, so that a plan cannot control the terminal or hide text.
     if not all(character.isprintable() or character == "\n" for character in value):
         raise PlanRefused(f"{where} has control characters")

@@ -96,7 +96,7 @@ class _Interrupts:
 
 
 class Runner:
-    """Runs one plan.
+    """Runs the steps of one ceremony plan, and records them in a signed transcript.
 
     Args:
         plan: The plan to run.
@@ -124,9 +124,12 @@ class Runner:
         write: Callable[[bytes], None],
         audit_checkpoints: Callable[[], Sequence[str]],
     ) -> Outcome:
-        """Run the steps until one fails or is not confirmed, then sign the transcript whatever the result.
+        """Run the ceremony's steps in order, and then sign and write the transcript.
 
-        A failed step may be retried. Each attempt gets its own entry.
+        The run stops early if a step fails or the user does not confirm it. The transcript is signed and
+        written in that case too.
+
+        A failed step may be retried. Each run of a step gets its own entry in the transcript.
 
         Args:
             journal: The ceremony's journal. It is removed once the transcript is written.

@@ -97,7 +97,10 @@ def load_identity(certificate_pem: bytes, key_pem: bytes, pool_id: str) -> Ident
 
 
 def evidence(path: str) -> dict[str, str]:
-    """Return the transcript's record of a file: its path, and its SHA-256 digest in hex and as words.
+    """Hash a file, and return the record that the transcript keeps as evidence of its contents.
+
+    The record holds the path, the SHA-256 digest in hexadecimal, and a fingerprint of that digest as words
+    that can be read aloud.
 
     Raises:
         OSError: The file cannot be read, is not a regular file, or exceeds EVIDENCE_BYTES_MAX.
@@ -121,7 +124,7 @@ def sha256(data: bytes) -> str:
 def make_header(
     plan: Plan, parameters: Mapping[str, str], identity: Identity, pool_id: str, software: str, answers: str
 ) -> dict[str, Any]:
-    """Return the header of a ceremony that starts now.
+    """Return the transcript header for a ceremony that starts now.
 
     Args:
         plan: The plan to run.
@@ -165,7 +168,10 @@ class Journal:
         sync_directory(self.path.parent)
 
     def begin(self, index: int) -> None:
-        """Record that a step is starting, so that after a crash its outcome shows as unknown."""
+        """Write to the journal that a step is starting.
+
+        If the program crashes during the step, the journal then shows that the step's outcome is unknown.
+        """
         self._write({"under_way": index})
 
     def append(self, fields: Mapping[str, Any]) -> dict[str, Any]:
@@ -224,12 +230,12 @@ def sync_directory(directory: Path) -> None:
 
 
 def administrator_uri(pool_id: str) -> str:
-    """Return the URI in the certificate of a pool's administrator."""
+    """Return the URI (a subject alternative name) that identifies the pool's administrator."""
     return f"spiffe://{pool_id}/client/administrator"
 
 
 def uri_of(certificate: x509.Certificate) -> str:
-    """Return the URI in a certificate's subject alternative names, or "" unless there is exactly one.
+    """Return the URI in a certificate's subject alternative names. Return "" if it has none or several.
 
     Raises:
         x509.ExtensionNotFound: It has no alternative names.

@@ -85,7 +85,10 @@ class TranscriptRefused(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Verified:
-    """A verified transcript. If no CA certificate was given, the signer's identity is unverified."""
+    """The result of successfully verifying a ceremony transcript.
+
+    If no CA certificate was given, the signature is valid but the signer's identity has not been checked.
+    """
 
     document: dict[str, Any]
     plan: Plan
@@ -113,7 +116,7 @@ class Verified:
 
 @dataclass(frozen=True, slots=True)
 class Unfinished:
-    """Summary of an unfinished ceremony's journal, which is not signed."""
+    """A summary of a ceremony that has not finished, read from its journal. A journal is not signed."""
 
     title: str
     steps: int
@@ -249,11 +252,11 @@ def _check_entries(document: Mapping[str, Any], plan: Plan) -> dict[str, Any]:
     parameters, entries = document["parameters"], document["entries"]
     names = {parameter.name for parameter in plan.parameters} | {DATA_DIRECTORY}
     if set(parameters) != names or not all(isinstance(value, str) for value in parameters.values()):
-        raise TranscriptRefused("the parameters do not match the plan")
+        raise TranscriptRefused("the parameters in the transcript do not match those that the plan declares")
     if not document["pool_id"].isprintable():  # it is shown, as part of the signer's name
         raise TranscriptRefused("the transcript's pool_id is not printable")
     if document["answers"] not in ("terminal", "file"):
-        raise TranscriptRefused("the transcript's answers field must be 'terminal' or 'file'")
+        raise TranscriptRefused("the transcript's 'answers' field must be 'terminal' or 'file'")
     for text in (document["started"], document["ended"]):
         _time(text)
     if not 2 <= len(entries) <= len(plan.steps) + REPEATS_MAX + 1:
@@ -274,7 +277,7 @@ def _check_entries(document: Mapping[str, Any], plan: Plan) -> dict[str, Any]:
         # A failed step may be followed by its retry, but only in an interactive ceremony.
         repeated = entry["result"] == FAILED and document["answers"] == "terminal"
         if entry["result"] != DONE and not last and not repeated:
-            raise TranscriptRefused(f"entry {index} did not succeed, but the ceremony continued")
+            raise TranscriptRefused(f"the step in entry {index} did not succeed, but the ceremony continued")
         if entry["result"] == DONE:
             done += 1
             _check_files(entry, seen)
@@ -283,12 +286,19 @@ def _check_entries(document: Mapping[str, Any], plan: Plan) -> dict[str, Any]:
     _check_link(end, len(entries), previous)
     result = entries[-2]["result"]
     if end["result"] != (COMPLETED if result == DONE else result) or (result == DONE and done != len(steps)):
-        raise TranscriptRefused("the end entry's result does not match the steps")
+        raise TranscriptRefused(
+            "the result in the transcript's final entry does not match the results recorded for the steps"
+        )
     # The reason is displayed, so it must not contain terminal control characters.
     if end["reason"] != entries[-2]["reason"] or not end["reason"].isprintable():
-        raise TranscriptRefused("the end entry's reason must be printable and match the last step's")
+        raise TranscriptRefused(
+            "the reason in the transcript's final entry must be printable, "
+            "and must match the reason recorded for the last step"
+        )
     if not all(isinstance(text, str) for text in end["audit_checkpoints"]):
-        raise TranscriptRefused("the end entry's audit_checkpoints must be a list of strings")
+        raise TranscriptRefused(
+            "'audit_checkpoints' in the transcript's final entry must be a list of strings"
+        )
     return end
 
 
@@ -303,7 +313,7 @@ def _check_step(entry: Mapping[str, Any], number: int, step: Step) -> None:
     where = f"entry {entry['index']}"
     recorded = (entry["actor"], entry["action"], entry["command"], entry["expected"])
     if recorded != (step.actor, step.action, list(step.command), step.expected):
-        raise TranscriptRefused(f"{where} is not step {number} of the plan")
+        raise TranscriptRefused(f"{where} does not match step {number} of the plan")
     if entry["result"] not in (DONE, FAILED, ABORTED):
         raise TranscriptRefused(f"{where} has an unknown result")
     for text in (entry["started"], entry["ended"]):
@@ -313,16 +323,23 @@ def _check_step(entry: Mapping[str, Any], number: int, step: Step) -> None:
         items = [_fields(item, _EVIDENCE, f"{where}: {kind}") for item in entry[kind]]
         paths[kind] = tuple(item["path"] for item in items)
         if not all(map(_is_evidence, items)):
-            raise TranscriptRefused(f"{where}: {kind} must have a SHA-256 digest and matching words")
+            raise TranscriptRefused(
+                f"{where}: each file record in '{kind}' must contain a SHA-256 digest "
+                "and the fingerprint words derived from that digest"
+            )
     if entry["result"] != DONE:
         return
     if (paths["inputs"], paths["outputs"]) != (step.inputs, step.outputs):
-        raise TranscriptRefused(f"{where}: its files do not match the plan")
+        raise TranscriptRefused(f"{where}: the recorded input and output files do not match the plan")
     if entry["exit_code"] != (step.exit_code if step.command else None) or entry["answer"] != "continue":
-        raise TranscriptRefused(f"{where} is marked done but has the wrong exit code or answer")
+        raise TranscriptRefused(
+            f"{where} records its step as done, but has the wrong exit code or was not confirmed"
+        )
     whole = sha256(entry["stdout"].encode("utf-8", "surrogatepass")) == entry["stdout_sha256"]
     if whole and step.expected_output not in entry["stdout"]:
-        raise TranscriptRefused(f"{where} is marked done but lacks the expected output")
+        raise TranscriptRefused(
+            f"{where} records its step as done, but its output lacks the text that the plan expects"
+        )
 
 
 def _check_files(entry: Mapping[str, Any], seen: dict[str, str]) -> None:
@@ -341,7 +358,10 @@ def _check_files(entry: Mapping[str, Any], seen: dict[str, str]) -> None:
 
 
 def _is_evidence(item: Mapping[str, Any]) -> bool:
-    """Return whether a file's record is consistent: its ``words`` must encode its ``sha256`` digest."""
+    """Return whether the transcript's record of a file is consistent.
+
+    ``sha256`` must be a well-formed digest, and ``words`` must be the fingerprint words derived from it.
+    """
     digest = item["sha256"]
     return bool(_DIGEST.fullmatch(digest)) and item["words"] == words_of_digest(bytes.fromhex(digest))
 

@@ -1,4 +1,7 @@
-"""A minimal external CA, which signs the CSRs that the certificate workload merges."""
+"""A minimal certificate authority (CA) for the certificate workload of a chaos run.
+
+It signs the pool's certificate signing requests. The workload then merges the certificates into the vault.
+"""
 
 from __future__ import annotations
 

@@ -194,7 +194,7 @@ class Hosts:
         self._route(sender, receiver, own)
 
     def _route(self, sender: int, receiver: int, hardware_address: str) -> None:
-        """Pin the MAC address that the sender uses for the receiver, overriding ARP."""
+        """Make the sender use ``hardware_address`` as the receiver's MAC address, overriding ARP."""
         device = "bridge" if sender == BRIDGE else "eth0"
         neighbour = f"{_address(receiver)} lladdr {hardware_address} dev {device} nud permanent"
         self._ip(sender, f"neighbour replace {neighbour}")
@@ -221,9 +221,10 @@ class Hosts:
 
 
 def as_root() -> tuple[str, ...]:
-    """Return the command prefix that lets a program create hosts. It is empty for root.
+    """Return the command prefix that gives a program the root privileges needed to simulate hosts.
 
-    Other users become root in a user namespace, with no extra privileges outside it (user_namespaces(7)).
+    The prefix is empty if the current user is root. For any other user, it runs the program as root inside a
+    user namespace, which grants no privileges outside that namespace (user_namespaces(7)).
 
     Raises:
         NoHosts: This machine cannot simulate hosts.
@@ -236,14 +237,17 @@ def as_root() -> tuple[str, ...]:
     )
     if tried.returncode:
         error_output = tried.stderr.strip()[-200:]
-        raise NoHosts(f"hosts need root or user namespaces, which are restricted here ({error_output})")
+        raise NoHosts(
+            f"simulated hosts need root or user namespaces, but this user is not root "
+            f"and cannot create the namespaces ({error_output})"
+        )
     return _AS_ROOT
 
 
 def _find_programs() -> None:
     for program, package in _PROGRAMS.items():
         if shutil.which(program) is None:
-            raise NoHosts(f"{program} is missing: apt-get install {package}")
+            raise NoHosts(f"{program} is missing: install it with 'apt-get install {package}'")
 
 
 def _create_namespaces() -> _Namespaces:
@@ -273,7 +277,7 @@ def _start(command: Sequence[str]) -> subprocess.Popen[bytes]:
     if not started.stdout.readline():
         error_output = started.stderr.read().decode(errors="replace").strip()
         _end(started)
-        raise NoHosts(f"{command[0]} does not work here ({error_output[-200:]})")
+        raise NoHosts(f"cannot simulate hosts: {command[0]} failed to start ({error_output[-200:]})")
     return started
 
 

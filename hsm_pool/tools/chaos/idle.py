@@ -1,4 +1,4 @@
-"""Idle periods of a chaos run, in which the load pauses so that the pool enters its idle mode (sleep).
+"""Adds idle periods to a chaos run: the load pauses so that the pool enters its idle mode (sleep).
 
 One fault is injected per period: just before the pause, during the pause, or at its end.
 """
@@ -39,14 +39,14 @@ _BEFORE_LOAD_SECONDS: Final = (0.0, 1.0)
 
 
 class LoadNotPaused(Exception):
-    """A worker did not finish its step, so the pool cannot become idle."""
+    """The load could not be paused, because a worker thread did not finish its current operation in time."""
 
 
 class IdlePeriods:
     """Pauses the load of a chaos run so that the pool goes to sleep, then wakes the pool with requests.
 
-    The time at which the fault is injected rotates from one period to the next: at the end of the pause,
-    during the pause, and just before the pause.
+    One fault is injected for each pause. Successive pauses cycle through three timings for that fault: at the
+    end of the pause, during the pause, and just before the pause.
 
     Args:
         plan: Provides the minimum length of a pause and the random seed.

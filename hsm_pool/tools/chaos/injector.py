@@ -45,7 +45,10 @@ class FaultInjector:
         self.injected: list[FaultRecord] = []
 
     def wait(self, seconds: float) -> bool:
-        """Wait for 0.5 to 1.5 times ``seconds``, and return whether ``stop`` was set."""
+        """Wait for a random time between 0.5 and 1.5 times ``seconds``.
+
+        Return True as soon as the ``stop`` event is set, or False if the time passes without it being set.
+        """
         return self._stop.wait(seconds * self._rng.uniform(0.5, 1.5))
 
     def _next(self) -> Fault:
@@ -76,7 +79,8 @@ class FaultInjector:
     def active(self) -> Iterator[FaultRecord]:
         """Inject the next fault and run the ``with`` block while it is active.
 
-        If the fault must be reverted, wait for a random time after the block and then revert it.
+        Some faults, such as a paused process, last until they are reverted. Such a fault stays active for a
+        random time after the block ends, and is then reverted.
         """
         fault = self._next()
         began = self._now()

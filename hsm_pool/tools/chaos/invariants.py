@@ -34,8 +34,8 @@ _SECRET_FILES: Final = (".key",)
 class Invariants:
     """Checks a pool's invariants after a chaos run.
 
-    Create it at the start of the run. It imports a key with known bytes, which it later searches for in the
-    pool's files.
+    Create this object at the start of the run. It then imports a key whose bytes are known, so that the final
+    check can search the pool's files for those bytes to detect a leak.
     """
 
     def __init__(self, pool: PoolUnderTest, findings: Findings) -> None:

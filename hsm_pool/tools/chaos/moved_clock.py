@@ -36,8 +36,8 @@ class MovedClock:
     def move(self, milliseconds: int, partition: int | None = None) -> None:
         """Set how far the wall clock of all of the pool's processes is shifted from real time.
 
-        If ``partition`` is given, set an offset for only that partition instead. It is added to the shared
-        one.
+        If ``partition`` is given, set an additional offset for only that partition instead. That partition's
+        clock is shifted by the sum of its own offset and the pool-wide offset.
         """
         name = "all" if partition is None else f"partition-{partition}"
         new = self._directory / f".{name}.new"

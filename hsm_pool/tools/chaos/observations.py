@@ -54,7 +54,10 @@ class Findings:
 
 @dataclass(slots=True)
 class Second:
-    """The latencies of successful operations, and the number of failures, for one kind in one second."""
+    """Statistics for one kind of operation during one second of a chaos run.
+
+    They consist of the latency of each successful operation and the number of failed operations.
+    """
 
     milliseconds: array[float] = field(default_factory=lambda: array("f"))
     failed: int = 0
@@ -81,12 +84,12 @@ class Observations:
         return time.monotonic() - self.began
 
     def pause(self) -> None:
-        """Record that the load is paused on purpose, so the time until :meth:`resume` is not an outage."""
+        """Record the start of a deliberate pause in the load, so that it is not counted as an outage."""
         with self._lock:
             self._paused_at = self.now()
 
     def resume(self) -> None:
-        """Record that the load continues, if it was paused."""
+        """Record the end of a deliberate pause in the load. Do nothing if the load is not paused."""
         with self._lock:
             if self._paused_at is not None:
                 self._paused_seconds.update(range(int(self._paused_at), int(self.now()) + 1))

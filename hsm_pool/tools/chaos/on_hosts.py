@@ -67,12 +67,18 @@ class PoolOnHosts(PoolUnderTest):
         return subprocess.run(self.hosts.command(index, command), capture_output=True, text=True, check=False)
 
     def send_signal(self, index: int, part: str, number: signal.Signals) -> int | None:
-        """Signal a process on a host and return its PID in that host's namespace, or None on failure."""
+        """Send a signal to the process named ``part`` on the simulated host ``index``.
+
+        Return the process's PID inside that host's namespace, or None if the signal could not be sent.
+        """
         process_id = self.connection.partitions[index].process_ids.get(part)
         return process_id if process_id and self._signal(index, process_id, number) else None
 
     def signal_process(self, process_id: int, number: signal.Signals) -> bool:
-        """Signal a pool-wide process, such as the fabric controller. These all run on the first host."""
+        """Send a signal to a process that serves the whole pool, such as the fabric controller.
+
+        All such processes run on the first simulated host.
+        """
         return self._signal(0, process_id, number)
 
     def _signal(self, index: int, process_id: int, number: signal.Signals) -> bool:

@@ -53,8 +53,9 @@ class OwnDisk:
     def mount_again(self) -> None:
         """Remount the disk as after a reboot.
 
-        This mounts a copy of the disk image. The original file system, although shut down, stays active as
-        long as any process references it, for example from another mount namespace.
+        A copy of the disk image is mounted, because the original may still be in use. Its file system has
+        been shut down, but the kernel keeps it as long as any process references it, for example from another
+        mount namespace.
         """
         self.unmount()
         (old,) = self._parent.glob(f"{_IMAGE}-*")
@@ -81,7 +82,7 @@ class OwnDisk:
 
 
 def missing() -> str:
-    """Return what this machine lacks to create a loop-mounted disk, or "" if nothing is missing."""
+    """Return the reason why this machine cannot create a loop-mounted disk, or "" if it can."""
     if os.geteuid() != 0:
         return "only root may mount a disk"
     return missing_programs("mkfs.ext4", "mount", "umount")

@@ -75,7 +75,7 @@ class Plan:
         if self.faults != (ALL,):
             _check_names("fault", self.faults, FAULTS)
         if not self.workloads:
-            raise PlanRefused("a run needs a workload")
+            raise PlanRefused("a chaos run needs at least one workload")
         if ("program" in self.workloads) != bool(self.program):
             raise PlanRefused("the 'program' workload and a program to run must be given together")
         for name, value, maximum in (

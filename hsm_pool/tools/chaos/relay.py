@@ -75,7 +75,7 @@ def relay(own: bytes, receiver: bytes, late_seconds: float, one_in: int) -> None
 
 
 def changed(frame: bytes) -> bytes:
-    """Corrupt a frame without changing its checksum, by swapping two 16-bit words of the payload.
+    """Corrupt a frame by swapping two 16-bit words of its TCP payload. The TCP checksum remains valid.
 
     The frame is returned unchanged if it is not TCP over IPv4, or if the second half of its payload has no
     two adjacent words that differ.

@@ -50,7 +50,7 @@ _JOIN_SECONDS: Final = 300.0
 
 
 class _TooLittleLoad(Exception):
-    """Too few operations succeeded, so injecting a fault would prove nothing."""
+    """The workloads completed too few operations before a fault for the fault to be a meaningful test."""
 
 
 def run(
@@ -60,7 +60,7 @@ def run(
     say: Say = lambda _: None,
     began: float | None = None,
 ) -> Result:
-    """Run a plan and check the results.
+    """Run a chaos test: put a pool under load, inject the planned faults, and check the pool's behavior.
 
     Args:
         plan: The run's configuration. Defaults to the standard faults for one minute.
@@ -288,11 +288,16 @@ class _Run:
         while self._observations.count() < enough and not self._stop.wait(0.02):
             if time.monotonic() > until:
                 raise _TooLittleLoad(
-                    f"fewer than {_LOAD_MIN} operations succeeded in {_LOAD_SECONDS:.0f} s before a fault"
+                    f"too little load to inject a fault: "
+                    f"fewer than {_LOAD_MIN} operations succeeded in {_LOAD_SECONDS:.0f} s"
                 )
 
     def _record_recovery_timeout(self, error: RecoveryTimeout) -> None:
-        """Record a recovery timeout as a violation, or as inconclusive if the machine is overloaded."""
+        """Record that the pool did not recover from a fault in time.
+
+        This normally counts as a violation. If the machine is overloaded, the load may be the cause, so the
+        run is marked as inconclusive instead.
+        """
         load = os.getloadavg()[0] / (os.cpu_count() or 1)
         if load > _LOAD_MAX:
             text = f"{error}; inconclusive, because the load average is {load:.0f} per CPU"

@@ -1,4 +1,4 @@
-"""Draws the timeline of a chaos run as SVG. The report's style sheet has the colors."""
+"""Draws the timeline of a chaos run as SVG. Its colors are defined in the HTML report's style sheet."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Scale = Callable[[float], float]
 
 
 def timeline(result: Result) -> str:
-    """Draw the faults together with latency, availability and serving partitions."""
+    """Return an SVG chart of a chaos run's faults, latency, availability and serving partitions over time."""
     seconds = max(1.0, result.observations.now())
 
     def x(at: float) -> float:

@@ -1,4 +1,4 @@
-"""Access to the pool under test: its processes, its store leader and its health."""
+"""Controls and inspects the pool that a chaos run tests: its processes, its etcd leader and its health."""
 
 from __future__ import annotations
 
@@ -48,7 +48,10 @@ class RecoveryTimeout(TimeoutError):
 
 
 class PoolUnderTest:
-    """A running pool, identified by its data directory. Its state is never cached."""
+    """The running pool that a chaos run tests, identified by its data directory.
+
+    Nothing is cached: each method reads the pool's current state.
+    """
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -63,11 +66,14 @@ class PoolUnderTest:
         return load_connection(self.directory)
 
     def client(self, name: str = "application", **options: Any) -> Pool:
-        """Connect as one of the pool's clients."""
+        """Return a client that connects to the pool with the client identity called ``name``."""
         return Pool(self.connection, name, **options)
 
     def send_signal(self, index: int, part: str, number: signal.Signals) -> int | None:
-        """Signal process ``part`` of node ``index``. Return its PID, or None if it is not running."""
+        """Send a signal to one of a node's processes. Return its PID, or None if it is not running.
+
+        ``index`` selects the node, and ``part`` names the process, such as "partition" or "store_member".
+        """
         process_id = self.connection.partitions[index].process_ids.get(part)
         return process_id if process_id and self.signal_process(process_id, number) else None
 
@@ -146,7 +152,7 @@ class PoolUnderTest:
         return members.index(leader) if not leaders and leader in members else None
 
     def wait_for_leader(self) -> int:
-        """Wait until the store has a leader, and return that partition's index."""
+        """Wait until the etcd cluster has a leader, and return the index of that member's partition."""
         deadline = time.monotonic() + RECOVERY_SECONDS
         while (leader := self.store_leader()) is None:
             if time.monotonic() > deadline:
@@ -184,7 +190,7 @@ class PoolUnderTest:
             return False
 
     def wait_until_healthy(self, seconds: float = RECOVERY_SECONDS) -> None:
-        """Wait until all processes run, the store has a leader and all partitions serve.
+        """Wait until all processes are running, etcd has a leader, and all partitions are serving requests.
 
         Raises:
             RecoveryTimeout: The pool did not recover within ``seconds``.
@@ -231,7 +237,7 @@ def _timeout(seconds: float, state: str) -> RecoveryTimeout:
 
 
 def store_credentials(connection: Connection) -> grpc.ChannelCredentials:
-    """Return the credentials with which a partition reaches the store."""
+    """Return the gRPC TLS credentials that a partition uses to connect to etcd."""
     files = (Path(connection.store[f"{name}_file"]).read_bytes() for name in ("ca", "key", "certificate"))
     return grpc.ssl_channel_credentials(*files)
 

@@ -78,9 +78,9 @@ class Watch:
 
 
 def sizes(pool: PoolUnderTest) -> tuple[int, int]:
-    """Return the private memory of a pool's processes in MiB, and their number of open files.
+    """Return the total private memory (in MiB) and the total number of open files of a pool's processes.
 
-    Memory-mapped files are excluded, since they are page cache and grow with the store.
+    Memory-mapped files are not counted as memory, because they are page cache and grow with etcd's database.
     """
     total_bytes = files = 0
     for process_id in pool.processes():

@@ -181,7 +181,7 @@ class Demo:
         except PoolLocked as error:
             self.say(f"kill -9 of all three partitions; a client is told: {error.message}")
         else:
-            raise RuntimeError("a locked pool served a request")
+            raise RuntimeError("the pool served a request although it was locked")
         began = time.monotonic()
         attempt = self._directory / "recovery.json"
         mhsm("security-domain", "init-recovery", "--output", str(attempt), "--data-dir", str(self._data))

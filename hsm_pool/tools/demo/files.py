@@ -19,7 +19,10 @@ _ROOT = Path(__file__).resolve().parents[3]
 
 
 def build_wheel(directory: Path) -> Path:
-    """Build this project's wheel, or repack the installed files if it was installed from a wheel.
+    """Create a wheel of this project in ``directory``, as a sample file for the demo to sign.
+
+    In a source checkout, the wheel is built. If the project was installed from a wheel, the installed files
+    are zipped into a new one.
 
     Raises:
         RuntimeError: The build failed. The message includes its output.
@@ -64,7 +67,7 @@ def sha256(path: Path) -> bytes:
 
 
 def encrypt_file(source: Path, target: Path, data_key: bytes) -> None:
-    """Encrypt a file with AES-256-GCM under a data key: nonce || ciphertext || tag."""
+    """Encrypt ``source`` with AES-256-GCM, and write the nonce, ciphertext and tag to ``target``."""
     nonce = os.urandom(12)
     target.write_bytes(nonce + AESGCM(data_key).encrypt(nonce, source.read_bytes(), None))
 

@@ -71,7 +71,10 @@ def _observed(pool: Pool, key_id: str) -> tuple[KeyState | None, bytes]:
 
 @dataclass(slots=True)
 class Tally:
-    """Counts of operation outcomes, and the longest time without a success since :meth:`mark`."""
+    """Counts how many operations were acknowledged, were rejected, or had an unknown outcome.
+
+    It also measures the longest interval without a successful operation since :meth:`mark` was last called.
+    """
 
     acknowledged: int = 0
     refused: int = 0
@@ -105,13 +108,19 @@ class Tally:
             self.errors[name] = self.errors.get(name, 0) + 1
 
     def gap_ms(self) -> int:
-        """Return the longest time without success, up to now, in milliseconds."""
+        """Return the longest interval without a successful operation, in milliseconds.
+
+        The time since the latest success also counts as such an interval.
+        """
         with self.lock:
             return round(max(self.gap_seconds, time.monotonic() - self.last_success) * 1000)
 
 
 class Workload:
-    """Background threads that sign, and create and delete keys, from :meth:`start` until :meth:`stop`."""
+    """Generates load for the demo. Background threads sign data, create keys and delete keys.
+
+    The threads run from :meth:`start` until :meth:`stop`.
+    """
 
     def __init__(self, data_directory: Path, signing_key: str, seed: int) -> None:
         self.crypto = Tally()

@@ -18,7 +18,7 @@ _API_VERSION: Final = "2026-01-01-preview"
 
 
 class NotConnected(Exception):
-    """The pool rejected the connection. The message gives the reason."""
+    """The pool could not be connected to the external key manager. The message gives the reason."""
 
 
 class PoolSide:
@@ -27,7 +27,8 @@ class PoolSide:
     def __init__(self, connection: Connection) -> None:
         if connection.rest is None:
             raise NotConnected(
-                "the pool has no built-in token issuer: create the connection through its REST API"
+                "cannot get an access token, because the pool has no built-in token issuer: "
+                "use your own token to create the external key manager connection through the REST API"
             )
         self._url = connection.rest.url
         token = tokens.development_token(connection, "administrator")["access_token"]
@@ -38,7 +39,11 @@ class PoolSide:
         )
 
     def client_certificate(self) -> tuple[list[bytes], str]:
-        """Return the DER CA certificates and the common name of the pool's client certificate."""
+        """Return what an external key manager needs in order to authenticate the pool as a TLS client.
+
+        The result is the CA certificates (DER) for the pool's client certificate, and its subject common
+        name.
+        """
         found = self._request("GET", "/ekm/certificate")
         return [base64.b64decode(text) for text in found["ca_certificates"]], found["subject_common_name"]
 

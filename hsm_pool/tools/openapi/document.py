@@ -45,7 +45,10 @@ _POLLED: Final = {"azure-asyncoperation": {"description": "URL of the status", "
 
 
 class StubServices:
-    """A stub for a partition's services. The routes are only listed here, never called."""
+    """A placeholder for a partition's services, needed to construct the REST routes.
+
+    The generator only lists the routes and never calls their handlers, so no real services are needed.
+    """
 
     def __getattr__(self, name: str) -> StubServices:
         return self

@@ -35,7 +35,7 @@ PLAINTEXT = b"encrypted before the disaster"
 
 @dataclass(slots=True)
 class Recorded:
-    """A snapshot of one key before the disaster."""
+    """A snapshot of one key, used to check that the key is the same after the pool has been restored."""
 
     key_id: str
     deleted: bool
@@ -58,7 +58,7 @@ def _run_parallel(
 
 
 def create(pool: Pool, count: int, seed: int, progress: Callable[[int], None]) -> None:
-    """Create the keys. The same seed always produces the same mix."""
+    """Create ``count`` test keys of varying types and states. ``seed`` determines the types and states."""
     chosen = random.Random(seed)  # noqa: S311 - not used for secrets
     plan = [(number, chosen.random(), chosen.random()) for number in range(count)]
 

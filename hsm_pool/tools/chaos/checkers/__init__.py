@@ -1,1 +1,4 @@
-"""Checkers that validate a pool's responses. Each one evaluates its input and starts no processes."""
+"""Checkers that decide whether a pool behaved correctly during a chaos run.
+
+A checker only examines what it is given. It starts no processes.
+"""

@@ -28,7 +28,7 @@ class Expected:
 
 
 def as_expected(key: keys_pb2.Key) -> Expected:
-    """Convert a key returned by the pool to an Expected, for comparison."""
+    """Extract a key's actual state as an :class:`Expected`, to compare it with the expected state."""
     return Expected(key.public_key_der, key.attributes.enabled, key.tags["mark"])
 
 

@@ -13,7 +13,7 @@ Those records are synced in the background, which a busy disk can delay.
 
 
 class Refused(NamedTuple):
-    """A request that was denied."""
+    """A key read that the pool denied, and that should therefore appear in the audit log."""
 
     name: str
     """The name of the requested key."""

@@ -83,7 +83,7 @@ def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None
         case ("ok", *values) if all(isinstance(value, str) for value in values):
             if len(values) + 1 == _RESULT_LENGTHS.get(verb, 3):
                 return
-    raise ValueError(f"result is not valid for {verb}")
+    raise ValueError(f"result is not valid for the '{verb}' operation")
 
 
 def step(
@@ -115,7 +115,7 @@ def _create(state: CertificateState, operation: tuple[Any, ...], key: str | None
 def _reveal_keys(
     state: CertificateState, operation: tuple[Any, ...], result: tuple[Any, ...] | None
 ) -> CertificateState:
-    """If ``result`` includes a public key that the model did not know yet, return the state with it added.
+    """Return the model's state, updated with any public key that ``result`` shows for the first time.
 
     The model does not know a certificate's key if the response to the create request was lost.
     """

@@ -1,4 +1,4 @@
-"""Checks that a certificate, its key and its secret belong together."""
+"""Checks that a Key Vault certificate, its backing key and its backing secret hold the same key pair."""
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ class ChangeLog:
         self._lock = threading.Lock()
 
     def change(self, *, usable: bool) -> None:
-        """Record that a change is being requested now."""
+        """Record that a request to make the resource usable (or unusable) is being sent now."""
         with self._lock:
             self._changes.append(_Change(usable, time.monotonic()))
 
@@ -60,7 +60,10 @@ class ChangeLog:
             self._changes[-1].returned_at = time.monotonic()
 
     def explains(self, *, used: bool, invoked_at: float, returned_at: float) -> bool:
-        """Return whether a request's outcome matches a state that the resource may have had while it ran.
+        """Return whether a request's outcome is consistent with the recorded changes to the resource.
+
+        A success is consistent if the resource may have been usable at some time during the request. A denial
+        is consistent if the resource may have been unusable at some time during the request.
 
         Args:
             used: True if the request succeeded, False if it was denied because the resource was unusable.

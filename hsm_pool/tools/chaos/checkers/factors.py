@@ -38,7 +38,7 @@ ORDERS: Final[tuple[Literal["little", "big"], ...]] = ("little", "big")
 
 
 def form(order: Literal["little", "big"]) -> str:
-    """Return the label used to report a factor found in this byte order."""
+    """Return the text with which a scan result describes a leaked RSA factor found in this byte order."""
     return f"divides n, {order} endian"
 
 

@@ -53,7 +53,7 @@ class _Invocation:
 
 
 class History:
-    """The operations of one chaos run, and the run's random seed. Thread-safe.
+    """Records the calls that clients make during a chaos run, and their results. Thread-safe.
 
     A client thread calls :meth:`invoke` right before its call and then exactly one of :meth:`complete`,
     :meth:`discard` and :meth:`unknown`. A call that gets none of these has an unknown outcome.
@@ -103,7 +103,7 @@ class History:
             del self._invocations[token]
 
     def unknown(self, token: int) -> None:
-        """Record that the outcome of a call will never be known; it may still take effect."""
+        """Record that a call's outcome is unknown. It may have taken effect, or may still do so later."""
         with self._lock:
             self._end(token)
 

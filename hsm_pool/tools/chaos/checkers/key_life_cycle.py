@@ -89,7 +89,7 @@ def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None
             return
         case (_, ("error", str(reason))) if verb != "list" and reason in REASONS:
             return
-    raise ValueError(f"result is not valid for {verb}")
+    raise ValueError(f"result is not valid for the '{verb}' operation")
 
 
 def refusal(state: KeyState, operation: tuple[Any, ...]) -> str | None:
@@ -134,7 +134,10 @@ def step(state: KeyState, operation: tuple[Any, ...], result: tuple[Hashable, ..
 
 
 def _listed(state: KeyState, result: tuple[Any, ...] | None) -> list[KeyState]:
-    """Return the possible states of a key after a list operation showed it as present or absent."""
+    """Return the model's possible states of a key, given whether a list response included that key.
+
+    The result is empty if the response contradicts ``state``.
+    """
     if result is None:
         return [state]
     if result == ("absent",):

@@ -196,10 +196,12 @@ def _candidates(operations: Sequence[Operation], done: int, twins: Sequence[int]
 
 
 def _twins(operations: Sequence[Operation]) -> list[int]:
-    """For each operation with an unknown outcome, find the previous identical one with an unknown outcome.
+    """Link each operation whose outcome is unknown to its "twin", if it has one.
 
-    Return a list with one index per operation, or -1 where there is no such operation. Identical operations
-    with unknown outcomes are interchangeable, so the search uses this list to try them in only one order.
+    The twin is the most recent earlier operation that is identical and also has an unknown outcome.
+
+    Return a list that holds the index of each operation's twin, or -1 if it has none. Twins are
+    interchangeable, so the search uses this list to try them in only one order.
     """
     last: dict[Hashable, int] = {}
     twins = [-1] * len(operations)

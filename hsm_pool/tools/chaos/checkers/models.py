@@ -1,4 +1,4 @@
-"""The reference models against which recorded histories of operations are checked, by name."""
+"""A registry of the reference models against which recorded histories of operations are checked."""
 
 from __future__ import annotations
 

@@ -56,13 +56,13 @@ def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None
         case ("set" | "get-version", str()) | ("update", bool()) | ("get" | "delete" | "recover" | "purge",):
             verb = operation[0]
         case _:
-            raise ValueError("operation must be a secret operation")
+            raise ValueError("operation must be one of the supported operations on vault secrets")
     match verb in READS, result:
         case (_, None) | (True, ("ok", str())) | (False, ("ok",)):
             return
         case (_, ("error", str(reason))) if reason in REASONS:
             return
-    raise ValueError(f"result is not valid for {verb}")
+    raise ValueError(f"result is not valid for the '{verb}' operation")
 
 
 def step(state: SecretState, operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> list[SecretState]:

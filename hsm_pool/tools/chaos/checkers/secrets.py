@@ -33,7 +33,7 @@ _SEPARATORS = (" ", "\n", ",", '","', '", "', "', '")
 
 @dataclass(frozen=True, slots=True)
 class Needle:
-    """A search pattern, which is one secret in one encoding.
+    """One encoding of one secret, such as its hexadecimal form, that the scanner searches for.
 
     Data matches if it contains at least ``run`` consecutive bytes of the pattern.
     """
@@ -60,9 +60,10 @@ def encodings(secret: bytes, run: int = RUN_BYTES) -> Iterator[tuple[str, bytes,
 
 
 def mnemonic_encodings(mnemonic: str) -> Iterator[tuple[str, bytes, int]]:
-    """Yield (encoding name, encoded bytes, minimum match length) for each way to write a share's words.
+    """Yield the byte patterns to search for in order to find a leaked SLIP-39 mnemonic (an officer's share).
 
-    The forms differ in the separator between the words and in the text encoding.
+    Each pattern is yielded as (encoding name, encoded bytes, minimum match length). The patterns differ in
+    the separator between the words and in the text encoding.
     """
     words = mnemonic.split()
     for separator in _SEPARATORS:
@@ -101,7 +102,9 @@ class Scanner:
                 self.needles.append(Needle(name, encoding, text, run))
         for name, value in values.items():
             if len(value) < RUN_BYTES:
-                raise ValueError(f"{name} is too short to distinguish from random data")
+                raise ValueError(
+                    f"secret {name} is too short to search for: it could match unrelated data by chance"
+                )
             for encoding, pattern, run in encodings(value):
                 self.needles.append(Needle(name, encoding, pattern, run))
         self._words: dict[int, list[tuple[Needle, int]]] = {}

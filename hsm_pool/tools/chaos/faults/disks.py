@@ -45,7 +45,7 @@ def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 
 
 def _failing_sync(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
-    """Make an etcd member's next fsync fail. Later calls succeed."""
+    """Make an etcd member's next fsync call fail with an I/O error. Its later fsync calls succeed."""
     index = rng.choice(PARTITIONS)
     process_id = pool.connection.partitions[index].process_ids["store_member"]
     if process_id is None:
@@ -104,7 +104,7 @@ def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 
 
 def _replaceable(pool: PoolUnderTest) -> list[int]:
-    """Return the partitions that can be replaced now without exceeding the pool's rate limit.
+    """Return the partitions that can be replaced now without exceeding the rate limit on replacements.
 
     The limit allows a small burst of replacements, then one per hour.
     """

@@ -11,7 +11,7 @@ from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
 @dataclass(frozen=True, slots=True)
 class ActiveFault:
-    """One injected fault."""
+    """A fault that has been injected: which components it affects, and how to revert it."""
 
     victims: str
     """Human-readable description of the affected components."""
@@ -20,13 +20,16 @@ class ActiveFault:
 
 
 def no_prerequisites(_: PoolUnderTest) -> str:
-    """Report that no prerequisite is missing. This is the default for a fault that can always be injected."""
+    """Return "", which means that nothing prevents the fault from being injected.
+
+    This is the default prerequisite check, for faults that work on every machine and pool.
+    """
     return ""
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A kind of fault."""
+    """A kind of fault that a chaos run can inject: its name, its prerequisites and how to inject it."""
 
     name: str
     description: str

@@ -37,7 +37,7 @@ def _slow_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 
 
 def _stalled_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
-    """Hold back traffic, so that stale messages arrive after the receiver has moved on."""
+    """Hold back a link's traffic until the fault ends, so that its messages are outdated when they arrive."""
     assert isinstance(pool, PoolOnHosts)
     sender, receiver = rng.sample(tuple(_ENDS), 2)
     pool.hosts.stall(sender, receiver)

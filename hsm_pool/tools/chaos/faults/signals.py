@@ -18,7 +18,10 @@ Choose = Callable[[PoolUnderTest, random.Random], Victims]
 
 
 def _on_one_node(*parts: str) -> Choose:
-    """Return a function that picks a random node and selects its processes named in ``parts`` as targets."""
+    """Return a function that chooses which processes a fault will signal.
+
+    The function picks one node at random, and returns that node's processes whose names are in ``parts``.
+    """
 
     def choose(_: PoolUnderTest, rng: random.Random) -> Victims:
         index = rng.choice(PARTITIONS)
@@ -78,7 +81,7 @@ def _kill_pool(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
 
 
 def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
-    """Kill all partitions at once, which locks the pool because no partition is left with its keys.
+    """Kill all partitions at once. This locks the pool, because its keys are then in no partition's memory.
 
     If the pool does not unlock itself, reverting the fault unlocks it with the development officers' shares.
     """

@@ -12,7 +12,7 @@ from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 
 class Backups(Workload):
-    """Each worker repeatedly backs up, purges and restores its own key."""
+    """Workload in which each worker thread repeatedly backs up, purges and restores its own key."""
 
     name = "backups"
     description = "back up, purge and restore a key; the restored key must be identical"
@@ -35,7 +35,8 @@ class Backups(Workload):
     def step(self, worker: int, rng: random.Random) -> None:
         """Back up, delete, purge and restore the worker's key, then check a signature from the restored key.
 
-        Changes that get no response are retried, so that the key exists again for the next step.
+        If a request that changes the key gets no response, it is retried. This ensures that the key has been
+        restored before the worker's next step.
         """
         client, name = self._client, f"keys/{self._keys[worker]}"
         backup = self.context.observations.observe("read", lambda: client.backup_key(name))

@@ -31,7 +31,11 @@ class Ceremonies(Workload):
         self._administrator = self.connect("administrator")
 
     def step(self, _worker: int, rng: random.Random) -> None:
-        """Rotate the key-encryption key, or verify that a quorum can decrypt the security domain."""
+        """Perform one of two ceremonies, chosen at random.
+
+        One rotates the pool's key-encryption key. The other verifies that a quorum of officers can decrypt
+        the security domain.
+        """
         try:
             if rng.random() < 0.5:
                 self.context.observations.observe("write", self._administrator.rotate_key_encryption_key)
@@ -43,7 +47,7 @@ class Ceremonies(Workload):
             self._done["interrupted"] += 1
 
     def finish(self) -> None:
-        """Verify the shares once more, now that no faults are active."""
+        """Verify the officers' shares of the security domain one last time, after all faults have ended."""
         if development_officers.has_domain(self.context.pool.directory):
             try:
                 self.context.pool.retry_while_unavailable(

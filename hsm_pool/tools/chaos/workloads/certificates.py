@@ -74,7 +74,11 @@ def choose_operation(verb: str, keys: Sequence[str], rng: random.Random) -> tupl
 
 
 class Certificates(VaultWorkload):
-    """Workload that operates on two certificates and one issuer at a time, and acts as their external CA."""
+    """Workload that sends random concurrent requests for Key Vault certificates and certificate issuers.
+
+    It tests two certificates and one issuer at a time. It also acts as the external CA that signs the
+    certificates' signing requests.
+    """
 
     name = "certificates"
     description = "create, merge and cancel certificates, and update policies and issuers concurrently"
@@ -93,7 +97,10 @@ class Certificates(VaultWorkload):
         return [f"vaults/{self.vault}/{kind}/round-{round_number}-{number}" for number, kind in kinds]
 
     def call(self, worker: int, client: Pool, current: Round, rng: random.Random) -> None:
-        """Send one random request, and check any certificate it returns against its key and secret."""
+        """Send one random certificate or issuer request, and record it in the history.
+
+        If the response contains a certificate, check that it matches its backing key and backing secret.
+        """
         (verb,) = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
         name = current.names[0] if verb.endswith("issuer") else rng.choice(current.names[1:])
         requests = current.learned[name]

@@ -51,7 +51,7 @@ class Changes(Workload):
             self._changer.create_key(key, key_type="EC", curve="P-256")
 
     def step(self, worker: int, rng: random.Random) -> None:
-        """Change a key, or use one."""
+        """Pick a random key. Worker 0 changes the key's state, and any other worker tries to sign with it."""
         number = rng.randrange(_KEYS)
         if worker:
             self._use(number, rng.choice(self._pinned))

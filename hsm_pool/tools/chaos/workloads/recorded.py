@@ -45,7 +45,7 @@ _PENDING_CHECKS_MAX: Final = 50
 class Round:
     """A set of objects and the history of calls to them, which is checked for linearizability as a unit.
 
-    The workload's lock guards the counters.
+    Hold the workload's lock when accessing the call counters of this object.
     """
 
     names: list[str]
@@ -96,7 +96,7 @@ class RecordedWorkload(Workload):
         raise NotImplementedError
 
     def cleanup_calls(self, name: str) -> Sequence[Callable[[], object]]:
-        """Return the calls that delete an object once its history is complete."""
+        """Return the calls that delete a test object, such as a key, when it is no longer needed."""
         raise NotImplementedError
 
     @property
@@ -124,7 +124,7 @@ class RecordedWorkload(Workload):
         self._client = self.connect()
 
     def step(self, worker: int, rng: random.Random) -> None:
-        """Send one request for one of the objects currently under test, and record it."""
+        """Send a request for one of the objects under test, and record it for the linearizability check."""
         index = rng.choice(PARTITIONS)
         while not self._slots[index].acquire(blocking=False):
             index = (index + 1) % len(PARTITIONS)

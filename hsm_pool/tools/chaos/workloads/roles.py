@@ -1,4 +1,4 @@
-"""Workload that assigns and revokes a role while the principal uses a key."""
+"""Workload that repeatedly grants and revokes a principal's role while that principal tries to use a key."""
 
 from __future__ import annotations
 
@@ -20,7 +20,11 @@ _DIGEST: Final = hashlib.sha256(b"roles").digest()
 
 
 class Roles(Workload):
-    """Worker 0 assigns and revokes a role on one key, while the others use the key as that principal."""
+    """Workload that tests role changes.
+
+    Worker 0 grants and revokes a test principal's role on one key. The other workers authenticate as that
+    principal and try to use the key.
+    """
 
     name = "roles"
     description = "assign and revoke a role while the principal uses a key"
@@ -35,7 +39,7 @@ class Roles(Workload):
         self._pinned: list[Pool] = []
 
     def prepare(self) -> None:
-        """Create a key and a client with no roles."""
+        """Create the test key, and a client identity that has no role assignments yet."""
         pool = self.context.pool
         mhsm("client", "create", self._client, "--data-dir", str(pool.directory))
         with pool.client() as client:
@@ -46,7 +50,10 @@ class Roles(Workload):
         ]
 
     def step(self, worker: int, rng: random.Random) -> None:
-        """Assign or revoke the role, or use the key."""
+        """In worker 0, grant or revoke the test principal's role. In other workers, try to sign with the key.
+
+        Report a violation if a signing request is allowed or denied according to an outdated role assignment.
+        """
         if not worker:
             self._change()
             return

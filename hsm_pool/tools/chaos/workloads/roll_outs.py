@@ -26,7 +26,7 @@ class RollOuts(Workload):
         self._ended = {"done": 0, "given_up": 0}
 
     def step(self, _worker: int, _rng: random.Random) -> None:
-        """Run a rolling restart, unless the run is waiting for the pool to recover from a fault."""
+        """Restart the partitions one by one. Skip this step while the pool is recovering from a fault."""
         if self.context.healing.is_set():
             return
         self._ended["done" if self._restart_all() else "given_up"] += 1

@@ -1,4 +1,7 @@
-"""The base class for workloads in a vault, which also check for lost writes (guarantee G1, durability)."""
+"""The base class for workloads that test objects in a vault, such as secrets and certificates.
+
+These workloads check for linearizability, and also check that no write is lost (guarantee G1, durability).
+"""
 
 from __future__ import annotations
 

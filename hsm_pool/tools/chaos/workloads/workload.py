@@ -22,7 +22,7 @@ RESOLVE_SECONDS: Final = 120.0
 
 @dataclass(frozen=True, slots=True)
 class WorkloadContext:
-    """The shared context of a run's workloads."""
+    """The objects that all workloads of a chaos run share, such as the pool and the list of violations."""
 
     pool: PoolUnderTest
     observations: Observations
@@ -57,7 +57,7 @@ class Workload:
         self._connected: list[Pool] = []
 
     def connect(self, name: str = "application", **options: Any) -> Pool:
-        """Connect as one of the pool's clients. The client stays open until :meth:`close`."""
+        """Return a client that uses the identity called ``name``. It stays open until :meth:`close`."""
         client = self.context.pool.client(name=name, **options)
         self._connected.append(client)
         return client
@@ -70,10 +70,10 @@ class Workload:
         raise NotImplementedError
 
     def after_idle(self, rng: random.Random, /) -> None:
-        """Send the first requests after an idle period. The workers are still paused."""
+        """Send the first requests after the pool has been left idle, before the worker threads resume."""
 
     def retry_until_resolved(self, send: Callable[[str], T]) -> T | None:
-        """Retry a change with the same request ID until its outcome is known.
+        """Send a write request, and retry it with the same request ID until its outcome is known.
 
         If the pool rejects the change, that is recorded as a violation, which fails the run.
 

@@ -32,7 +32,7 @@ _REMEMBERED: Final = 5_000
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """One logical write. Retries reuse its request ID."""
+    """One change to a key, such as a create or a delete. All retries of it use the same request ID."""
 
     verb: Verb
     key_id: str
@@ -41,7 +41,7 @@ class Write:
     request_id: str
 
     def send(self, pool: Pool) -> bytes:
-        """Send the write. Return the public key for a create, otherwise empty bytes."""
+        """Send this write to the pool. If it creates a key, return the public key; otherwise return b""."""
         name, tags = f"keys/{self.key_id}", {"mark": self.mark}
         attributes = calls.attributes(enabled=self.enabled)
         match self.verb:
@@ -69,7 +69,7 @@ class Write:
 
 @dataclass(slots=True)
 class Writer:
-    """One worker's keys and their acknowledged states."""
+    """Tracks the keys that one worker thread writes, and each key's last acknowledged state."""
 
     number: int
     keys: dict[str, Expected] = field(default_factory=dict)
@@ -77,7 +77,7 @@ class Writer:
     created: int = 0
 
     def next(self, rng: random.Random, prefix: str) -> Write:
-        """Choose a random write that is valid for its key's state."""
+        """Return a random next write: either create a key, or change an existing key as its state allows."""
         verb: Verb = "create"
         open_ids = {write.key_id for write in self.unresolved}
         known = sorted(self.keys.keys() - open_ids)
@@ -135,7 +135,11 @@ class Writes(Workload):
         self._clients = [self.connect(partition=index, timeout_seconds=_CALL_SECONDS) for index in PARTITIONS]
 
     def step(self, worker: int, rng: random.Random) -> None:
-        """Write, retry an unresolved write, or check that a key has its expected state."""
+        """Perform one action, chosen at random.
+
+        The action is to send a new write, to retry a write whose outcome is unknown, to check that a key has
+        its expected state, or to request a key that does not exist.
+        """
         writer, client, choice = self._writers[worker], rng.choice(self._clients), rng.random()
         if writer.unresolved and choice < 0.2:
             self._retry(writer, client)
@@ -246,7 +250,10 @@ class Writes(Workload):
         return {key_id: key for writer in self._writers for key_id, key in writer.keys.items()}
 
     def finish(self) -> None:
-        """Resolve all unknown outcomes, then compare every partition with the acknowledged writes."""
+        """Check that every partition has all the writes that the pool acknowledged.
+
+        Writes whose outcome is still unknown are retried first, so that each key's expected state is known.
+        """
         with self.context.pool.client() as client:
             for writer in self._writers:
                 while writer.unresolved:

@@ -56,7 +56,9 @@ def test_a_transcript_whose_file_changed_between_steps_is_rejected(
             verify(signed_transcript(tmp_path / "b", administrator, *files))
     words = words_of_digest(bytes([2]) * 32)
     for digest in ({"outputs": [evidence(1, words)]}, {"outputs": [{**evidence(1), "sha256": "x" * 64}]}):
-        with pytest.raises(TranscriptRefused, match="must have a SHA-256 digest and matching words"):
+        with pytest.raises(
+            TranscriptRefused, match="must contain a SHA-256 digest and the fingerprint words"
+        ):
             verify(signed_transcript(tmp_path / "c", administrator, digest, same, same))
 
 
