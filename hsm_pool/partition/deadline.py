@@ -1,8 +1,8 @@
 """Deadlines for API calls.
 
-Only a limited number of calls may run at once, and each running call occupies one slot of that limit. A
-deadline holds a reference to its call's slot, so that a call that has to wait can let another one run in the
-meantime.
+Only a limited number of calls may run at once. Each running call holds a permit, called a slot. A call's
+deadline object also holds its slot, so that the call can release the slot while it waits and let another call
+run.
 """
 
 from __future__ import annotations

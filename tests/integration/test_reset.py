@@ -207,8 +207,8 @@ def test_the_baseline_rejects_what_a_reset_could_not_restore(user: Pool, adminis
     role = administrator.create_role_definition("custom", ["keys/sign/action"]).role_definition_id
     administrator.create_role_assignment("client/other", role)
     for objects, grants, replace, message in (
-        (["vaults/unseeded/secrets/a"], [], False, "vaults must include unseeded"),
-        ([PASSWORD], [], True, "vaults must include kv1"),
+        (["vaults/unseeded/secrets/a"], [], False, "vault unseeded can be saved"),
+        ([PASSWORD], [], True, "vault kv1 can be saved"),
         ([], [("client/other", role, "/")], False, "built-in roles"),
     ):
         with pytest.raises(InvalidField, match=message):

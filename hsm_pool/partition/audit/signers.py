@@ -8,7 +8,9 @@ from hsm_pool.partition.audit.checkpoint import CheckpointInvalid, Note, SignerK
 
 
 class Signers:
-    """A set of certified signer keys. Several keys may share a name.
+    """The trusted public keys that audit log checkpoints are verified against.
+
+    Each key has a certificate and a signer name. Several keys may have the same name.
 
     Args:
         pool_id: The pool that the keys must belong to.
@@ -20,7 +22,7 @@ class Signers:
         self._keys: dict[str, list[SignerKey]] = {}
 
     def trust(self, key: SignerKey) -> None:
-        """Verify a key's certificate and add the key.
+        """Verify a signer key's certificate, and add the key to the set of trusted keys.
 
         Raises:
             CheckpointInvalid: The key is not certified for a partition of this pool.
@@ -52,7 +54,10 @@ class Signers:
         return {name: len(keys) for name, keys in self._keys.items() if len(keys) > 1}
 
     def check_note(self, note: Note, partition: int) -> dict[int, int]:
-        """Verify the signature of ``partition`` on a signed checkpoint, and all its cosignatures.
+        """Verify all signatures on an audit log checkpoint.
+
+        The first signature must come from ``partition``, which owns the log. The remaining ones are
+        cosignatures, which must come from other partitions.
 
         Returns:
             The timestamp of each cosignature in seconds since 1970, by partition.
@@ -62,7 +67,9 @@ class Signers:
         """
         own = f"{self._pool_id}/partition/{partition}/"
         if not note.signatures or not signer_of(note.signatures[0]).startswith(own):
-            raise CheckpointInvalid(f"checkpoint {note.checkpoint.number} is not signed by its partition")
+            raise CheckpointInvalid(
+                f"checkpoint {note.checkpoint.number} is not signed by its partition, which owns the log"
+            )
         self.of_line(note.signatures[0]).verify(note.checkpoint, note.signatures[0])
         cosigned = {}
         for line in note.signatures[1:]:

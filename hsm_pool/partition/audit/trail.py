@@ -1,4 +1,6 @@
-"""One partition's audit trail: its log, its checkpoints, and its cosigning of other partitions' logs.
+"""Manages a partition's audit log and its checkpoints (signed Merkle tree roots of the log).
+
+The partition also cosigns the checkpoints of the other partitions' logs.
 
 While there are new records, a background thread creates a checkpoint every second and asks the peers to
 cosign it.
@@ -35,7 +37,9 @@ _PENDING_MAX = 64
 
 
 class AuditTrail:
-    """The audit log and checkpoints of one partition process. Thread-safe; :meth:`close` ends its threads.
+    """The audit log and signed checkpoints of one partition process.
+
+    This class is thread-safe. Call :meth:`close` to stop its background threads.
 
     Args:
         settings: The partition's settings.
@@ -109,7 +113,11 @@ class AuditTrail:
         return "; ".join(f"partition {index}: {text}" for index, text in sorted(self._peer_errors.items()))
 
     def newest_checkpoints(self) -> Sequence[str]:
-        """Return the newest cosigned checkpoint that this partition has of each log, including its own."""
+        """Return the newest cosigned checkpoint of each partition's audit log, as known to this partition.
+
+        This partition's own log is included. If it has no cosigned checkpoint yet, its newest checkpoint is
+        used instead.
+        """
         own = self.history.newest_cosigned or self.history.newest
         return sorted([*([own.text] if own else []), *self.witness.newest()])
 
@@ -117,8 +125,8 @@ class AuditTrail:
         """Return the newest cosigned checkpoint if it should be committed to the shared store, or None.
 
         A checkpoint should be committed if the log has gained records since the last committed checkpoint.
-        Committing a checkpoint adds an audit record itself. Such records do not count as new, or each commit
-        would trigger another.
+        However, committing a checkpoint also writes an audit record. That kind of record is not counted,
+        because otherwise each commit would trigger another commit.
 
         Args:
             committed_size: The number of records covered by this log's last committed checkpoint.
@@ -149,7 +157,10 @@ class AuditTrail:
             _log.warning("no checkpoint could be written", reason=error.strerror)
 
     def _checkpoint(self) -> Note | None:
-        """Create a checkpoint of the synced records, or return None if there are no new ones."""
+        """Sign and store a checkpoint of the audit log, after waiting for its records to be flushed to disk.
+
+        Return None if there are no new records, or if they are not flushed in time.
+        """
         newest = self.history.newest
         size = self.log.size
         if newest and newest.checkpoint.size >= size:

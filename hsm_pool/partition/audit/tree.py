@@ -1,8 +1,8 @@
 """Merkle tree of an append-only log and its proofs (RFC 6962 section 2.1, RFC 9162 section 2.1).
 
-The tree caches the roots of complete subtrees, so roots and proofs cost O(log n). ``forget`` drops the nodes
-that only old proofs need. Appending needs only the frontier: the roots of the complete subtrees that make up
-the current size.
+The tree caches the roots of complete subtrees, so computing a root or a proof costs O(log n). To save memory,
+``forget`` drops the nodes that are needed only for proofs about old records. To append a record, the tree
+needs only its *frontier*: the roots of the largest complete subtrees that together cover all leaves.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Tree:
             self._levels[level].append(node)
 
     def root(self, size: int | None = None) -> bytes:
-        """Return the root hash at a tree size; by default the current size.
+        """Return the root hash that the tree had with ``size`` leaves. By default, return the current root.
 
         Raises:
             Forgotten: :meth:`forget` dropped a node that this root needs.
@@ -82,7 +82,10 @@ class Tree:
         return self._root(0, size) if size else EMPTY_ROOT
 
     def frontier(self, size: int | None = None) -> tuple[bytes, ...]:
-        """Return the roots of the complete subtrees that make up a tree size, largest first."""
+        """Return the root hashes of the complete subtrees that together cover the first ``size`` leaves.
+
+        The largest subtree comes first. By default, ``size`` is the current number of leaves.
+        """
         size = self._checked(size)
         return tuple(
             self._node(level, (size >> level) - 1)
@@ -172,7 +175,8 @@ class Tree:
 def _first_remembered(size: int, level: int) -> int:
     """Return the index of the leftmost Merkle tree node at height ``level`` that must stay in memory.
 
-    Once the tree has ``size`` leaves, the nodes to its left are no longer needed to append more leaves.
+    The tree has ``size`` leaves. Nodes with a lower index are not needed for appending more leaves, so they
+    can be discarded.
     """
     return (size >> level) - (size >> level & 1)
 

@@ -1,4 +1,6 @@
-"""Offline verification of audit logs, on a partition's disk or in an export (guarantee G7, audit).
+"""Verifies audit logs offline, either on a partition's disk or in an export.
+
+This module supports the pool's audit guarantee (G7).
 
 The records of each log are hashed once, in order, and each checkpoint's root hash must match the Merkle root
 of the records that it covers. Three kinds of checkpoint are checked: the log's own, those that other
@@ -320,14 +322,18 @@ class Verifier:
             self._cosignatures.signed(partition, self._signers.of_line(note.signatures[0]))
         elif "cosignatures" in value:
             if not found or value["number"] != found[-1].number:
-                raise CheckpointInvalid("a cosignature must follow the checkpoint that it signs")
+                raise CheckpointInvalid(
+                    "a cosignature line must come after the checkpoint that it signs, and before the next one"
+                )
             self._check_cosignatures(found[-1], value["cosignatures"], partition)
             cosigned.add(found[-1].number)
         elif "signer" in value:
             # A live log may have gained signers since the keys were collected.
             self._signers.trust(SignerKey.from_document(value["signer"]))
         else:
-            raise CheckpointInvalid("each line must be a checkpoint, a cosignature or a signer")
+            raise CheckpointInvalid(
+                'each line of a checkpoint file must have a "checkpoint", "cosignatures" or "signer" field'
+            )
 
     def _check_cosignatures(self, checkpoint: Checkpoint, lines: Any, partition: int) -> None:
         if not isinstance(lines, list) or not all(isinstance(line, str) for line in lines):
@@ -387,7 +393,7 @@ class Verifier:
         self._claims.cover(partition, report.covered, covered_sequence)
 
     def _check_removals(self) -> None:
-        """Report old records and checkpoints that were deleted without the pool approving their removal.
+        """Report audit records and checkpoints that were deleted although the log had to retain them.
 
         Call this after all logs have been read.
         """
@@ -404,7 +410,8 @@ class Verifier:
 def _compare(tree: Tree, pending: list[Anchor], position: int, comparison: Comparison) -> int:
     """Compare the root of ``tree`` with the checkpoints in ``pending`` that have the same tree size.
 
-    Start at index ``position``, and return the index of the first checkpoint that is left to compare.
+    ``pending`` is sorted by tree size. Start at index ``position``, and return the index of the first
+    checkpoint that has not been compared yet.
     """
     while position < len(pending) and pending[position].checkpoint.size == tree.size:
         comparison.compare(pending[position], tree.root())

@@ -1,7 +1,8 @@
 """Cosigns another partition's audit log checkpoint if it extends the last one seen for that log.
 
-In this role a partition is called a witness. It stores the newest checkpoint of each log on its own disk, so
-truncating, forking or deleting a log is detected.
+A partition that cosigns is called a witness. It stores the newest checkpoint of each log on its own disk. If
+a log is later truncated, forked or deleted, it no longer matches that stored checkpoint, so the change can be
+detected.
 """
 
 from __future__ import annotations
@@ -70,7 +71,9 @@ class Witness:
         try:
             note = Note.parse(request.checkpoint)
             if key.check(self._root, self._pool_id) != partition or note.checkpoint.partition != partition:
-                raise CheckpointRefused("the checkpoint or its signer belongs to another partition")
+                raise CheckpointRefused(
+                    "the checkpoint or its signer belongs to another partition, not to the request's sender"
+                )
             key.verify(note.checkpoint, note.signatures[0])
         except CheckpointInvalid as error:
             raise CheckpointRefused(str(error)) from None
@@ -118,10 +121,11 @@ class Witness:
 def _proof_base(known: Checkpoint, committed: CheckpointRecord | None) -> Checkpoint:
     """Return the checkpoint that another partition's next checkpoint must be proved to extend.
 
-    Normally this is ``known``, the newest checkpoint of that log that this partition has cosigned. But if
-    this partition was offline for long, the log's owner may have removed the records that follow ``known``,
-    and can no longer prove consistency with it. In that case, return ``committed``: the newer checkpoint in
-    the pool's shared store, which another partition cosigned.
+    Normally the result is ``known``, the newest checkpoint of that log that this partition has cosigned.
+
+    If this partition was offline for a long time, the other partition may have deleted the old records that
+    it needs to prove consistency with ``known``. In that case, the result is ``committed``. This is a newer
+    checkpoint from the pool's shared store, which a third partition cosigned.
     """
     if committed is None or committed.first_record <= known.size:
         return known
@@ -146,7 +150,9 @@ def _check_consistency(size: int, root: bytes, checkpoint: Checkpoint, proof: li
 
 
 def read_peers(path: Path) -> list[dict[str, Any]]:
-    """Read the file in which a partition stores the checkpoints that it cosigned and their signers' keys.
+    """Read a partition's file of the checkpoints that it has cosigned.
+
+    Each entry holds a checkpoint and the public keys of its signers.
 
     Raises:
         Unreadable: The file is malformed or in another format version.

@@ -1,1 +1,1 @@
-"""Backups: everything that leaves a partition is encrypted to the security domain."""
+"""Creates and reads backups. Backup data is encrypted to the security domain before it leaves a partition."""

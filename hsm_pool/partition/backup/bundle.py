@@ -48,7 +48,7 @@ _FIELDS: dict[str, type] = {
 
 @dataclass(frozen=True, slots=True)
 class Domain:
-    """The security domain a backup is encrypted to."""
+    """Identifies the security domain whose backup key encrypts a backup."""
 
     pool_id: str
     generation: int
@@ -68,7 +68,7 @@ class Snapshot:
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """A manifest whose MAC was checked."""
+    """A parsed backup manifest whose message authentication code (MAC) has been verified."""
 
     backup_id: str
     snapshot: Snapshot
@@ -125,7 +125,7 @@ class Sealer:
         self._sealed_content_key = SUITE.encrypt(content_key.reveal(), public_key, info)
 
     def manifest(self, snapshot: Snapshot, part_digests: Sequence[bytes]) -> dict[str, Any]:
-        """Return the fields of the manifest, MAC included."""
+        """Build the backup's manifest as a dictionary, including the MAC that authenticates it."""
         fields: dict[str, Any] = {
             "format": self._form,
             "backup_id": self.backup_id,

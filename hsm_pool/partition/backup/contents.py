@@ -1,7 +1,8 @@
 """Converts keys, roles and vaults to and from the parts of a backup.
 
-Key material is decrypted when a part is created, and is encrypted under the restoring pool's own keys when a
-part is read.
+A part is one chunk of a backup. When a part is created, its key material is decrypted from the form in which
+the pool stores it, and the caller then encrypts the whole part. When a part is restored, its key material is
+encrypted again with the keys of the pool that is restoring it.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ class StoredAccess:
 
     @property
     def records(self) -> tuple[AccessRecord | PaymentRecord]:
-        """The entry's only record, as a tuple."""
+        """A tuple that contains the single record in this backup entry."""
         return (self.record,)
 
     @property
@@ -157,7 +158,7 @@ def serialize_part(keys: PoolKeys, part: Sequence[Stored]) -> SecretBytes:
 
 
 def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
-    """Parse a part into its keys and roles, and encrypt the key material for this pool's store.
+    """Parse a decrypted backup part into entries, and encrypt their key material for storage in this pool.
 
     Raises:
         BackupRefused: The plaintext is not a valid part as created by :func:`serialize_part`.

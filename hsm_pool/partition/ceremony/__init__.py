@@ -1,1 +1,4 @@
-"""Security domain ceremonies, each of which runs in a short-lived child process of a partition."""
+"""Security domain ceremonies: procedures in which key holders create, recover or change a security domain.
+
+Each ceremony runs in a short-lived child process of a partition.
+"""

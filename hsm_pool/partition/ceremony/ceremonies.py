@@ -1,4 +1,8 @@
-"""Runs a partition's security domain ceremonies. Only a child process handles the officers' shares.
+"""Runs a partition's security domain ceremonies, such as activation and recovery.
+
+The security domain secret is split into shares, and each share is held by a person called an officer. Only a
+child process of the partition handles these shares. The table shows what each ceremony requires, and its
+result.
 
 ::
 
@@ -8,9 +12,9 @@
     rotate_shares   quorum ──► new file ──► quorum of the new officers ──► the file is replaced
     new_generation  every new officer proves their share ──► new secret and key-encryption key
 
-A share is an officer's part of the security domain secret (guarantee G4, quorum). A ceremony exists only in
-the memory of one partition's child process. Nothing is written until the last step, which is a single
-transaction. A crash at any point leaves the pool unchanged, and the ceremony must be started again.
+"Quorum" means that the required number of officers submit their shares (guarantee G4). A ceremony exists only
+in the memory of one partition's child process. Nothing is written until the last step, which is a single
+transaction. A crash before that step leaves the pool unchanged, and the ceremony must be started again.
 """
 
 from __future__ import annotations
@@ -66,7 +70,7 @@ class Ceremonies:
 
     @property
     def child_hardening(self) -> tuple[pool_pb2.HardeningMeasure.ValueType, ...]:
-        """The hardening measures applied to the child process of the ceremony in progress."""
+        """The operating system protections that are active in the current ceremony's child process."""
         attempt = self._attempts.current
         return attempt.hardening if attempt and not attempt.complete else ()
 
@@ -77,7 +81,10 @@ class Ceremonies:
             return attempt.snapshot() if attempt else None
 
     def download(self, certificates_der: list[bytes], required: int, request_id: str) -> Ceremony:
-        """Create the security domain. The pool becomes active once all officers prove they hold a share.
+        """Start the activation ceremony, which creates the security domain.
+
+        The pool becomes active once every officer (key holder) has proved that they can decrypt their share
+        of the security domain secret.
 
         This is idempotent: a retry returns the ceremony in progress or the completed one.
 
@@ -129,7 +136,8 @@ class Ceremonies:
             if status.state is PartitionState.LOCKED and header is not None:
                 if file and file != header.security_domain_file:
                     raise InvalidField(
-                        "security_domain_file must be omitted: a locked pool has its own file",
+                        "security_domain_file must be omitted: a locked pool is unlocked with the security "
+                        "domain file that it already stores",
                         field="security_domain_file",
                     )
                 file, azure_file = header.security_domain_file, header.azure_security_domain_file
@@ -183,7 +191,10 @@ class Ceremonies:
             return attempt.snapshot()
 
     def new_generation(self, certificates_der: list[bytes], required: int) -> Ceremony:
-        """Start a ceremony that replaces the security domain. It needs none of the current officers.
+        """Start a ceremony that replaces the security domain with a new one.
+
+        Only the new officers (key holders) take part. The current officers do not have to submit their
+        shares.
 
         Raises:
             InvalidField: The new officer certificates or the quorum are invalid.
@@ -200,7 +211,9 @@ class Ceremonies:
             return attempt.snapshot()
 
     def rotate_key_encryption_key(self, requester: Requester) -> int:
-        """Rotate the key-encryption key and return its new epoch (version number). No officer is needed.
+        """Rotate the pool's key-encryption key, and return the new key's version number (epoch).
+
+        Unlike a ceremony, this operation does not require any officer to submit a security domain share.
 
         Raises:
             MHSMError: The pool is not activated or is locked.
@@ -343,7 +356,9 @@ class Ceremonies:
 
 
 def _split_by_format(file: bytes) -> tuple[bytes, bytes]:
-    """Detect a file's format and return (native file, Azure document), one of which is b"".
+    """Detect whether a security domain file is in the simulator's native format or in Azure's format.
+
+    Return ``(file, b"")`` for the native format, and ``(b"", file)`` for Azure's format.
 
     Raises:
         InvalidField: The file is not valid in either format.
@@ -359,7 +374,10 @@ def _split_by_format(file: bytes) -> tuple[bytes, bytes]:
 
 
 def _completed(header: record_pb2.PoolHeader) -> Ceremony:
-    """Rebuild the status of a finished activation ceremony, to return it for a retried request."""
+    """Rebuild the status of the completed activation ceremony from the stored pool header.
+
+    The status is returned to a client that retries its activation request.
+    """
     file = header.security_domain_file
     officers = container.parse(file).officers
     return Ceremony(

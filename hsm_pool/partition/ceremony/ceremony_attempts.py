@@ -199,7 +199,8 @@ class Attempts:
     def live(self) -> Attempt | None:
         """Return the ceremony in progress, or None if there is none.
 
-        A ceremony that can no longer continue is aborted, and the result is then None.
+        If the ceremony has expired, its child process has died, or the partition's state no longer allows it,
+        abort the ceremony and return None.
         """
         attempt = self.current
         stale = attempt and (
@@ -224,7 +225,9 @@ class Attempts:
             )
         attempt = self.live()
         if attempt is None or attempt.attempt_id != attempt_id:
-            raise CeremonyState("this attempt has ended: it is not in progress on this partition")
+            raise CeremonyState(
+                "this attempt has ended: no ceremony with this attempt ID is in progress on this partition"
+            )
         return attempt
 
     def end(self) -> None:

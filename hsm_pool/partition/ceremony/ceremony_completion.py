@@ -23,7 +23,7 @@ from mhsm.record.v1 import record_pb2
 def complete(
     partition: Partition, attempt: Attempt, result: ceremony_pb2.SubmitResult, requester: Requester
 ) -> None:
-    """Apply a finished ceremony's result to the pool, according to its purpose.
+    """Apply a finished ceremony's result to the pool, for example by activating or unlocking the pool.
 
     Args:
         partition: The partition that ran the ceremony.

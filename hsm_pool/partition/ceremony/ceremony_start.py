@@ -1,9 +1,11 @@
 """Starts a ceremony's child process, and detects if Python was reinstalled since the partition started.
 
 A partition keeps running when Python or its virtual environment is reinstalled, but its Landlock sandbox then
-prevents it from starting child processes from the new files. Restarting the partition fixes that. A partition
-that does not hold the pool's keys restarts itself. A partition that holds them may be one of the last to do
-so, so the operator must restart it through the fabric controller, which first checks that this is safe.
+prevents it from starting child processes from the new files. Restarting the partition fixes that.
+
+A partition that does not hold the pool's keys restarts itself. A partition that holds the keys does not,
+because its memory may contain one of their last copies. The operator must restart it through the fabric
+controller, which first checks that two other partitions are serving.
 """
 
 from __future__ import annotations
@@ -27,7 +29,9 @@ _REPLACED: Final = "this partition's Python environment was reinstalled"
 def start_child(
     partition: Partition, request: ceremony_pb2.CeremonyRequest
 ) -> tuple[CeremonyChild, ceremony_pb2.BeginResult]:
-    """Start a ceremony child and return it with the result of its first command; close it after use.
+    """Start a ceremony's child process, send it ``request``, and return the child and its response.
+
+    The caller must close the child after use.
 
     Raises:
         PartitionStarting: The environment was reinstalled, and the partition is restarting itself.

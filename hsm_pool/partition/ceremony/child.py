@@ -1,4 +1,7 @@
-"""The ceremony child: the only process that holds the officers' shares and the security domain secret.
+"""The child process that runs a security domain ceremony.
+
+This is the only process that holds the security domain secret and the shares of it that officers (key
+holders) submit.
 
 A partition runs it as ``python -m hsm_pool.partition.ceremony.child`` and exchanges mhsm.ceremony.v1 frames
 over standard input and output. It cannot open sockets, or files other than Python's own. It exits when its
@@ -141,7 +144,10 @@ class _Ceremony:
         return ceremony_pb2.CeremonyResponse(begin=result)
 
     def submit(self, submission: bytes) -> ceremony_pb2.SubmitResult:
-        """Accept an officer's share in the native or Azure format. Later shares must use the same format."""
+        """Accept an officer's share of the security domain secret, in the native or the Azure format.
+
+        All shares in one ceremony must use the same format as the first accepted share.
+        """
         by_format: list[Recovery | AzureRecovery | None] = [self._recovery, self._azure_recovery]
         if is_submission(submission):
             by_format.reverse()
@@ -190,9 +196,10 @@ class _Ceremony:
         return self._take_core(*collector.opened(), result)
 
     def _take_core(self, core: Core, file: bytes, result: ceremony_pb2.SubmitResult) -> Recovery:
-        """Load the security domain's secrets (``core``) and file, both decrypted from Azure's format.
+        """Load a security domain that was decrypted from Azure's format.
 
-        Return the Recovery object that now holds them.
+        ``core`` contains the domain's secrets, and ``file`` is its security domain file. Return the Recovery
+        object into which they were loaded.
 
         Raises:
             InvalidFile: The secrets belong to another domain. This is also raised in a new pool if the file
@@ -238,12 +245,14 @@ class _Ceremony:
 
 
 def _require_own(pool_keys: bytes, recovery: Recovery) -> None:
-    """Reject pool keys that were not encrypted by a partition of this security domain.
+    """Check that the pool keys read from the store were written by a genuine partition, not an attacker.
 
-    The recovery key is public, so an attacker could encrypt keys of their own choice to it and write them to
-    the store. Genuine pool keys are always encrypted together with the domain's backup key, which an attacker
-    does not have. Finding the backup key therefore proves that a partition wrote them. This check keeps keys
-    secret (guarantee G3) and detects tampering (G6).
+    The pool keys are encrypted to the security domain's public recovery key. An attacker could therefore
+    encrypt keys of their own choice in the same way, and write them to the store.
+
+    Genuine pool keys always include the domain's secret backup key, which an attacker does not have. If the
+    decrypted keys include it, a partition must have written them. This check helps keep keys secret
+    (guarantee G3) and detects tampering (G6).
 
     Raises:
         InvalidFile: The pool keys do not contain the domain's backup key.
@@ -254,8 +263,8 @@ def _require_own(pool_keys: bytes, recovery: Recovery) -> None:
         sealed = None
     if not sealed or not constant_time.bytes_eq(sealed, recovery.backup_private_key().reveal()):
         raise InvalidFile(
-            "the keys in the store were not sealed by a partition of this security domain: the store was "
-            "tampered with; recover in a new pool"
+            "the store was tampered with: its pool keys were not encrypted by a partition of this security "
+            "domain; recover the security domain in a new pool"
         )
 
 

@@ -45,7 +45,7 @@ class NewDomain:
 
 
 def begin(partition: Partition, new: NewDomain, operation: Operation, *, unconfirmed: bool = False) -> None:
-    """Generate a new pool's keys, encrypt them to a security domain, and commit the first transaction.
+    """Initialize a new pool: generate its keys, encrypt them to the security domain, and store them in etcd.
 
     Args:
         partition: A partition of a pool that has no keys yet.
@@ -120,7 +120,8 @@ def rotate(
 def sealed(domain: SecurityDomainFile, keys: PoolKeys, epoch: int) -> record_pb2.SealedEpoch:
     """Encrypt the pool's keys to the security domain's public recovery key, using HPKE.
 
-    The encrypted copy marks the key-encryption key with version number ``epoch`` as the active one.
+    The result includes a marker that says which key-encryption key is active: the one whose version number is
+    ``epoch``.
     """
     plaintext = keys.at_epoch(epoch).export().reveal()
     return record_pb2.SealedEpoch(

@@ -1,4 +1,7 @@
-"""Azure-style security domain download: the file is returned at once, without proofs from the officers.
+"""Implements Azure's security domain download, which returns the file immediately.
+
+Unlike the native activation ceremony, it does not ask the officers (key holders) to prove that they can
+decrypt their shares of the security domain secret. Each request has the following effect.
 
 ::
 
@@ -138,7 +141,8 @@ class UnverifiedDownload:
     def _header(self, status: Status) -> record_pb2.PoolHeader | None:
         """Return the pool header, which holds the security domain file.
 
-        The header is verified if this partition has the pool's keys. Otherwise it is returned unverified.
+        If this partition has the pool's keys, the header has been authenticated with them. Otherwise the
+        header is read from etcd and returned without being authenticated.
         """
         return status.header if status.holding_keys() else self._partition.activation.stored_header()
 

@@ -1,1 +1,5 @@
-"""Decision logic with no I/O: key lifecycle, partition drains, and the leases that let partitions serve."""
+"""The pool's rules, implemented as pure logic without I/O.
+
+They cover the key lifecycle, taking partitions out of service, and the leases that a partition needs in order
+to serve requests.
+"""

@@ -102,7 +102,7 @@ class PurgeDeletedKey:
 
 @dataclass(frozen=True, slots=True)
 class PurgeDueKey:
-    """Purges a soft-deleted key whose retention period has ended; rejected otherwise."""
+    """Purges a soft-deleted key. The command is rejected if the key's retention period has not ended."""
 
     time_ms: int
     object_id: ObjectId
@@ -155,8 +155,8 @@ class ResumePartition:
 class RestartPartition:
     """Approves the restart of a drained partition.
 
-    The command changes no record. It is committed like a write so that it has a definite order among other
-    writes.
+    The command changes no record. It is still committed like a write, so that the approval is checked against
+    the latest state and is ordered relative to concurrent commands.
     """
 
     index: int
@@ -192,7 +192,11 @@ class CompleteAdmission:
 
 @dataclass(frozen=True, slots=True)
 class ActivateFirmware:
-    """Approves running a firmware image of this security version on a drained partition."""
+    """Approves a firmware update on a partition that has been drained (taken out of service).
+
+    ``security_version`` is the new firmware's security version number, which is checked to prevent a
+    rollback.
+    """
 
     index: int
     security_version: int
@@ -219,7 +223,10 @@ class ReplaceSecurityDomain:
 
 @dataclass(frozen=True, slots=True)
 class ProposeEpoch:
-    """Proposes a new version (epoch) of the pool's key-encryption key. So far, one partition holds it."""
+    """Starts a rotation of the pool's key-encryption key by proposing a new key.
+
+    ``epoch`` is the new key's version number. ``holder`` is the only partition that has the key so far.
+    """
 
     epoch: int
     holder: int
@@ -252,7 +259,7 @@ class ActivateEpoch:
 
 @dataclass(frozen=True, slots=True)
 class StartRestore:
-    """Puts the pool in restore mode."""
+    """Starts restoring the pool from a full backup. Keys cannot be used until the restore ends."""
 
     restore_id: str
     manifest: bytes
@@ -263,7 +270,10 @@ class StartRestore:
 
 @dataclass(frozen=True, slots=True)
 class StageRecords:
-    """Stages records from one part of a backup for a restore. ``last`` is true for the part's final batch."""
+    """Copies a batch of records from a backup to the staging area of the restore in progress.
+
+    A backup consists of numbered parts. ``last`` is true if this is the final batch of part number ``part``.
+    """
 
     restore_id: str
     part: int
@@ -287,7 +297,7 @@ class CancelRestore:
 
 @dataclass(frozen=True, slots=True)
 class AdvanceRestore:
-    """Applies the next batch of a committed or cancelled restore."""
+    """Processes the next batch of records after a full restore has been committed or cancelled."""
 
     restore_id: str
 
@@ -450,7 +460,7 @@ class CreateVault:
 
 @dataclass(frozen=True, slots=True)
 class Networks:
-    """The networks that may access a vault. None allows all."""
+    """The networks that may access a vault. If ``networks`` is None, all networks may access it."""
 
     networks: tuple[str, ...] | None
 
@@ -539,7 +549,8 @@ class ChangeCertificate:
 class SetIssuer:
     """Creates or updates a certificate issuer.
 
-    By default, the given fields are merged into the issuer as it is stored when the command commits.
+    Unless ``replace`` is true, ``fields`` is merged into the stored issuer. The merge happens when the
+    command commits, so it uses the issuer's latest values.
     """
 
     time_ms: int
@@ -563,7 +574,10 @@ class ChangeExternalEndpoint:
 
 @dataclass(frozen=True, slots=True)
 class NoteCheckpoint:
-    """Records a signed checkpoint of a partition's audit log, and the log's oldest retained record."""
+    """Stores a signed checkpoint of a partition's audit log in the pool's shared state.
+
+    The command also stores the number of the oldest record that the log still contains.
+    """
 
     partition_index: int
     number: int
@@ -628,7 +642,7 @@ Command = (
 
 @dataclass(frozen=True, slots=True)
 class VersionReply:
-    """A key version after the command."""
+    """The reply that contains the key or secret version that a command created or changed."""
 
     version: ObjectVersion
     retention: Retention
@@ -640,7 +654,7 @@ class VersionReply:
 
 @dataclass(frozen=True, slots=True)
 class DeletedKeyReply:
-    """A key after its deletion, with its newest version."""
+    """The reply to a soft-delete command. It contains the deleted key and its newest version."""
 
     key: ObjectRecord
     version: ObjectVersion
@@ -651,7 +665,7 @@ class DeletedKeyReply:
 
 @dataclass(frozen=True, slots=True)
 class RotationPolicyReply:
-    """A key after its rotation policy was changed."""
+    """The reply to a rotation policy update. It contains the updated key."""
 
     key: ObjectRecord
 
@@ -691,7 +705,7 @@ class ExternalKeyManagerReply:
 
 @dataclass(frozen=True, slots=True)
 class CertificateReply:
-    """A certificate after the command."""
+    """The reply that contains the certificate that a command created or changed."""
 
     key: ObjectRecord
     version: ObjectVersion
@@ -700,7 +714,7 @@ class CertificateReply:
 
 @dataclass(frozen=True, slots=True)
 class VaultReply:
-    """The vault after the command, or None if it no longer exists."""
+    """The reply to a vault command. It contains the resulting vault, or None if it no longer exists."""
 
     vault: VaultRecord | None
     object_count: int = 0

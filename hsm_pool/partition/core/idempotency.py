@@ -30,10 +30,10 @@ A write stores only one new response, so a backlog of expired ones shrinks over 
 
 
 def remember(view: View, record: RequestRecord, room: int) -> Changes:
-    """Return the changes that store a response for idempotent retries and evict the oldest stored ones.
+    """Return the record changes that save a response, so that a retry of the request gets the same response.
 
-    Stored responses are limited by age, count and total size. Eviction is part of the transaction, so all
-    partitions retain the same responses.
+    Saved responses are limited by age, count and total size, so the changes may also delete the oldest ones.
+    These deletions are part of the same transaction, so all partitions retain the same responses.
 
     Args:
         view: The state, including the changes of the write itself.

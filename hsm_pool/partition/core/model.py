@@ -40,7 +40,7 @@ class SealedMaterial:
 
 @dataclass(frozen=True, slots=True)
 class RotationPolicy:
-    """When a key is rotated automatically, and when each new version expires.
+    """A key's rotation policy, which sets when the key is rotated and when each new version expires.
 
     Durations are ISO 8601 strings as the caller sent them, or "" if unset. core/objects/rotation.py parses
     them.
@@ -118,7 +118,10 @@ class ObjectRecord:
 
 @dataclass(frozen=True, slots=True)
 class KeyReleasePolicy:
-    """The release policy of an exportable or secure wrap key, as raw JSON (core/keys/release_policy.py)."""
+    """The release policy of an exportable or secure wrap key, stored as unparsed JSON.
+
+    core/keys/release_policy.py parses it.
+    """
 
     data: bytes
     immutable: bool = False
@@ -159,8 +162,8 @@ class SecretPayload:
 class CertificatePayload:
     """The properties of a certificate version and of its public key.
 
-    The version's encrypted material holds the DER certificate chain and the CSR. While the version is
-    pending, it also holds the private key.
+    The DER certificate chain and the CSR are stored separately, encrypted. While the certificate is waiting
+    to be issued, its private key is stored with them.
     """
 
     key_type: KeyType
@@ -314,7 +317,7 @@ class FaultsRecord:
 
 @dataclass(frozen=True, slots=True)
 class RequestRecord:
-    """The stored response to a request id, which makes retries of that request idempotent."""
+    """A saved response. If a client retries with the same request ID, it gets this response again."""
 
     request_key: bytes
     request_digest: bytes
@@ -521,9 +524,10 @@ class RoleDefinitionRecord:
 class RolesRecord:
     """A counter that every RBAC change increments.
 
-    Requests that list roles or fail with an RBAC error read this record. A response is sent only after every
-    serving partition has applied the records that the request read. These responses therefore wait until the
-    latest RBAC change has taken effect everywhere.
+    The counter keeps RBAC responses consistent across partitions. Before a partition sends a response, it
+    waits until every serving partition has applied the latest write to each record that the request read.
+    Requests that list roles or fail with an RBAC error read this counter, so they wait until the latest RBAC
+    change has taken effect everywhere.
     """
 
     changes: int
@@ -531,7 +535,7 @@ class RolesRecord:
 
 @dataclass(frozen=True, slots=True)
 class StagedRecord:
-    """A record that a restore has staged but not yet applied."""
+    """A record from a backup, held in the staging area until the restore writes it to the pool."""
 
     record: Restorable
 
@@ -604,7 +608,7 @@ BASELINE = "baseline"
 
 
 def object_name(object_id: ObjectId) -> RecordName:
-    """Return the record name of an object of any kind."""
+    """Return the name of the record that stores a key, secret or certificate."""
     return ("key", str(object_id))
 
 
@@ -639,7 +643,10 @@ def vault_name(vault: str) -> RecordName:
 
 
 def baseline_name(part: RecordName) -> RecordName:
-    """Return the name of the record that holds the saved baseline of a vault, object or principal."""
+    """Return the name of the record that holds a saved copy of a vault, object or principal.
+
+    These copies form the baseline: the state that is restored when a testing pool is reset.
+    """
     return (BASELINE, *part)
 
 

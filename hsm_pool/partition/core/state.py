@@ -63,23 +63,23 @@ class View(Protocol):
         """Return up to count ids of a vault's objects."""
 
     def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
-        """Return the object ids that match this one when case is ignored, in order.
+        """Return the sorted IDs of the objects that match ``object_id`` when letter case is ignored.
 
         The result may include objects that no longer exist, so the caller must read the record of each id.
         That also adds those records to the transaction's read set.
         """
 
     def staged(self, count: int) -> list[StagedRecord]:
-        """Return up to ``count`` records that a restore has staged, oldest first."""
+        """Return up to ``count`` backup records from the staging area of a full restore, oldest first."""
 
     def access_records(self) -> list[AccessRecord]:
-        """Return all principals that have role assignments, all custom role definitions and all vaults."""
+        """Return the access control records: principals' role assignments, custom roles and vaults."""
 
 
 class LazyRecords(Protocol):
     """An immutable set of records that were loaded from etcd and are decrypted only on first access.
 
-    These records are older than every other record in the :class:`State` that contains this set.
+    A :class:`State` holds such a set together with the records that were written after the load.
     """
 
     def get(self, name: RecordName) -> Record | None:
@@ -98,7 +98,7 @@ class LazyRecords(Protocol):
         """Return up to ``count`` of the responses stored for idempotent retries, oldest first."""
 
     def request_count(self) -> int:
-        """Return the number of stored responses in this set."""
+        """Return how many of this set's records are responses stored for idempotent retries."""
 
     def bytes_held(self, kind: str) -> int:
         """Return the total stored size in bytes of this set's records of one kind."""
@@ -128,7 +128,7 @@ class State:
 
     @property
     def lazy(self) -> LazyRecords | None:
-        """The unchanged records that were loaded from etcd and are decrypted only on first access."""
+        """The records that are unchanged since they were loaded from etcd. Each is decrypted on first use."""
         return self._lazy
 
     def get(self, name: RecordName) -> Record | None:
@@ -181,15 +181,15 @@ class State:
         return [found for found in following if found.vault == vault]
 
     def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
-        """Return the object ids that match this one when case is ignored, in order."""
+        """Return the sorted IDs of the objects that match ``object_id`` when letter case is ignored."""
         return self._spellings.get(object_id.folded()) or ()
 
     def staged(self, count: int) -> list[StagedRecord]:
-        """Return up to ``count`` records that a restore has staged, oldest first."""
+        """Return up to ``count`` backup records from the staging area of a full restore, oldest first."""
         return list(itertools.islice(self._staged.values(), count))
 
     def access_records(self) -> list[AccessRecord]:
-        """Return all principals that have role assignments, all custom role definitions and all vaults."""
+        """Return the access control records: principals' role assignments, custom roles and vaults."""
         return list(self._access_records.values())
 
     def staged_count(self) -> int:
@@ -201,7 +201,7 @@ class State:
         return [*self._records, *(self._lazy.decrypted_names() if self._lazy else ())]
 
     def apply(self, changes: Changes) -> State:
-        """Return a new state with the changed records, and without those that map to None."""
+        """Return a copy of this state with ``changes`` applied. A value of None deletes the record."""
         state = copy.copy(self)
         state._lazy = self._lazy.without(changes) if self._lazy else None
         state._initialize(changes)
@@ -296,7 +296,7 @@ class Overlay:
         return [record for record in known if record.request_key.hex() not in changed][:count]
 
     def request_count(self) -> int:
-        """Return the number of stored responses, including uncommitted changes."""
+        """Return the number of responses stored for idempotent retries, after the uncommitted changes."""
         return self._base.request_count() + self._counts["request"]
 
     def bytes_held(self, *kinds: str) -> int:
@@ -314,13 +314,16 @@ class Overlay:
         return [object_id for object_id in known if object_id not in self._objects][:count]
 
     def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
-        """Return the object ids that match when case is ignored, in order. Some may have been deleted."""
+        """Return the sorted IDs of the objects that match ``object_id`` when letter case is ignored.
+
+        The result may include objects that have been deleted.
+        """
         wanted = object_id.folded()
         changed = (other for other, folded in self._objects.items() if folded == wanted)
         return sorted({*self._base.spellings(object_id), *changed})
 
     def staged(self, count: int) -> list[StagedRecord]:
-        """Return up to ``count`` records that a restore has staged, oldest first.
+        """Return up to ``count`` backup records from the staging area of a full restore, oldest first.
 
         Records that have uncommitted changes in this overlay are skipped.
         """
@@ -328,7 +331,7 @@ class Overlay:
         return [record for record in known if name_of(record) not in self._changes][:count]
 
     def access_records(self) -> list[AccessRecord]:
-        """Return all principals that have role assignments, all custom role definitions and all vaults."""
+        """Return the access control records: principals' role assignments, custom roles and vaults."""
         found = {name_of(record): record for record in self._base.access_records()}
         for name, record in self._changes.items():
             if isinstance(record, AccessRecord):

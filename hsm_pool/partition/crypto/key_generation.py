@@ -96,8 +96,8 @@ def generate(key_type: KeyType, curve: Curve, size_bits: int, public_exponent: i
 def _generate_rsa(size_bits: int, public_exponent: int) -> rsa.RSAPrivateKey:
     """Generate an RSA key with any supported public exponent.
 
-    For an exponent other than 65537, generate a normal key and compute a new private exponent from its
-    primes.
+    If the exponent is not 65537, first generate a key with exponent 65537. Then reuse its primes to compute
+    the private exponent that matches the requested public exponent.
     """
     for _ in range(_PRIME_ATTEMPTS_MAX):
         key = rsa.generate_private_key(RSA_EXPONENT, size_bits)
@@ -139,7 +139,10 @@ def import_pkcs8(der: SecretBytes) -> KeyMaterial:
 
 
 def _check_rsa(key: rsa.RSAPrivateKey) -> None:
-    """Run the cheap checks on an RSA key whose primes have not been tested yet (FIPS 186-5, A.1.1)."""
+    """Check an RSA key's size, public exponent and internal consistency (FIPS 186-5, A.1.1).
+
+    This function does not test whether the key's factors are prime, which is much slower.
+    """
     numbers = key.private_numbers()
     public = numbers.public_numbers
     if key.key_size not in RSA_SIZES_BITS:

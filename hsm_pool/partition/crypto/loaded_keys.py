@@ -32,7 +32,7 @@ class ECKey:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class OctKey:
-    """A symmetric key, as a prepared AES-GCM object and as raw bytes for other algorithms."""
+    """A symmetric key. It holds a ready-to-use AES-GCM cipher, and the raw key bytes for other algorithms."""
 
     gcm: AESGCM
     raw: SecretBytes

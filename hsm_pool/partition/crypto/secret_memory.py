@@ -44,7 +44,7 @@ class SecretMemory:
         self._view[len(data) :] = bytes(self.capacity - len(data))
 
     def view(self) -> memoryview:
-        """Return a view of the buffer without copying it, for primitives that accept one."""
+        """Return a memoryview of the buffer, so that the secret can be used without copying it."""
         return self._view
 
     def close(self) -> None:

@@ -1,1 +1,1 @@
-"""Firmware images: their measurement, download, verification and rollback."""
+"""Hashes, downloads, verifies and rolls back firmware images, which contain a partition's code."""

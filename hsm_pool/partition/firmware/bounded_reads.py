@@ -1,4 +1,4 @@
-"""Reads with a timeout from a firmware repository, which may be on a remote disk that hangs.
+"""Applies a timeout to reads from a firmware repository, which may be on a remote disk that hangs.
 
 Each read runs in a background thread, so the caller never waits longer than its timeout. If a read hangs,
 later reads time out too, but nothing else in the partition is blocked.
@@ -19,7 +19,7 @@ _NO_RESPONSE = "the firmware repository did not respond in time"
 
 
 class BoundedReads:
-    """Runs one read at a time in a separate thread. Thread-safe."""
+    """Runs reads from a firmware repository in a background thread, one at a time. Thread-safe."""
 
     def __init__(self) -> None:
         self._free = threading.Semaphore()
@@ -58,6 +58,9 @@ class BoundedReads:
             raise FirmwareUnavailable(_NO_RESPONSE) from None
 
     def close(self) -> None:
-        """Wait up to a second for a read in progress. A hung read's thread runs until the process exits."""
+        """Wait up to one second for the current read to finish.
+
+        If the read is still blocked after that, its thread is left running until the process exits.
+        """
         if self._thread:
             self._thread.join(_CLOSE_SECONDS)

@@ -163,7 +163,7 @@ def unpack(content: bytes, directory: Path) -> tuple[Manifest, bytes]:
 
 
 def inspect_unpacked(directory: Path) -> tuple[Manifest, bytes]:
-    """Return (manifest, measurement) of an unpacked image.
+    """Return the manifest of an unpacked firmware image, and its measurement (the digest of its code).
 
     Raises:
         FirmwareRefused: The manifest is missing or invalid, or a package is missing.
@@ -191,7 +191,7 @@ def _extract(archive: zipfile.ZipFile, directory: Path) -> None:
             len(parts) > 1 and parts[0] in PACKAGES and path.suffix in _SUFFIXES
         )
         if not named or not all(_PART.fullmatch(part) for part in parts):
-            raise FirmwareRefused("the image contains a file that is not part of the distribution")
+            raise FirmwareRefused("the image contains a file with a path or extension that is not allowed")
         target = directory.joinpath(*parts)
         try:
             target.parent.mkdir(parents=True, exist_ok=True)
@@ -209,7 +209,10 @@ def _content(archive: zipfile.ZipFile, entry: zipfile.ZipInfo) -> bytes:
         FirmwareRefused: The entry cannot be read or does not have its declared size.
     """
     if entry.compress_type not in {zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED} or entry.flag_bits & _ENCRYPTED:
-        raise FirmwareRefused(f"image entry {entry.filename} must be stored or deflated, and not encrypted")
+        raise FirmwareRefused(
+            f"image entry {entry.filename} must be stored or deflated (zip compression method 0 or 8), "
+            "and must not be encrypted"
+        )
     try:
         with archive.open(entry) as source:
             content = source.read(entry.file_size + 1)

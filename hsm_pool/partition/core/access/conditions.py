@@ -56,7 +56,9 @@ def validate(condition: str) -> None:
 
 
 def check_applies(actions: Iterable[object], scope: str) -> None:
-    """Check that a role assignment gives access to secrets, the only access that a condition can restrict.
+    """Check that a role assignment may have a condition.
+
+    Conditions apply only to secrets, so the assignment's role and scope must give access to secrets.
 
     Raises:
         InvalidField: The role or the scope gives no access to secrets.
@@ -91,9 +93,9 @@ def evaluate(condition: str, action: object, vault: str, secret: str) -> bool | 
 def _like(pattern: str) -> _Matcher:
     """Return a function that matches a name against a pattern with the wildcards ``*`` and ``?``.
 
-    The function uses the shift-and algorithm, so it reads each character of the name only once. Number the
-    pattern's characters, skipping each ``*``. Bit ``i`` of the state is then set if the input read so far
-    matches the pattern up to character ``i``.
+    The function uses the shift-and algorithm, so it reads each character of the name only once. Its state is
+    a bit mask with one bit for each pattern character other than ``*``. A bit is set if the part of the name
+    read so far matches the pattern up to that character.
     """
     masks: dict[str, int] = {}
     stars, last = 0, 1

@@ -1,16 +1,18 @@
 """Pure logic for creating and deleting role definitions and role assignments.
 
 Each principal's assignments are stored in one record. An access check reads only the caller's records, so a
-role change that is still being committed delays only the requests of the affected principal. Every change
-also updates the pool-wide ROLES record. Listings and error responses read that record, so they wait for any
-role change that is in progress.
+role change that is still being committed delays only the requests of the affected principal.
+
+Every change also increments a pool-wide counter, the ROLES record. Requests that list roles or fail with an
+RBAC error read that counter, so they wait for any role change that is in progress.
 
 As in the real service, a role can stay assigned after its definition is deleted, and then allows nothing.
 Purging a key does not remove the assignments at its scope.
 
-The pool grants some roles implicitly: at activation, and to the administrators of a new vault.
-Programs written for Azure assign those roles themselves, so an explicit assignment is not rejected as a
-duplicate of an implicit one. Both then exist, and deleting the explicit one restores the earlier access.
+The pool creates some role assignments automatically: when it is activated, and for the administrators of a
+new vault. Programs written for Azure expect to create those assignments themselves, so such a request is not
+rejected as a duplicate. The automatic and the requested assignment then both exist, and deleting the
+requested one leaves the automatic one in place.
 """
 
 from __future__ import annotations
@@ -83,7 +85,7 @@ _BUILT_IN: Final[Mapping[str, roles.BuiltInRole | VaultRole | HostRole]] = {
 
 
 def custom_definitions(view: View) -> list[RoleDefinitionRecord]:
-    """Return the custom role definitions, by id."""
+    """Return the custom role definitions, sorted by ID."""
     found = [record for record in view.access_records() if isinstance(record, RoleDefinitionRecord)]
     return sorted(found, key=lambda record: record.role_definition_id)
 
@@ -99,7 +101,7 @@ def definition(view: View, role_definition_id: str) -> RoleDefinitionRecord:
         return built_in_record(built_in)
     record = view.get(role_definition_name(role_definition_id))
     if not isinstance(record, RoleDefinitionRecord):
-        raise RoleDefinitionNotFound(f"no role definition {role_definition_id}")
+        raise RoleDefinitionNotFound(f"there is no role definition {role_definition_id}")
     return record
 
 
@@ -121,7 +123,7 @@ def full_action_names(role_definition_id: str, actions: Iterable[str]) -> list[s
 
 
 def assignments(view: View) -> list[RoleAssignment]:
-    """Return all role assignments, by scope and name."""
+    """Return all role assignments, sorted by scope and name."""
     found = [
         assignment
         for record in view.access_records()
@@ -151,7 +153,7 @@ def assignment(view: View, scope: str, name: str) -> RoleAssignment:
     for found in named:
         if roles.same_scope(view, found.scope, scope):
             return found
-    raise RoleAssignmentNotFound(f"no role assignment {name} at {scope}")
+    raise RoleAssignmentNotFound(f"there is no role assignment {name} at scope {scope}")
 
 
 def initial(assigned: list[RoleAssignment]) -> Changes:
@@ -275,7 +277,8 @@ def _is_implicit(found: RoleAssignment, initial: frozenset[tuple[str, str]]) -> 
 def _check_descriptions(found: Iterable[RoleAssignment]) -> None:
     """Check the total size of the descriptions and conditions of these role assignments against the limit.
 
-    The limit exists because purging a vault rewrites many principals' records in one etcd transaction.
+    Purging a vault rewrites the role assignment records of many principals in one etcd transaction. The limit
+    keeps that transaction small enough for etcd.
     """
     maximum = limits.ROLE_ASSIGNMENT_DESCRIPTIONS_BYTES_MAX
     if sum(len(entry.description.encode()) + len(entry.condition) for entry in found) > maximum:
@@ -297,9 +300,11 @@ def _check_kind(view: View, new: RoleAssignment) -> None:
             "only the built-in Key Vault roles can be assigned in a vault", field="role_definition_id"
         )
     if new.role_definition_id in HOST_ROLES and new.scope != roles.WHOLE_POOL:
-        raise InvalidField("the Payment HSM Host role must be assigned at /", field="scope")
+        raise InvalidField("the Payment HSM Host role must be assigned at the scope '/'", field="scope")
     if of_vaults and not vault and new.scope != roles.WHOLE_POOL:
-        raise InvalidField("a Key Vault role must be assigned at / or /vaults/{vault}", field="scope")
+        raise InvalidField(
+            "a Key Vault role must be assigned at the scope '/' or '/vaults/{vault}'", field="scope"
+        )
     if new.condition:
         conditions.check_applies(roles.actions_of(view, new.role_definition_id), new.scope)
     if vault and view.get(vault_name(vault)) is None:

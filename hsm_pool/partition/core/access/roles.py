@@ -262,8 +262,8 @@ _WHILE_RESTORING = frozenset(
 class Access:
     """An authorization request: the caller, the data action that it needs, and the scope.
 
-    It is checked against the same snapshot of the state that the operation uses (guarantee G2,
-    linearizability).
+    The authorization check and the operation itself read the same snapshot of the pool's state. This keeps
+    requests linearizable (guarantee G2).
 
     ``principals`` are the caller and the caller's groups. ``scope`` is "/" for the whole pool, "/keys/{key}"
     for a key, "/vaults/{vault}" for a vault, or a path such as "/vaults/{vault}/secrets/{secret}".
@@ -285,7 +285,7 @@ class DeniedByAccessPolicy(PermissionDenied):
 
 
 def check(view: View, access: Access) -> None:
-    """Check that a role assignment allows an access.
+    """Check that the caller's role assignments or access policies allow the request ``access``.
 
     Raises:
         PermissionDenied: No assignment or access policy allows it, or the vault's network rules deny it.
@@ -312,7 +312,10 @@ def check(view: View, access: Access) -> None:
 
 
 def permitted(access: Access, decide: Callable[[V], T]) -> Callable[[V], T]:
-    """Wrap the function ``decide`` so that ``access`` is checked first, against the same state snapshot."""
+    """Return a function that checks the caller's permission (``access``) and then calls ``decide``.
+
+    The permission check and ``decide`` read the same snapshot of the pool's state.
+    """
 
     def checked(view: V) -> T:
         check(view, access)
@@ -328,7 +331,9 @@ def check_anywhere(
     vault: str = "",
     in_vaults: tuple[Action, ...] = (),
 ) -> None:
-    """Check that the caller has one of the actions at some scope (within ``vault``, if one is given).
+    """Check that the caller may perform at least one of the data actions, at any scope.
+
+    If ``vault`` is given, only the scopes that apply in that vault count.
 
     Args:
         view: The state.
@@ -351,10 +356,10 @@ def check_anywhere(
 def _classify_denial(
     view: View, principals: tuple[str, ...], vault: str, denied: PermissionDenied
 ) -> PermissionDenied:
-    """Return a denial as DeniedByAccessPolicy if the vault's access policies caused it.
+    """Convert a PermissionDenied error to DeniedByAccessPolicy if the vault's access policies caused it.
 
-    An error that mentions access policies reveals that the vault exists. It is therefore returned only to
-    callers who already know that: those who have a policy in the vault or may list vaults.
+    DeniedByAccessPolicy reveals that the vault exists. The error is therefore converted only for callers who
+    can already know that: those who have an access policy in the vault, or permission to list vaults.
     """
     record = view.get(vault_name(vault)) if vault else None
     if not isinstance(record, VaultRecord) or record.deleted or record.role_based:
@@ -405,7 +410,7 @@ def _allowed(
 
 
 def _meets(view: View, access: Access, condition: str) -> bool:
-    """Return whether an access meets the condition of a role assignment.
+    """Return whether a request (``access``) meets the ABAC condition of a role assignment.
 
     Conditions compare names case-sensitively, but secret names are case-insensitive. The condition must
     therefore hold both for the name in the request and for the stored name. Otherwise a caller could reach an
@@ -452,7 +457,10 @@ def _allowed_by_policy(
 
 
 def _allowed_by_any_policy(view: View, principals: tuple[str, ...], actions: tuple[Action, ...]) -> bool:
-    """Return whether any vault's access policies allow an action, before the target vault is known."""
+    """Return whether the access policies of any vault allow the principals one of the actions.
+
+    This preliminary check is used when the request's target vault is not known yet.
+    """
     if not any(isinstance(action, VaultAction) for action in actions):
         return False
     vaults = (record for record in view.access_records() if isinstance(record, VaultRecord))
@@ -465,7 +473,10 @@ def _allowed_by_any_policy(view: View, principals: tuple[str, ...], actions: tup
 
 
 def _can_apply_in(assigned: str, vault: str) -> bool:
-    """Return whether an assignment's scope can apply inside a vault. An empty ``vault`` matches any."""
+    """Return whether a role assigned at scope ``assigned`` can apply to anything in ``vault``.
+
+    If ``vault`` is empty, the result is always true.
+    """
     return not vault or assigned == WHOLE_POOL or vault_of_scope(assigned) == vault
 
 
@@ -506,7 +517,7 @@ def stored_scope(view: View, scope: str) -> str:
 def _key_in(scope: str) -> ObjectId:
     """Return the ID of the Managed HSM key that a /keys/{key} scope names.
 
-    For a vault scope, the result is an ID that no key has.
+    If ``scope`` is a vault scope instead, the returned ID does not match any key.
     """
     return ObjectId("", ObjectKind.KEY, scope.removeprefix(_KEYS))
 

@@ -159,7 +159,7 @@ VAULT_ROLES: Final[Mapping[str, VaultRole]] = {
 
 
 def _same(kind: str, *names: str) -> dict[str, frozenset[VaultAction]]:
-    """Map each named permission to the data action of the same name."""
+    """Map each access policy permission ``kind/name`` to the RBAC data action ``kind/name/action``."""
     return {f"{kind}/{name}": frozenset({VaultAction(f"{kind}/{name}/action")}) for name in names}
 
 
@@ -212,7 +212,7 @@ _LIST_ONLY: Final = frozenset({"keys/list", "certificates/list", "certificates/l
 
 
 def permission_for(action_name: str, *, listing: bool) -> str:
-    """Return the access policy permission that allows a data action, such as "secrets/get"."""
+    """Return the access policy permission, such as "secrets/get", that allows the given RBAC data action."""
     for permission in PERMISSIONS:
         if any(action.full_name == action_name for action in allowed_by((permission,), listing=listing)):
             return permission

@@ -46,7 +46,7 @@ def _check_size(text: str, field: str) -> None:
 
 
 def given_contacts(body: JsonFields) -> str:
-    """Return the contacts of a request as the JSON string to store."""
+    """Read the certificate contacts from a request body, and return them as the JSON string to store."""
     found = [
         {name: text for name in ("email", "name", "phone") if (text := contact.string(name))}
         for contact in body.objects("contacts")

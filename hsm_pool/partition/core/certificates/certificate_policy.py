@@ -145,7 +145,10 @@ class Issuer:
 
 @dataclass(frozen=True, slots=True)
 class LifetimeAction:
-    """An action and its trigger. Exactly one of the two trigger fields is nonzero."""
+    """A certificate lifetime action, such as automatic renewal, and the time at which it is triggered.
+
+    Exactly one of ``lifetime_percentage`` and ``days_before_expiry`` is nonzero.
+    """
 
     action: ActionType
     lifetime_percentage: int = 0
@@ -177,7 +180,7 @@ def of_document(document: Mapping[str, Any]) -> CertificatePolicy:
     platform_managed = _without_nulls(platform.value) or None
     if platform_managed and len(json.dumps(platform_managed)) > _METADATA_LENGTH_MAX:
         raise fields.field_error(
-            f"must not exceed {_METADATA_LENGTH_MAX} characters of JSON", "platformManaged"
+            f"must not exceed {_METADATA_LENGTH_MAX} characters when encoded as JSON", "platformManaged"
         )
     given = fields.nested("issuer")
     issuer = Issuer(
@@ -202,12 +205,12 @@ def of_json(text: str) -> CertificatePolicy:
 
 
 def as_json(policy: CertificatePolicy) -> str:
-    """Return a policy in its stored form."""
+    """Serialize a certificate policy to the JSON string that the pool stores."""
     return json.dumps(as_document(policy))
 
 
 def as_document(policy: CertificatePolicy) -> dict[str, Any]:
-    """Return Azure's JSON of a policy, without its ``id`` and its ``attributes``."""
+    """Convert a certificate policy to Azure's JSON format, omitting the ``id`` and ``attributes`` fields."""
     x509, issuer = policy.x509_props, policy.issuer
     named = {} if x509.sans is None else {"sans": _sans_document(x509.sans)}
     path_length = {} if x509.path_length is None else {"path_len_constraint": x509.path_length}
@@ -234,7 +237,9 @@ def as_document(policy: CertificatePolicy) -> dict[str, Any]:
 
 
 def changed(policy: CertificatePolicy, document: Mapping[str, Any]) -> CertificatePolicy:
-    """Return a policy after a partial update. Omitted fields keep their values, at any depth.
+    """Apply the partial update in ``document`` to a certificate policy, and return the updated policy.
+
+    Fields that the update omits keep their values, including the fields of nested objects.
 
     Raises:
         InvalidField: As :func:`of_document`.

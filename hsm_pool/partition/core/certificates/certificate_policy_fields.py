@@ -1,6 +1,7 @@
 """The fields of a certificate policy, as the Azure Key Vault REST API names them.
 
-The partition and the command line both use this table to report fields that they would otherwise ignore.
+The server and the CLI both use this table to find unknown fields in a policy, so that they can report those
+fields instead of silently ignoring them.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
 """Validation of the certificate policies and attributes that callers send.
 
-Stored policies are parsed by :mod:`certificate_policy` alone. The stricter rules here apply only to new
-input. A restriction in a request is never silently ignored: either it is enforced, or the request is rejected
-with an error that names the field.
+The rules in this module apply only to new requests. Policies that are already stored go through the less
+strict parser in :mod:`certificate_policy`.
+
+If a request asks for a restriction, such as an expiry time, the restriction is never silently ignored. Either
+it is enforced, or the request is rejected with an error that names the field.
 """
 
 from __future__ import annotations
@@ -28,7 +30,10 @@ _NO_EXPIRY_SECONDS: Final = 253_402_300_799
 
 @dataclass(frozen=True, slots=True)
 class ValidityLimit:
-    """The ``nbf`` and ``exp`` of an ``attributes`` object, in Unix seconds; 0 if absent."""
+    """The validity period that a request asks for in ``attributes.nbf`` and ``attributes.exp``.
+
+    Times are Unix seconds. A time is 0 if the request omits it.
+    """
 
     field: str
     not_before: int = 0
@@ -61,7 +66,9 @@ class ValidityLimit:
             raise self._rejection("nbf", "must not be later than the start of the certificate's validity")
         if self.expires and self.expires < (expires_ms // 1000 or _NO_EXPIRY_SECONDS):
             raise self._rejection(
-                "exp", "must not be earlier than the certificate's expiry; set x509_props.validity_months"
+                "exp",
+                "must not be earlier than the certificate's expiry; "
+                "to shorten the validity period, set x509_props.validity_months instead",
             )
 
     def _rejection(self, name: str, reason: str) -> InvalidField:
@@ -71,13 +78,16 @@ class ValidityLimit:
 def policy_attributes(document: Mapping[str, Any] | None) -> JsonFields:
     """Return the ``attributes`` object of a certificate policy in a request.
 
-    Azure's JavaScript SDK copies the certificate version's attributes into this object.
+    This object can hold attributes that are meant for the certificate version, because Azure's JavaScript SDK
+    copies them into the policy.
     """
     return JsonFields(document or {}, "policy").nested("attributes")
 
 
 def new_policy(document: Mapping[str, Any], stored: CertificatePolicy | None = None) -> CertificatePolicy:
-    """Return the policy of a create request, which replaces the stored one.
+    """Parse and validate the policy in a request to create a certificate.
+
+    The result replaces the certificate's existing policy, ``stored``, instead of being merged with it.
 
     Raises:
         InvalidField: The policy is invalid.
@@ -87,7 +97,7 @@ def new_policy(document: Mapping[str, Any], stored: CertificatePolicy | None = N
 
 
 def updated_policy(stored: CertificatePolicy, document: Mapping[str, Any], now_ms: int) -> CertificatePolicy:
-    """Return a policy after a partial update.
+    """Apply the partial update in ``document`` to the ``stored`` policy, and return the validated result.
 
     Raises:
         InvalidField: The update or its result is invalid.
@@ -146,7 +156,10 @@ def _imported_key(
     hsm = requested.hsm if "kty" in given else before.hsm
     exportable = requested.exportable if "exportable" in given else before.exportable and not hsm
     if hsm and exportable:
-        raise given.field_error("must be false for an HSM key; set kty to change the key type", "exportable")
+        raise given.field_error(
+            "must be false for an HSM key; to make the key exportable, set 'kty' to a non-HSM key type",
+            "exportable",
+        )
     return replace(actual, hsm=hsm, exportable=exportable, reuse_key=requested.reuse_key)
 
 
@@ -164,7 +177,10 @@ def _check_document(document: Mapping[str, Any]) -> None:
     for path in certificate_policy_fields.unknown_fields(document):
         if path.startswith("x509_props.basic_constraints."):
             field = f"policy.{path[:_SHOWN_LENGTH_MAX]}"
-            raise InvalidField(f"{field} is not supported; use ca and path_len_constraint", field=field)
+            raise InvalidField(
+                f"{field} is not supported; use the fields 'ca' and 'path_len_constraint' instead",
+                field=field,
+            )
 
 
 def _check_json(value: Any, depth: int) -> None:

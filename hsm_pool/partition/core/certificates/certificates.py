@@ -69,7 +69,7 @@ def operation_of(
 
 
 def no_operation(object_id: ObjectId) -> CertificateNotFound:
-    """Build Azure's error for a certificate that has no matching operation."""
+    """Build the error that Azure returns when the requested certificate operation does not exist."""
     name = object_id.name
     return CertificateNotFound(f"Pending Certificate not found: {name}", what="PendingCertificate")
 
@@ -133,7 +133,8 @@ def _check(command: StoreCertificate, key: ObjectRecord) -> None:
         raise KeyExists(f"{key.object_id.label} is soft-deleted: recover or purge it", state="deleted")
     if key.object_id != command.versions[0].object_id:
         raise KeyChanged(
-            f"the certificate's name is stored in a different letter case, as {key.object_id.name}; try again"
+            f"the certificate already exists as {key.object_id.name}, which differs from the requested name "
+            "in letter case; try again"
         )
     pending = key.certificate.pending if key.certificate else None
     operation = command.certificate.pending
@@ -194,7 +195,9 @@ def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, C
 
 
 def shared(record: CertificateRecord | None, policy: str, time_ms: int) -> CertificateRecord:
-    """Return the record that all versions of a certificate share, with ``policy`` as its policy.
+    """Return a certificate's CertificateRecord with its policy set to ``policy``.
+
+    This record holds the data that is common to all versions of the certificate.
 
     The policy's update time changes only if the policy differs from the stored one.
     """

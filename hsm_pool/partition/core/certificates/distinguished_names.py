@@ -119,7 +119,8 @@ def _oid(written: str, field: str) -> str:
         return _OIDS[name]
     if "." not in name:
         raise InvalidField(
-            f"unknown subject attribute {written[:20]}: use {', '.join(_WINDOWS_NAMES)} or OID.1.2.3",
+            f"unknown subject attribute {written[:20]}: use {', '.join(_WINDOWS_NAMES)}, "
+            "or an OID written like OID.1.2.3",
             field=field,
         )
     return name.removeprefix("OID.")

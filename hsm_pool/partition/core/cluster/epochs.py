@@ -22,7 +22,10 @@ HOLDERS_MIN = 2
 
 @dataclass(frozen=True, slots=True)
 class FetchAttempt:
-    """The version (epoch) of a proposed key-encryption key that a partition is fetching, and the deadline."""
+    """Tracks a partition's attempt to fetch a newly proposed key-encryption key from another partition.
+
+    ``epoch`` is the key's version number, and ``until`` is the time at which the attempt times out.
+    """
 
     epoch: int = 0
     until: float = 0.0
@@ -40,7 +43,9 @@ def fetch_attempt(before: FetchAttempt, pool: PoolRecord, now: float) -> FetchAt
 
 
 def must_fetch(attempt: FetchAttempt, pool: PoolRecord, index: int, now: float, *, holds: bool) -> bool:
-    """Return whether a partition must fetch a proposed key-encryption key, or report that it already has it.
+    """Return whether a partition still has work to do for a newly proposed key-encryption key.
+
+    The work is either to fetch the key from another partition, or to tell the pool that it now has the key.
 
     Args:
         attempt: The proposed key's version number (epoch), and the deadline for fetching it from a peer.
@@ -58,7 +63,9 @@ def must_fetch(attempt: FetchAttempt, pool: PoolRecord, index: int, now: float, 
 
 
 def apply(command: ProposeEpoch | HoldEpoch | ActivateEpoch | ReplaceSecurityDomain, view: View) -> Changes:
-    """Validate a command that rotates the key-encryption key or security domain; return its record changes.
+    """Validate a command that rotates the key-encryption key or replaces the security domain.
+
+    Return the record changes to commit.
 
     Raises:
         CeremonyState: The epoch or header changed concurrently, or too few partitions hold the key.

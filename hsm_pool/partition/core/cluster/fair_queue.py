@@ -5,10 +5,13 @@ order (Goyal, Vin, Cheng, SIGCOMM 1996). Each principal has a virtual time, whic
 duration of its calls. The principal with the lowest virtual time goes next. A large batch request therefore
 counts for the time that it really takes, not as one call.
 
-When the queue is full, the newest call of the principal with the most queued calls is rejected, so a greedy
-principal displaces only its own calls. One principal can never use the whole limit of running calls, so other
-principals can start calls however long its calls take. Times are seconds on any one monotonic clock. Not
-thread-safe.
+When the queue is full, it rejects the newest call of the principal that has the most queued calls. A
+principal that sends too many calls therefore displaces only its own.
+
+A single principal may run fewer calls at once than the queue's total limit. This leaves room for other
+principals, even if that principal's calls are very slow.
+
+Times are seconds on a monotonic clock. The queue is not thread-safe.
 """
 
 from __future__ import annotations
@@ -53,7 +56,7 @@ class Ticket:
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Concurrency and queue limits for one class of calls."""
+    """Limits on how many calls may be running, waiting or paused in one FairQueue."""
 
     running: int
     running_of_principal: int
@@ -64,7 +67,7 @@ class Bounds:
 
 
 class FairQueue:
-    """Decides which calls of one class run, wait or are rejected."""
+    """Decides whether each API call runs immediately, waits in the queue or is rejected."""
 
     def __init__(self, bounds: Bounds) -> None:
         self.bounds = bounds
@@ -102,7 +105,11 @@ class FairQueue:
         return not self._queue and self._may_run(principal)
 
     def charge(self, principal: str, seconds: float) -> None:
-        """Add a call's duration to its principal's usage, for a call that ran without being queued."""
+        """Record the running time of a call that bypassed the queue.
+
+        The time is added to the principal's total, which the queue uses to share capacity fairly among
+        principals.
+        """
         self._evict_idle()
         self._virtual_time = max(self._used.get(principal, 0.0), self._virtual_time)
         self._used[principal] = self._virtual_time + seconds
@@ -147,7 +154,7 @@ class FairQueue:
         return self._start(now)
 
     def pause(self, ticket: Ticket, now: float) -> list[Ticket]:
-        """Stop counting a blocked call as running.
+        """Stop counting a call against the concurrency limit while it is blocked.
 
         Return the tickets of the queued calls that start as a result.
         """
@@ -173,9 +180,10 @@ class FairQueue:
         self._running_of[ticket.principal] = self._running_of.get(ticket.principal, 0) + 1
 
     def _stop(self, ticket: Ticket, now: float) -> None:
-        """Stop counting a call as running, and update its principal's usage.
+        """Stop counting a call as running, and add its duration to its principal's total running time.
 
-        The usage was increased by an estimate when the call started. The measured duration now replaces it.
+        An estimated duration was added to the total when the call started. This method replaces that estimate
+        with the measured duration.
         """
         seconds = max(0.0, now - ticket.began)
         ticket.seconds += seconds
@@ -219,7 +227,7 @@ class FairQueue:
         self.refused += 1
 
     def _evict_idle(self) -> None:
-        """Drop the usage of idle principals, so memory stays bounded however many principals call."""
+        """Discard the recorded running times of idle principals, to limit memory use when there are many."""
         if len(self._used) <= _PRINCIPALS_MAX:
             return
         active = {entry.principal for entry in self._queue} | self._running_of.keys()

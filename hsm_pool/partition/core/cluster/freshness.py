@@ -3,23 +3,27 @@
 A lease allows a partition to serve reads from its local replica. A write is *stable* once no partition can
 still serve the state from before it (guarantee G2, linearizability). Below, T is the lease duration.
 
-A partition renews its lease by writing to etcd. Once its own watch delivers that renewal, it may serve for T,
-measured from just before it *sent* the renewal. A partition (the observer) treats the write with sequence
-number m as stable when one of these holds for every other partition p:
+A partition renews its lease by writing to etcd. When its own etcd watch delivers that renewal, it may serve
+reads until T has passed since it *sent* the renewal.
 
-* a renewal of p shows that p has applied m;
-* p's last renewal committed *before* m is known, and T x (1 + rate error) + margin
-  have passed since the observer saw that renewal: whatever lease it gave has ended
-  (a renewal committed after m reaches p only after m did, so it cannot extend a
-  lease of a p that has not applied m);
-* p surrendered its lease, or its node agent reported that its process has exited.
+Each partition decides for itself whether a write is stable. It treats the write as stable when one of these
+conditions holds for every other partition (peer):
+
+* One of the peer's renewals reports that it has applied the write.
+
+* The peer's lease has expired. The partition takes the peer's last renewal that was committed *before* the
+  write, and waits T x (1 + CLOCK_RATE_ERROR) plus a margin from the time that it saw that renewal. Later
+  renewals do not matter: etcd delivers them to the peer after the write, so the peer has applied the write by
+  the time that they extend its lease.
+
+* The peer gave up its lease, or its node agent reported that its process has exited.
 
 A record is *pending* while the last write to it is not yet stable, and operations that depend on it wait. All
 partitions use the same rule, so a client can never see the new state on one partition and then the old state
 on another.
 
-Times are seconds on the observer's own CLOCK_BOOTTIME. The partitions' clocks need not agree, but their rates
-must differ by no more than the rate error.
+Times are seconds on the local CLOCK_BOOTTIME. The partitions' clocks need not show the same time, but their
+speeds must differ by no more than CLOCK_RATE_ERROR.
 """
 
 from __future__ import annotations
@@ -54,7 +58,11 @@ class PeerRenewal:
 
 @dataclass(frozen=True, slots=True)
 class _Hold:
-    """A peer that delays a write: it has not confirmed the write, and its lease may last until ``until``."""
+    """Another partition that a write must wait for before the write becomes visible to reads.
+
+    That partition has not confirmed that it applied the write, so it may serve the old data until its lease
+    expires. ``until`` is the latest possible expiry time.
+    """
 
     index: int
     incarnation: int
@@ -69,9 +77,9 @@ class _Pending:
 
 
 def _pending_name(name: RecordName) -> RecordName:
-    """Lowercase a key's record name, so that reads wait for an unfinished write under any spelling of it.
+    """Return the name under which unfinished writes to a record are tracked. Key names are lowercased.
 
-    Key names are case-insensitive, so creating "A" also changes the result of looking up "a".
+    Key names are case-insensitive, so a read of key "a" must wait for an unfinished write to key "A".
     """
     return ("key", name[1].lower()) if name[0] == "key" else name
 
@@ -115,7 +123,9 @@ class FreshnessTracker:
         return max(known.incarnation if known else 0, self._reported.get(index, 0))
 
     def observe_unverified(self, index: int, now: float, incarnation: int) -> None:
-        """Treat a partition as possibly holding a new lease, because its last renewal cannot be verified.
+        """Record that another partition's latest lease renewal could not be authenticated.
+
+        To be safe, assume that the renewal was valid and that the partition may now hold a lease.
 
         Args:
             index: The partition.
@@ -145,8 +155,8 @@ class FreshnessTracker:
     def applied(self, sequence: int, names: tuple[RecordName, ...], now: float) -> None:
         """Record that a transaction was applied to this partition's replica.
 
-        The records that it changed become pending: reads of them wait until no peer can serve their old
-        values.
+        Reads of the records that the transaction changed must now wait until no other partition can still
+        serve their old values.
         """
         names = tuple(map(_pending_name, names))
         self._queue.append(_Pending(sequence, names, self._holds()))
@@ -167,7 +177,7 @@ class FreshnessTracker:
         self.advance(now)
 
     def advance(self, now: float) -> bool:
-        """Make each waiting transaction visible to reads if no peer can still serve the data from before it.
+        """Make applied transactions visible to reads once no other partition can serve the older data.
 
         Return whether any transaction became visible.
         """
@@ -192,7 +202,10 @@ class FreshnessTracker:
         return max((hold.until for hold in self._queue[0].holds if self._holds_on(hold)), default=0.0)
 
     def pending_sequence(self, name: RecordName) -> int:
-        """Return the sequence number of the pending write that reads of this record must wait for, or 0."""
+        """Return the sequence number of the write that a read of this record must wait for, or 0 if none.
+
+        A read waits while another partition could still serve the record's value from before that write.
+        """
         name = _pending_name(name)
         if self.stable_sequence < self._reloaded_sequence:
             return self._pending.get(name, self._reloaded_sequence)
@@ -203,7 +216,10 @@ class FreshnessTracker:
         return frozenset(index for index in self.lease_holders(now) if now < self._peers[index].lease_until)
 
     def lease_holders(self, now: float) -> frozenset[int]:
-        """Return the other partitions whose lease might still be valid, whether or not they report one."""
+        """Return the other partitions that renewed recently enough that their lease might still be valid.
+
+        Unlike :meth:`serving`, this includes partitions that did not report holding a lease.
+        """
         return frozenset(
             index
             for index, peer in self._peers.items()
@@ -251,9 +267,10 @@ def clock_skew_seconds(offsets: dict[int, float], own_index: int) -> float:
 
 
 def agreed_clock_offset(offsets: Mapping[int, float], partitions: int) -> float | None:
-    """Return the median of the partitions' clock offsets, for irreversible actions such as purges.
+    """Return the median of the partitions' clock offsets, which gives a time that a majority agrees on.
 
-    A single clock that runs fast cannot advance the median.
+    Irreversible actions such as purges use this time, so that a single clock that runs fast cannot trigger
+    them early.
 
     Args:
         offsets: recently reported wall clock minus the observer's boot clock, in seconds, by partition.

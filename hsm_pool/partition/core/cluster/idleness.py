@@ -1,9 +1,9 @@
 """Decides when an unused partition may stop renewing its lease, without I/O.
 
-Each lease renewal says whether its sender is *idle*: it sees a healthy pool and has had no request for
-``IDLE_SECONDS``. When all partitions are idle, each one *sleeps*: it drops its lease and renews only every
-``IDLE_RENEWAL_SECONDS``, to show that it is alive. A request, a transaction, a renewal that is not idle, or
-any sign of a failure wakes it.
+Each lease renewal says whether the partition that sent it is *idle*. A partition is idle if it sees a healthy
+pool and has had no request for ``IDLE_SECONDS``. When all partitions are idle, each one *sleeps*: it gives up
+its lease, and sends a renewal only every ``IDLE_RENEWAL_SECONDS`` to show that it is alive. A partition wakes
+on a request, a transaction, a renewal from a partition that is not idle, or any sign of a failure.
 
 Sleeping cannot break linearizability (guarantee G2), because a partition must get a lease again before it
 responds to a request. While the partitions sleep, and for one lease duration after they wake, they are
@@ -38,7 +38,11 @@ class IdleTracker:
         self._idle_until[index] = _next_renewal_by(now) if idle else 0.0
 
     def all_idle(self, now: float) -> bool:
-        """Return whether this partition is still unused, and all partitions recently reported idle."""
+        """Return whether the whole pool is idle.
+
+        This is true if all partitions recently reported being idle, and this partition has still had no
+        request for ``IDLE_SECONDS``.
+        """
         idle = sum(now < until for until in self._idle_until.values())
         return idle == limits.PARTITIONS and self.is_unused(now)
 

@@ -78,7 +78,10 @@ def housekeeper(preferred: int, serving: frozenset[int]) -> int | None:
 
 
 def boot_count_min(pool: PoolRecord, index: int, renewed: int) -> int:
-    """Return the lowest boot count to accept in a partition's attestation evidence. It never decreases.
+    """Return the lowest boot count that is acceptable in a partition's attestation evidence.
+
+    The boot count increases each time the partition starts, so a lower count identifies an outdated process.
+    The minimum never decreases.
 
     Args:
         pool: The pool record, which lists the approved partition replacements.
@@ -90,11 +93,11 @@ def boot_count_min(pool: PoolRecord, index: int, renewed: int) -> int:
 
 
 def is_plausible_incarnation(pool: PoolRecord, index: int, incarnation: int) -> bool:
-    """Return whether a partition could have reached this incarnation (boot count) by restarts alone.
+    """Return whether a partition's reported boot count (incarnation) is within the range allowed for it.
 
-    Each time the pool approves a replacement of a partition, the boot count jumps to a new, higher range. A
-    boot count above the current range could therefore come only from a replacement that the pool has not
-    approved.
+    A restart increases the boot count slightly, whereas each approved replacement of the partition moves it
+    to a new, much higher range. A count above the current range could therefore come only from a replacement
+    that the pool has not approved.
     """
     admission = pool.admissions.get(index)
     number = admission.number if admission else 0
@@ -102,9 +105,10 @@ def is_plausible_incarnation(pool: PoolRecord, index: int, incarnation: int) -> 
 
 
 def half_replaced(pool: PoolRecord, seen: Mapping[int, int]) -> frozenset[int]:
-    """Return the partitions whose replacement has been approved but has not been seen running yet.
+    """Return the indexes of the partitions whose approved replacement has not been seen running yet.
 
-    After the approval, the old partition can no longer be resumed, so these replacements must be completed.
+    Once a replacement is approved, the old partition can never return to service. These replacements must
+    therefore be completed.
 
     Args:
         pool: The pool record, which lists the approved partition replacements.
@@ -124,7 +128,7 @@ def apply(command: MembershipCommand, view: View) -> Changes:
         PartitionServes: The partition to replace is still serving.
         LimitExceeded: The partition has reached its total or hourly replacement limit.
         PartitionReplaced: The partition to resume has been replaced.
-        FirmwareRefused: The firmware is below the pool's security version.
+        FirmwareRefused: The firmware's security version is lower than the pool's minimum.
     """
     pool = pool_record(view)
     match command:
@@ -167,10 +171,12 @@ def _admit(command: AdmitPartition, pool: PoolRecord) -> Changes:
 
     Repeating the command changes nothing until the new partition has been seen running.
 
-    The approval marks the index as drained, and only the new partition can resume it. Without this, an old
-    partition that is still alive would count as serving until its node agent stopped it. Because the index is
-    drained, no other partition can be drained or replaced, and no other etcd member removed, until the new
-    partition is running.
+    The approval marks the index as drained (out of service), and only the new partition can return it to
+    service. Otherwise an old partition that is still alive would count as serving until its node agent
+    stopped it.
+
+    The pool keeps at least two partitions serving. While this index is drained, no other partition can
+    therefore be drained or replaced, and no other etcd member can be removed.
 
     The new partition's boot count (incarnation) starts so high that restarts of the old partition never reach
     it.
@@ -187,7 +193,8 @@ def _admit(command: AdmitPartition, pool: PoolRecord) -> Changes:
     made_up_ms = max(last.made_up_ms if last else 0, command.time_ms) + ADMISSION_MS
     if made_up_ms > command.time_ms + ADMISSIONS_AT_ONCE * ADMISSION_MS:
         raise LimitExceeded(
-            f"a partition can be replaced {ADMISSIONS_AT_ONCE} times in a row, then only once an hour"
+            f"too many recent replacements: a partition can be replaced {ADMISSIONS_AT_ONCE} times in a row, "
+            "then only once an hour"
         )
     incarnation = max(command.incarnation, number * INCARNATIONS_PER_ADMISSION)
     admission = Admission(number, incarnation, command.member_id, made_up_ms=made_up_ms)
@@ -223,7 +230,9 @@ def _check_security_version(command: ActivateFirmware | ReportSecurityVersion, p
         FirmwareRefused: The firmware's security version is too low.
     """
     if command.security_version < pool.security_version_floor:
-        raise FirmwareRefused("the firmware is below the pool's security version")
+        raise FirmwareRefused(
+            "the firmware's security version is lower than the minimum that the pool allows"
+        )
 
 
 def _check_drained(command: RestartPartition | ActivateFirmware, pool: PoolRecord) -> None:

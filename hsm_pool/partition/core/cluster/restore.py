@@ -1,13 +1,17 @@
-"""Pure logic for restores. Staged records either replace all keys and roles or are all discarded.
+"""The rules for restoring a pool from a full backup, without I/O.
+
+The backup's records are first copied to a staging area. They then either replace all of the pool's keys and
+roles, or are all discarded. A restore goes through these phases.
 
 ::
 
     STAGING ──commit──► REMOVING ──► PLACING ──► DONE
        └─────cancel───► CANCELLING ──► CANCELLED
 
-An etcd transaction holds about a hundred records, and a pool has thousands. One transaction therefore records
-only the decision to commit or cancel. The records are then changed in batches, which any partition can
-continue. Keys cannot be used until the restore ends.
+An etcd transaction can hold about a hundred records, but a pool has thousands, so they cannot all be replaced
+at once. Instead, a single transaction stores the decision to commit or cancel. The records are then changed
+in batches. If a partition fails, any other partition can continue with the next batch. Keys cannot be used
+until the restore ends.
 
 A restore never locks out the caller who started it. That caller keeps their role assignments in addition to
 those in the backup, and the custom roles that the kept assignments refer to are not changed.
@@ -120,7 +124,10 @@ def _start(command: StartRestore, view: View) -> Changes:
 
 
 def _stage(command: StageRecords, view: View) -> Changes:
-    """Store records from the backup in the staging area. A retry overwrites them with the same values."""
+    """Copy records from the backup to the staging area, where they wait until the restore is committed.
+
+    Retrying the command is safe: it overwrites the staged records with the same values.
+    """
     restore = _in_phase(view, command.restore_id, RestorePhase.STAGING)
     changes: dict[RecordName, Record | None] = {}
     for record in command.records:
@@ -141,7 +148,10 @@ def _commit(command: CommitRestore, view: View) -> Changes:
     restore = _in_phase(view, command.restore_id, RestorePhase.STAGING)
     missing = restore.parts - len(restore.staged_parts)
     if missing:
-        raise RestoreState(f"{missing} of {restore.parts} parts are not staged yet", phase="STAGING")
+        raise RestoreState(
+            f"cannot commit the restore: {missing} of {restore.parts} parts of the backup are not staged yet",
+            phase="STAGING",
+        )
     staged = (staged.record for staged in view.staged(_ALL))
     own = sum(isinstance(record, ObjectRecord) and not record.object_id.vault for record in staged)
     pool_limits.check_restored(view, own)
@@ -159,7 +169,10 @@ def _cancel(command: CancelRestore, view: View) -> Changes:
 
 
 def _advance(command: AdvanceRestore, view: View) -> Changes:
-    """Return the next batch of changes for a committed or cancelled restore; empty if no work is left."""
+    """Return the next batch of record changes that finish a restore after it was committed or cancelled.
+
+    The result is empty if no work is left.
+    """
     restore = restore_of(view)
     if restore is None or restore.restore_id != command.restore_id:
         return {}
@@ -250,7 +263,10 @@ def removal(view: View, object_ids: Iterable[ObjectId]) -> dict[RecordName, Reco
 
 
 def _remove_roles(view: View, restore: RestoreRecord) -> dict[RecordName, Record | None]:
-    """Delete a batch of role assignments, custom roles and vaults, but keep the restoring caller's roles."""
+    """Return the changes that delete the next batch of role assignments, custom roles and vaults.
+
+    The roles of the caller who started the restore are kept, so that the caller is not locked out.
+    """
     retained = set(_retained_roles(view, restore))
     others = (name for record in view.access_records() if (name := name_of(record)) not in retained)
     return dict.fromkeys(itertools.islice(others, BATCH_RECORDS))

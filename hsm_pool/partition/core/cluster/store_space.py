@@ -2,7 +2,8 @@
 
 Once etcd reaches its quota, it rejects every write. That includes the lease renewals that partitions need in
 order to serve requests. To avoid such an outage, the pool rejects client writes before the quota is reached.
-If an etcd member fills up anyway, it can be recovered without writing to it.
+If an etcd member fills up anyway, compaction and defragmentation can free space, because etcd still allows
+them when it is full.
 """
 
 from __future__ import annotations
@@ -77,7 +78,7 @@ class StoreRoom:
 
     @property
     def file_full(self) -> bool:
-        """Whether etcd's database file is close to the quota, counting the free space inside the file."""
+        """Whether the total size of etcd's database file, including unused space, is close to the quota."""
         return self.size_bytes >= limits.STORE_FILE_SHARE * self.quota_bytes
 
     @property

@@ -1,8 +1,8 @@
 """Manages the private endpoints through which the pool can connect to an external key manager.
 
-Source: Azure Key Vault REST API, EkmPrivateEndpoint. In Azure, a private endpoint refers to a private link
-service. The simulator has no such services, so each endpoint refers directly to the host that the service
-would lead to.
+Source: Azure Key Vault REST API, EkmPrivateEndpoint. In Azure, a private endpoint points to a Private Link
+service, which forwards traffic to a host. The simulator has no Private Link services, so each endpoint points
+directly to the host.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def host_of(view: View, connection: ExternalKeyManagerRecord) -> str:
 
 
 def _endpoint_in_use(view: View) -> str:
-    """Return the name of the private endpoint that the connection uses, "" if it uses none."""
+    """Return the name of the private endpoint used to reach the external key manager, or "" if none."""
     record = view.get(EXTERNAL_KEY_MANAGER)
     return record.host if isinstance(record, ExternalKeyManagerRecord) and record.private_endpoint else ""
 

@@ -59,7 +59,9 @@ def replaced(version: ObjectVersion, policy: KeyReleasePolicy | None) -> KeyRele
 
 
 def check_exportable(version: ObjectVersion) -> KeyReleasePolicy:
-    """Return an exportable version's release policy. As in Azure, nbf and exp do not prevent release.
+    """Check that a key version can be released, and return its release policy.
+
+    As in Azure, a key can be released even before its ``nbf`` time or after its ``exp`` time.
 
     Raises:
         OperationNotPermitted: The version is not exportable.

@@ -1,4 +1,7 @@
-"""What a key version may be used for, and when (Azure Key Vault, key attributes)."""
+"""Checks that a key version is enabled, is within its validity period and permits an operation.
+
+Source: Azure Key Vault, key attributes.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ def _utc(time_ms: int) -> str:
 
 
 def check_enabled(version: ObjectVersion, operation: str = "release") -> None:
-    """Check that a version may be used at all.
+    """Check that a key version is enabled.
 
     Raises:
         KeyNotUsable: The version is disabled.
@@ -34,7 +37,7 @@ def check_enabled(version: ObjectVersion, operation: str = "release") -> None:
 
 
 def check_use(version: ObjectVersion, operation: KeyOperation, time_ms: int) -> None:
-    """Check that a version may be used for an operation at a time.
+    """Check that a key version may be used for ``operation`` at the time ``time_ms``.
 
     Raises:
         OperationNotPermitted: The operation is not one of the version's key operations.

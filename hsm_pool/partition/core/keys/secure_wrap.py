@@ -1,4 +1,7 @@
-"""Rules for secure wrap keys, which wrap new keys so that only an attested environment can obtain them.
+"""Rules for secure wrap keys.
+
+A secure wrap key encrypts newly generated keys. Those keys can be unwrapped only for an environment that
+passes attestation.
 
 Source: Azure Key Vault REST API (secure wrap, secure unwrap) and its clients' samples. A secure wrap key
 allows only secureWrapKey and secureUnwrapKey, is not exportable and has a release policy. If it also allowed
@@ -34,7 +37,10 @@ def check_new(operations: Collection[KeyOperation], *, exportable: bool) -> None
     if not wraps_securely(operations):
         return
     if not OPERATIONS.issuperset(operations):
-        raise InvalidField("a secure wrap key must have no other operations", field="key_operations")
+        raise InvalidField(
+            "a secure wrap key must have no operations other than secureWrapKey and secureUnwrapKey",
+            field="key_operations",
+        )
     if exportable:
         raise InvalidField("a secure wrap key cannot be exportable", field="attributes.exportable")
 
@@ -47,13 +53,14 @@ def check_changed(old: Collection[KeyOperation], new: Collection[KeyOperation]) 
     """
     if wraps_securely(old) != wraps_securely(new):
         raise InvalidField(
-            "a key cannot become or stop being a secure wrap key after it is created", field="key_operations"
+            "an existing key cannot be changed into a secure wrap key, or from one into an ordinary key",
+            field="key_operations",
         )
     check_new(new, exportable=False)
 
 
 def policy_of(version: ObjectVersion) -> KeyReleasePolicy:
-    """Return the release policy that controls who may receive the keys that a version wraps.
+    """Return a secure wrap key's release policy, which decides who may receive the keys that it wrapped.
 
     Raises:
         OperationNotPermitted: The version has no release policy, so it is not a secure wrap key.

@@ -34,9 +34,10 @@ class ObjectKind(StrEnum):
 
     @property
     def owner(self) -> ObjectKind | None:
-        """The kind of object that an object of this kind can belong to.
+        """The kind of object that can own an object of this kind.
 
-        A key or a secret can belong to a certificate. For a certificate, the result is None.
+        A certificate owns its key and its secret, so the result is CERTIFICATE for those two kinds. For a
+        certificate, the result is None.
         """
         return _KINDS.get(self._owner)
 
@@ -65,7 +66,7 @@ class ObjectId(NamedTuple):
 
     @staticmethod
     def parse(stored: str) -> ObjectId:
-        """Parse the stored form.
+        """Parse an object ID string: either ``vault/kind/name``, or just the name of a Managed HSM key.
 
         Raises:
             ValueError: The string is neither a name nor vault/kind/name.
@@ -74,7 +75,7 @@ class ObjectId(NamedTuple):
             return ObjectId("", ObjectKind.KEY, stored)
         parts = stored.split("/")
         if len(parts) != 3 or not parts[0] or parts[1] not in _KINDS:
-            raise ValueError("an object id must be a name or vault/kind/name")
+            raise ValueError("an object id must be a key name or have the form 'vault/kind/name'")
         return ObjectId(parts[0], _KINDS[parts[1]], parts[2])
 
     def __str__(self) -> str:

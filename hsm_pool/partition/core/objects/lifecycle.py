@@ -106,7 +106,10 @@ def apply(command: ObjectCommand, view: View) -> tuple[Reply, Changes]:
 
 
 def _reply(view: View, key: ObjectRecord, version: ObjectVersion) -> VersionReply | CertificateReply:
-    """Build the reply for an object version. For a certificate, it also contains the object's record."""
+    """Build the reply to a command that created or changed a version of a key, secret or certificate.
+
+    The reply for a certificate also includes ``key``, the record of the certificate as a whole.
+    """
     retention = vaults.retention_of(view, key.object_id.vault)
     if key.certificate:
         return CertificateReply(key, version, retention)
@@ -134,7 +137,9 @@ def refuse_managed(view: View, object_id: ObjectId) -> None:
         ManagedByCertificate: The object belongs to a certificate.
     """
     if managed(view, object_id):
-        raise ManagedByCertificate(f"{object_id.label} belongs to the certificate of that name")
+        raise ManagedByCertificate(
+            f"{object_id.label} belongs to the certificate of that name, so this operation is not allowed"
+        )
 
 
 def active_key(view: View, object_id: ObjectId) -> ObjectRecord:
@@ -166,7 +171,7 @@ def deleted_key(view: View, object_id: ObjectId) -> ObjectRecord:
     restore.refuse_while_restoring(view)
     record = key_names.find(view, object_id)
     if record is None or not record.deleted:
-        raise DeletedKeyNotFound(f"no soft-deleted {object_id.label}")
+        raise DeletedKeyNotFound(f"there is no soft-deleted {object_id.label}")
     return record
 
 
@@ -228,7 +233,10 @@ def _check_sealed_for(key: ObjectRecord, command: CreateKeyVersion | RotateKey) 
     name that differs in case.
     """
     if command.object_id != key.object_id:
-        raise KeyChanged(f"the stored name is {key.object_id.name}, not {command.object_id.name}: try again")
+        raise KeyChanged(
+            f"the object already exists as {key.object_id.name}, which differs from the requested name "
+            f"{command.object_id.name} in letter case: try again"
+        )
 
 
 def _add_version(view: View, key: ObjectRecord, version: ObjectVersion) -> tuple[Reply, Changes]:
@@ -291,7 +299,10 @@ def _updated_payload(command: UpdateKeyVersion, old: ObjectVersion) -> Payload:
 
 
 def _check_room(view: View, object_id: ObjectId, others: Sequence[str], changed: ObjectVersion) -> None:
-    """Check that a key with all its versions is small enough to be restored in a single transaction."""
+    """Check that an object, including all its versions, stays within the size limit.
+
+    The limit ensures that a backup of the object can be restored in a single transaction.
+    """
     versions = (view.get(version_name(object_id, version_id)) for version_id in others)
     used = stored_bytes(changed) + sum(map(stored_bytes, versions))
     if used > limits.KEY_STORED_BYTES_MAX:
@@ -354,7 +365,7 @@ def _purge(command: PurgeDeletedKey | PurgeDueKey, view: View) -> tuple[Reply, C
 
 
 def rotatable_version(view: View, object_id: ObjectId) -> ObjectVersion:
-    """Return the newest version of a key that may be rotated on demand.
+    """Check that a key can be rotated on demand, and return its newest version.
 
     Raises:
         KeyNotFound: No such key.

@@ -12,7 +12,9 @@ from hsm_pool.partition.core.state import Changes, View, pool_record
 
 
 def check_keys(view: View, added: int = 1, vault: str = "") -> None:
-    """Check that there is room for ``added`` more objects in a vault, or in the Managed HSM ("").
+    """Check that adding ``added`` objects would not exceed the limit on the number of objects.
+
+    ``vault`` is the name of the vault to check, or "" for the Managed HSM.
 
     Raises:
         LimitExceeded: The object limit would be exceeded.
@@ -20,13 +22,13 @@ def check_keys(view: View, added: int = 1, vault: str = "") -> None:
     if vault:
         if view.key_count(vault) + added > limits.VAULT_OBJECTS_MAX:
             raise LimitExceeded(
-                f"vault {vault} holds at most {limits.VAULT_OBJECTS_MAX} objects", limit="keys"
+                f"vault {vault} can hold at most {limits.VAULT_OBJECTS_MAX} objects", limit="keys"
             )
         return
     maximum = pool_record(view).keys_max or limits.KEYS_MAX
     if view.key_count("") + added > maximum:
         raise LimitExceeded(
-            f"the pool holds at most {maximum} keys, soft-deleted ones included", limit="keys"
+            f"the pool can hold at most {maximum} keys, soft-deleted ones included", limit="keys"
         )
 
 
@@ -66,7 +68,7 @@ def check_bytes(view: View, changes: Changes) -> None:
 
 
 def check_staged_bytes(view: View, changes: Changes) -> None:
-    """Check that the backup records that a full restore has staged stay within their total size limit.
+    """Check the total size of the backup records that a full restore has copied to its staging area.
 
     Raises:
         LimitExceeded: The staged records would exceed STAGED_BYTES_MAX.
@@ -76,7 +78,9 @@ def check_staged_bytes(view: View, changes: Changes) -> None:
 
 
 def check_restored(view: View, keys: int) -> None:
-    """Check the number of Managed HSM keys in a full restore, which replaces all existing keys.
+    """Check that the number of Managed HSM keys in a full backup is within this pool's key limit.
+
+    The pool's existing keys are not counted, because the restore replaces them.
 
     Raises:
         LimitExceeded: The backup has more keys than this pool allows.
@@ -97,7 +101,7 @@ def check_backup(object_id: ObjectId, records: Iterable[Record]) -> None:
 
 
 def _exceeds_limit(view: View, changes: Changes, bytes_max: int, *kinds: str) -> bool:
-    """Return whether the changes grow the records of these kinds to more than ``bytes_max``."""
+    """Return whether the changes increase the total size of these kinds of record beyond ``bytes_max``."""
     growth = 0
     for name, record in changes.items():
         before = view.get(name)

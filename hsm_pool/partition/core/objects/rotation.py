@@ -170,7 +170,10 @@ def purge_due(key: ObjectRecord, now_ms: int) -> bool:
 
 
 def _due_version(view: View, key: ObjectRecord, now_ms: int) -> ObjectVersion | None:
-    """Return the latest version if it is due for rotation or renewal. Nothing in a deleted vault is due."""
+    """Return an object's latest version if it is due for key rotation or certificate renewal, otherwise None.
+
+    Objects in a soft-deleted vault are never due.
+    """
     if key.rotation_policy is None and key.certificate is None:
         return None  # most objects; reading their version could mean decrypting it
     newest = view.get(version_name(key.object_id, key.version_ids[-1]))

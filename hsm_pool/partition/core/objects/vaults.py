@@ -1,7 +1,8 @@
 """Pure logic for the vault lifecycle: create, update, soft-delete, recover and purge.
 
 A vault can hold more records than one transaction can delete. A purge therefore starts with one transaction
-that makes the contents inaccessible, and deletes them in batches that any partition can continue.
+that makes the contents inaccessible. Later transactions delete the contents in batches, and any partition can
+run them.
 """
 
 from __future__ import annotations
@@ -156,9 +157,10 @@ def check_policies(policies: Sequence[AccessPolicy]) -> None:
 def with_policies(
     before: Sequence[AccessPolicy], new: Sequence[AccessPolicy], *, keep_empty: bool = False
 ) -> tuple[AccessPolicy, ...]:
-    """Merge the access policies ``new`` into ``before``, replacing the policies of the same principals.
+    """Merge the access policies in ``new`` into those in ``before``, and return the result.
 
-    The order is kept. A new policy without permissions removes the principal, unless ``keep_empty`` is set.
+    A new policy replaces the existing policies of the same principal, and takes their position in the list.
+    If a new policy has no permissions, the principal is removed from the list, unless ``keep_empty`` is true.
     """
     pending = {policy.principal_id: policy for policy in new if policy.permissions or keep_empty}
     named = {policy.principal_id for policy in new}

@@ -39,7 +39,7 @@ Grant = tuple[str, str]
 
 
 def object_part(object_id: ObjectId) -> RecordName:
-    """Return the name under which an object is saved in the baseline.
+    """Return the name under which an object is saved in the baseline (the state that a reset restores).
 
     A certificate is saved under one name together with its key and its secret.
     """
@@ -47,13 +47,19 @@ def object_part(object_id: ObjectId) -> RecordName:
 
 
 def saved(view: View, part: RecordName) -> tuple[Restorable, ...]:
-    """Return the records saved in the baseline for a vault, object or principal; empty if there are none."""
+    """Return the saved records of one vault, object or principal, or an empty tuple if it was not saved.
+
+    The records come from the baseline, the state that is restored when a testing pool is reset.
+    """
     record = view.get(baseline_name(part))
     return record.records if isinstance(record, BaselineRecord) else ()
 
 
 def all_records(state: State) -> list[BaselineRecord]:
-    """Return the saved record of every vault, object and principal in the baseline, sorted by name."""
+    """Return all records of the baseline (the saved state that a reset restores), sorted by name.
+
+    There is one record for each saved vault, object and principal.
+    """
     found = (state.get(name) for name in sorted(name for name in state.names() if name[0] == BASELINE))
     return [record for record in found if isinstance(record, BaselineRecord)]
 
@@ -66,7 +72,9 @@ def plan(
     *,
     replace_all: bool,
 ) -> Iterator[Seeded]:
-    """Yield the items to save in the baseline: first vaults, then objects, then role assignments.
+    """Yield the items to save in the baseline, the state that is restored when a testing pool is reset.
+
+    Vaults come first, then objects, then role assignments.
 
     If ``replace_all`` is true, also yield a removal for everything that is in the baseline but not in the
     arguments.
@@ -100,8 +108,8 @@ def check_restorable(state: State, items: Sequence[Seeded]) -> None:
             part = vault_name(vault)
             if not planned.get(part, bool(saved(state, part))):
                 raise InvalidField(
-                    f"the baseline's vaults must include {vault}: otherwise a reset would delete that vault "
-                    "and the objects saved from it",
+                    f"an object of vault {vault} can be saved in the baseline only if the vault is saved "
+                    "too: otherwise a reset would delete that vault and its objects",
                     field="vaults",
                 )
         if any(state.get(role_definition_name(role)) for role, _ in item.grants):
@@ -113,7 +121,7 @@ def check_restorable(state: State, items: Sequence[Seeded]) -> None:
 
 
 def apply(command: SaveBaseline, view: View) -> Changes:
-    """Copy the current records of the given vaults, objects and principals into the baseline.
+    """Save the current records of the given vaults, objects and principals, so that a reset restores them.
 
     Raises:
         MHSMError: One of the items does not exist, or the baseline would be too large.
@@ -122,12 +130,17 @@ def apply(command: SaveBaseline, view: View) -> Changes:
     for item in command.items:
         changed.put(changes_for(changed, item))
     if changed.bytes_held(BASELINE) > max(limits.BASELINE_BYTES_MAX, view.bytes_held(BASELINE)):
-        raise LimitExceeded(f"the seeded state must not exceed {limits.BASELINE_BYTES_MAX >> 20} MiB")
+        raise LimitExceeded(
+            f"the state saved for resets (the baseline) must not exceed {limits.BASELINE_BYTES_MAX >> 20} MiB"
+        )
     return changed.changes
 
 
 def changes_for(view: View, item: Seeded) -> Changes:
-    """Return the changes that save or drop one vault, object or principal; empty if nothing would change."""
+    """Return the changes that add one vault, object or principal to the baseline, or remove it from there.
+
+    The baseline is the saved state that a reset restores. The result is empty if nothing would change.
+    """
     before, name = saved(view, item.part), baseline_name(item.part)
     if item.drop:
         return {name: None} if before else {}
@@ -152,13 +165,16 @@ def changes_for(view: View, item: Seeded) -> Changes:
 
 
 def assignments_in(records: Iterable[Record | None]) -> tuple[RoleAssignment, ...]:
-    """Return the role assignments that some records contain."""
+    """Return all role assignments that are stored in the given records."""
     found = (record for record in records if isinstance(record, PrincipalRecord))
     return tuple(assignment for record in found for assignment in record.assignments)
 
 
 def _newest_version(view: View, object_id: ObjectId) -> tuple[Restorable, ...]:
-    """Return an object's records without its older versions, which are omitted to keep the baseline small."""
+    """Return an object's record and its newest version, to be saved so that a reset can restore them.
+
+    Older versions are omitted to keep the saved state small.
+    """
     vaults.retention_of(view, object_id.vault)  # raises an error if the vault is deleted
     key = lifecycle.active_key(view, object_id)
     lifecycle.refuse_managed(view, key.object_id)

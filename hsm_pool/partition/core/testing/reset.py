@@ -1,4 +1,6 @@
-"""Resets a testing pool to its baseline (its saved state) by committing the differences as ordinary changes.
+"""Resets a testing pool to its baseline, a state that was saved earlier.
+
+A reset compares the pool with the baseline, and undoes the differences with ordinary transactions.
 
 A pool has more records than one transaction can hold, so a reset is a series of commands. Each command resets
 some vaults, objects or principals (the *parts* of :mod:`baseline`), and compares them with the baseline again
@@ -50,17 +52,20 @@ _SCAN_OBJECTS: Final = 1_000
 def first_parts(seeded: Sequence[RecordName]) -> list[RecordName]:
     """Return the first steps of a reset, which must be committed before :func:`other_parts` is called.
 
-    The clock is reset first. If it were still advanced, the restored keys would be rotated again. The saved
-    vaults are restored next, because objects and role assignments can be restored only into a vault that
-    exists.
+    The first step resets the pool's clock, which a test may have advanced. If the clock stayed ahead,
+    restored keys could immediately become due for rotation. The next steps restore the saved vaults, because
+    objects and role assignments can be restored only into a vault that exists.
     """
     return [_CONTROLS, *(part for part in seeded if part[0] == "vault")]
 
 
 def other_parts(state: State, seeded: Sequence[RecordName], command: ResetParts) -> Iterator[RecordName]:
-    """Yield the remaining steps of a reset: objects, principals, custom roles, vaults and EKM settings.
+    """Yield the steps of a reset that follow those from :func:`first_parts`.
 
-    A vault that is not in the baseline is removed after its contents.
+    The steps reset objects, principals, custom roles, vaults and the external key manager settings, in that
+    order.
+
+    A vault that is not in the baseline (the saved state) is therefore removed only after its contents.
     """
     access = [name_of(record) for record in state.access_records()]
     names = dict.fromkeys(
@@ -133,9 +138,9 @@ def _controls(view: View, offset_ms: int) -> Changes:
 
 
 def _objects(view: View, vault: str, name: str) -> Changes:
-    """Return the changes that restore all objects with this name to the baseline.
+    """Return the changes that reset the key, secret and certificate named ``name`` to their saved state.
 
-    Records that are not in the baseline are deleted, even if they have purge protection.
+    Objects and versions that were not saved are deleted, even if they have purge protection.
     """
     object_ids = [ObjectId(vault, kind, name) for kind in (ObjectKind if vault else (ObjectKind.KEY,))]
     wanted: dict[RecordName, Record | None] = {}
@@ -151,7 +156,10 @@ def _objects(view: View, vault: str, name: str) -> Changes:
 
 
 def _is_seeded_vault(view: View, vault: str) -> bool:
-    """Return whether a vault exists and is saved in the baseline. Always true for the Managed HSM ("")."""
+    """Return whether a vault exists and is part of the saved state that a reset restores.
+
+    If ``vault`` is "", which stands for the Managed HSM, the result is always true.
+    """
     name = vault_name(vault)
     return not vault or bool(baseline.saved(view, name) and view.get(name))
 

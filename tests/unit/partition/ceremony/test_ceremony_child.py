@@ -70,10 +70,10 @@ def test_keys_not_sealed_by_a_partition_are_rejected(
     other = create_domain(other_officers)
     for backup_key in (os.urandom(32), other.backup_private_key.reveal()):
         forged = PoolKeys.generate(POOL, 1, SecretBytes(backup_key))
-        with pytest.raises(CeremonyState, match="not sealed by a partition"):
+        with pytest.raises(CeremonyState, match="not encrypted by a partition"):
             opened(officers, new, forged, give_keys=give_keys)
     without = PoolKeys.generate(POOL, 2, SecretBytes(new.backup_private_key.reveal()))
-    with pytest.raises(CeremonyState, match="not sealed by a partition"):
+    with pytest.raises(CeremonyState, match="not encrypted by a partition"):
         opened(officers, new, without, give_keys=give_keys)
 
 

@@ -113,7 +113,7 @@ def test_material_that_is_sealed_for_another_spelling_changes_nothing(
     state = MutableState()
     do(state, create("a"))
     do(state, UpdateRotationPolicy(1, oid("A"), RotationPolicy(expiry_time="P90D")))
-    with pytest.raises(errors.KeyChanged, match="stored name is a, not A"):
+    with pytest.raises(errors.KeyChanged, match=r"exists as a, .* requested name A"):
         do(state, make("A"))
     do(state, make("a"))
     assert state.object_ids(9) == [oid("a")]
