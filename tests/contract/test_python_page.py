@@ -87,7 +87,7 @@ def test_documented_timeouts_match_the_code() -> None:
 
 
 def test_documented_batch_limits_match_the_code() -> None:
-    bounds = f"at most {limits.BATCH_ITEMS_MAX} items ({limits.BATCH_ITEMS_RSA_MAX} with an RSA key) and "
-    bounds += f"{limits.REQUEST_BYTES_MAX >> 20} MiB, and one plaintext "
-    bounds += f"at most {limits.PAYLOAD_BYTES_MAX >> 10} KiB"
+    bounds = f"at most {limits.BATCH_ITEMS_MAX} items, or {limits.BATCH_ITEMS_RSA_MAX} if it uses an RSA key."
+    bounds += f" Its total size can be at most {limits.REQUEST_BYTES_MAX >> 20} MiB, and each plaintext "
+    bounds += f"in it at most {limits.PAYLOAD_BYTES_MAX >> 10} KiB"
     assert bounds in TEXT
