@@ -94,9 +94,11 @@ class BackupJobs:
                     "no such job: the backup or restore job may have been lost in a pool restart"
                 ) from None
             if error.code == 429:
-                raise Overloaded("the backup transfer service has reached its job limit") from None
+                raise Overloaded(
+                    "the token issuer, which transfers backups, has reached its job limit"
+                ) from None
             raise CourierUnavailable(
-                f"the backup transfer service rejected the request (HTTP {error.code})"
+                f"the token issuer, which transfers backups, rejected the request (HTTP {error.code})"
             ) from None
         except (OSError, ValueError, TypeError):
-            raise CourierUnavailable("the backup transfer service is not responding") from None
+            raise CourierUnavailable("the token issuer, which transfers backups, is not responding") from None
