@@ -67,7 +67,8 @@ class IdlePool(Pool):
         super()._heal()
         scheduler, draw = self.scheduler, self.scheduler.draw
         scheduler.until_pause = 1 << 60  # a stalled thread could exceed the client's timeout
-        scheduler.sleep(4.0)
+        # A request that is still stalled would wake the pool later.
+        scheduler.sleep(max(0.0, scheduler.preempted_until - scheduler.now) + 4.0)
         self._call(CHECKER, "cached", ("create", False), 0)
         for partition in self.partitions:  # a cached decision must not outlive the lease
             self._call(CHECKER, "cached", ("sign",), partition.index)

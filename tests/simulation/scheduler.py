@@ -69,6 +69,8 @@ class Scheduler:
         self._pause_every = self.draw.choice([50, 300, 3000])
         self.until_pause = 1
         """How many statements still run before the next preemption."""
+        self.preempted_until = 0.0
+        """When the last of the preempted tasks runs again."""
         self.slow_module = ""
         """A module in which threads often stall for long, which widens every race window in it."""
         self.stall_probability = 0.0
@@ -88,7 +90,9 @@ class Scheduler:
             self._ready.append(task)
             self._leave(task)
         else:
-            self.sleep(draw.expovariate(1000 if luck < 0.95 else 10 if luck < 0.995 else 0.7))
+            seconds = draw.expovariate(1000 if luck < 0.95 else 10 if luck < 0.995 else 0.7)
+            self.preempted_until = max(self.preempted_until, self.now + seconds)
+            self.sleep(seconds)
 
     def stall(self) -> None:
         """Sometimes suspend the running task, which is between two statements of the slow module."""
