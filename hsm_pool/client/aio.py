@@ -207,7 +207,7 @@ class AsyncPool(AsyncMethods):
 
 
 async def _wait_for_first(pending: Collection[asyncio.Future[T]], seconds: float) -> asyncio.Future[T] | None:
-    """Return the first future to complete, or None after the timeout."""
+    """Return the first future in ``pending`` to complete, or None if none completes within ``seconds``."""
     if not pending:
         await asyncio.sleep(seconds)
         return None

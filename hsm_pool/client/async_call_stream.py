@@ -40,7 +40,9 @@ class AsyncCallStream:
             await asyncio.wait([self._task])
 
     async def send(self, call: Call[Any], deadline: float) -> Any:
-        """Send a call over the stream and return its response, or None if the caller must use a unary RPC.
+        """Send a call over the stream and return its response.
+
+        Return None if the stream cannot take the call. The caller must then send it as a unary RPC.
 
         Raises:
             MHSMError: The call failed or timed out.
@@ -70,7 +72,10 @@ class AsyncCallStream:
             self._state, self._task = state, asyncio.create_task(self._exchange(state, start))
 
     async def _exchange(self, state: StreamState, start: Callable[[], Any]) -> None:
-        """Send the stream's requests and read the response to each, until the stream ends or is idle."""
+        """Send queued calls over the stream, one message at a time, and deliver the responses to the callers.
+
+        Return when the stream ends, or when no call is queued within the idle timeout.
+        """
         rpc, message = start(), crypto_pb2.StreamCallsRequest()
         try:
             while True:
@@ -92,8 +97,9 @@ class AsyncCallStream:
     async def _wait_for_calls(self, state: StreamState) -> bool:
         """Wait for a call to be queued. Return False if none arrives within the idle timeout.
 
-        A busy event loop may handle the timeout only after a call has been queued. The result is still False
-        in that case, because the partition may already have closed the idle stream.
+        If the event loop is busy, a call may be queued after the timeout has passed but before this method
+        resumes. The result is False in that case too, because the partition may already have closed the idle
+        stream.
         """
         try:
             async with asyncio.timeout(streamed_calls.IDLE_SECONDS):

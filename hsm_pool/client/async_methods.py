@@ -131,7 +131,10 @@ class AsyncMethods:
     async def release_key(
         self, name: str, target_attestation_token: str, encryption_algorithm: str = "", nonce: str = ""
     ) -> str:
-        """Release an exportable key version to an attested environment; returns a JWS."""
+        """Release an exportable key version to an attested environment.
+
+        Return a signed token (JWS) that contains the encrypted key.
+        """
         return await self._run(calls.release_key(name, target_attestation_token, encryption_algorithm, nonce))
 
     async def get_key_attestation(self, name: str) -> keys_pb2.GetKeyAttestationResponse:
@@ -233,7 +236,10 @@ class AsyncMethods:
     async def secure_unwrap_key(
         self, name: str, algorithm: str, wrapped_key: bytes, target_attestation_token: str
     ) -> str:
-        """Release a key wrapped by :meth:`secure_wrap_key` to an attested environment; returns a JWS."""
+        """Release a key that :meth:`secure_wrap_key` generated to an attested environment.
+
+        Return a signed token (JWS) that contains the key, encrypted for that environment.
+        """
         return await self._run(
             calls.secure_unwrap_key(name, algorithm, wrapped_key, target_attestation_token)
         )
@@ -286,7 +292,10 @@ class AsyncMethods:
     def list_role_assignments(
         self, scope: str = "/", principal_id: str = "", page_size: int = 0
     ) -> AsyncIterator[roles_pb2.RoleAssignment]:
-        """Yield the role assignments at a scope ("" for all scopes), optionally filtered by principal."""
+        """Yield the role assignments at ``scope``, or at all scopes if ``scope`` is "".
+
+        If ``principal_id`` is given, only that principal's assignments are included.
+        """
         return self._pages(
             lambda token: role_calls.list_role_assignments(scope, principal_id, page_size, token),
             "role_assignments",
@@ -400,7 +409,9 @@ class AsyncMethods:
     async def create_certificate(
         self, name: str, policy: Mapping[str, Any] | None = None, **fields: Unpack[CreateCertificateFields]
     ) -> certificates_pb2.CreateCertificateResponse:
-        """Create vaults/VAULT/certificates/NAME, or a new version, from a policy in Azure's JSON format.
+        """Create a certificate, or a new version of it, from a policy in Azure's JSON format.
+
+        ``name`` has the form vaults/VAULT/certificates/NAME.
 
         For the keyword arguments, see :func:`hsm_pool.client.certificate_calls.create_certificate`.
         """
@@ -578,17 +589,17 @@ class AsyncMethods:
         return list((await self.compat_report(since)).findings)
 
     async def compat_report(self, since: datetime | None = None) -> compat_pb2.ListFindingsResponse:
-        """Return the REST requests that Azure would have rejected, with more context.
+        """Return a report on the REST requests that this pool received and that Azure would have rejected.
 
-        Unlike :meth:`compat_findings`, the result also lists the compatibility rules that the pool enforces
-        and the partitions that did not respond.
+        The report has the same findings as :meth:`compat_findings`. It also lists the Azure restrictions that
+        the pool enforces, and the partitions that did not respond.
         """
         return await self._run(compat_calls.list_findings(since))
 
     async def clear_compat_findings(self) -> list[int]:
-        """Clear the record of requests that Azure would have rejected.
+        """Clear each partition's record of the requests that Azure would have rejected.
 
-        Return the partitions that did not respond.
+        Return the indexes of the partitions that did not respond.
         """
         return await self._run(compat_calls.clear_findings())
 
@@ -607,14 +618,21 @@ class AsyncMethods:
         request_id: str | None = None,
         partition: int | None = None,
     ) -> security_domain_pb2.Ceremony:
-        """Create the security domain. The pool is activated once every officer has submitted a share."""
+        """Start the ceremony that creates the security domain and activates the pool.
+
+        ``certificates_der`` holds the officers' certificates, and ``required`` is the quorum. The pool
+        becomes active once every officer has submitted a share.
+        """
         call = calls.download_security_domain(certificates_der, required, request_id)
         return await self._at(call, partition)
 
     async def init_recovery(
         self, partition: int | None = None, file: bytes = b""
     ) -> security_domain_pb2.Ceremony:
-        """Start a ceremony that unlocks the pool, or recovers a lost pool's security domain from ``file``."""
+        """Start a ceremony that unlocks this pool, or that recovers a lost pool's security domain into it.
+
+        For a recovery, pass the contents of the lost pool's security-domain file as ``file``.
+        """
         return await self._at(calls.init_recovery(file), partition)
 
     async def verify_security_domain(self, partition: int | None = None) -> security_domain_pb2.Ceremony:
@@ -630,9 +648,9 @@ class AsyncMethods:
     async def new_generation(
         self, certificates_der: Sequence[bytes], required: int, partition: int | None = None
     ) -> security_domain_pb2.Ceremony:
-        """Start a ceremony that replaces the security domain.
+        """Start a ceremony that replaces the security domain with a newly generated one.
 
-        The old security domain cannot decrypt data that is written afterwards.
+        Once the ceremony completes, the old security domain cannot decrypt newly written data.
         """
         return await self._at(calls.new_generation(certificates_der, required), partition)
 
@@ -652,7 +670,10 @@ class AsyncMethods:
     async def upload_restore_blob(
         self, partition: int, attempt_id: bytes, restore_blob: bytes
     ) -> security_domain_pb2.Ceremony:
-        """Complete a recovery with a restore blob in Azure's format."""
+        """Complete a security domain recovery by uploading a restore blob in Azure's format.
+
+        A restore blob is the security domain, encrypted to the partition's exchange certificate.
+        """
         return await self._at(calls.upload_restore_blob(attempt_id, restore_blob), partition)
 
     async def get_ceremony(self, partition: int | None = None) -> security_domain_pb2.Ceremony | None:
@@ -681,7 +702,8 @@ class AsyncMethods:
         Args:
             duration: A timedelta, or a string such as "31d".
             request_id: The idempotency key.
-            on_progress: Receives the number of remaining actions, if they take more than a few seconds.
+            on_progress: If the wait takes more than a few seconds, this function is called with the number of
+                rotations, renewals and purges that remain.
         """
         response = await self._run(testing_calls.advance_clock(duration, request_id))
         pending: list[int] = []
@@ -716,11 +738,12 @@ class AsyncMethods:
     async def reset(
         self, request_id: str | None = None, on_progress: Callable[[int], None] | None = None
     ) -> None:
-        """Return a testing pool to the state that its seed files declare, or empty it if it has none.
+        """Return a testing pool to the state that its seed files declare. If it has no seed files, empty it.
 
         Args:
             request_id: The idempotency key.
-            on_progress: Receives the number of remaining objects, if the reset takes more than a few seconds.
+            on_progress: If the reset takes more than a few seconds, this function is called with the number
+                of objects that remain to be reset.
         """
         call, sent = testing_calls.reset(request_id), 0
         while remaining := await self._run(call):

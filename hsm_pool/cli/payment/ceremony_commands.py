@@ -42,8 +42,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 def connect_admin(common: dict[str, Any]) -> Iterator[PaymentAdmin]:
     """Yield an administration client for the Payment HSM.
 
-    If the ``with`` block fails, the error suggests ``mhsm payment`` commands as next steps. The default
-    suggestions are key and security-domain commands, which do not apply to the Payment HSM.
+    If the ``with`` block raises a key or ceremony error, exit and suggest a Payment HSM command as the next
+    step. This replaces the usual suggestions for those errors, which apply only to the Managed HSM.
     """
     with connect(common) as pool:
         try:
@@ -54,7 +54,7 @@ def connect_admin(common: dict[str, Any]) -> Iterator[PaymentAdmin]:
 
 
 def proposal_options(function: F) -> F:
-    """Add the options that are shared by the commands that propose a Payment HSM change for approval."""
+    """Add the options that every command for proposing a Payment HSM change accepts."""
     own_officers = click.option(
         "--own-officers",
         is_flag=True,
@@ -65,10 +65,10 @@ def proposal_options(function: F) -> F:
 
 
 def propose(proposal: Proposal, common: dict[str, Any], next_steps: str = "mhsm payment status") -> None:
-    """Propose a change to the Payment HSM, and print the state of its approval by the officers.
+    """Propose a change to the Payment HSM, and print how many officers have approved it.
 
-    The proposal begins a ceremony, in which the officers approve the change. ``next_steps`` is shown if the
-    ceremony needs no further approvals.
+    The proposal starts a ceremony, in which the officers approve the change. If the ceremony needs no further
+    approvals, ``next_steps`` is printed as the suggested next command.
     """
     keys = []
     if common.get("own_officers"):

@@ -37,7 +37,7 @@ def _is_clock_ahead(connection: Connection) -> bool:
 
 
 def _load(file: Path) -> Seed:
-    """Read and validate a seed file, or exit."""
+    """Read and validate a seed file, which declares the objects to create. Exit if it is invalid."""
     from hsm_pool import seed
 
     try:
@@ -87,11 +87,11 @@ def seed_for_start(file: Path | None, directory: Path, *, activate: bool) -> See
 
 
 def apply_at_start(connection: Connection, loaded: Seed, *, as_json: bool) -> None:
-    """Create or update the objects that the --seed-file of ``mhsm up`` declares.
+    """Create or update the objects that are declared in the file given to ``mhsm up --seed-file``.
 
     A pool that was created with --testing also saves the result as its baseline, which is the state that
-    ``mhsm reset`` restores. The old baseline is kept if the pool's clock was advanced and the seed file
-    changes nothing.
+    ``mhsm reset`` restores. There is one exception: if a test has advanced the pool's clock and the seed file
+    changes nothing, the old baseline is kept, so that a reset still undoes the clock change.
     """
     from hsm_pool.client import calls
     from hsm_pool.client.pool import Pool

@@ -27,7 +27,7 @@ _RETRY_SECONDS = 0.2
 
 
 def identity_options(function: F) -> F:
-    """Add --as and --credential."""
+    """Add the --as and --credential options, which choose a program's principal and sign-in method."""
     from hsm_pool.cloud import environment  # slow, and mhsm up does not need it
 
     credential = click.option(
@@ -63,7 +63,7 @@ def allow_host_option(scope: str) -> Callable[[F], F]:
 
 
 def checked_hsm_name(_context: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
-    """Validate the value of --name."""
+    """Return the value of the --name option, or raise a usage error if it is not a valid HSM name."""
     if name is not None and not cloud_settings.is_hsm_name(name):
         raise click.BadParameter(f"must have {cloud_settings.HSM_NAME_RULE}")
     return name
@@ -88,7 +88,8 @@ def _checked_patterns(_context: click.Context, _: click.Parameter, given: tuple[
 def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
     """Return the connection settings of a running pool and of its gateway.
 
-    The gateway is the proxy that routes Azure's host names to the pool. Exit with an error if there is none.
+    The gateway is the proxy that routes Azure's host names to the pool. Exit with an error if the pool has no
+    gateway.
     """
     connection = load_running(data_dir)
     if connection.is_machine_directory:
@@ -111,7 +112,8 @@ def prepared_environment(
 ) -> Environment:
     """Return the environment variables that route a program through the gateway proxy, or exit on error.
 
-    Retries while the token issuer is still starting, because ``mhsm up`` waits only for the partitions.
+    The pool's token issuer may still be starting, because ``mhsm up`` waits only for the partitions. In that
+    case, this function retries.
     """
     from hsm_pool.client.tokens import NoIssuer
     from hsm_pool.cloud import environment

@@ -77,7 +77,7 @@ def env(
     The output includes the secret of a client that has full access to this pool.
     """
     if not proxy and (principal, credential) != (development_client.NAME, "all"):
-        raise click.UsageError("--as and --credential need --proxy")
+        raise click.UsageError("--as and --credential can be used only with --proxy")
     connection, rest = _load_rest_connection(data_dir)
     if vault and not allow_missing:
         _require_vault(connection, vault)

@@ -1,4 +1,4 @@
-"""Converts the options of ``mhsm up``, and the files that they name, to the settings of a pool."""
+"""Builds a pool's settings from the options of ``mhsm up`` and from the files that those options name."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def require_stopped(directory: Path, changed: str = "settings") -> None:
     """Exit with an error if the pool is running.
 
     Call this before changing settings or credentials, because the pool reads them only when it starts.
-    ``changed`` names the kind of change in the error message.
+    ``changed`` is the word that the error message uses for the things being changed, such as "settings".
     """
     if supervisor_process_id(directory) is not None:
         fail(
@@ -113,8 +113,8 @@ def _json(path: Path) -> Any:
 def _with_key_files(path: Path) -> dict[str, Any]:
     """Read the JSON file that describes a token issuer or an attestation authority.
 
-    Paths of key files in it are resolved relative to the JSON file. Exit if such a file is missing, because
-    no partition could start without it.
+    The JSON file may refer to key files. In the result, their paths are made absolute, starting from the JSON
+    file's directory. Exit if a key file is missing, because no partition could start without it.
     """
     described = dict(_json(path))
     for name in ("keys", "keys_ca_file"):

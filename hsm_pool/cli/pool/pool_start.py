@@ -65,12 +65,12 @@ class NotStarted(Exception):
 
 
 class PoolStart:
-    """Starts a pool and waits for it, or only waits if it is already running.
+    """Starts a pool and waits until it is ready. If the pool is already running, it only waits.
 
     Args:
         directory: The pool's data directory.
-        on_progress: Called repeatedly with a description of the current wait.
-        attached: If true, the pool must not be running yet, and it stops when this process exits.
+        on_progress: Called repeatedly with a description of what the pool is still waiting for.
+        attached: If true, the pool stops when this process exits. The pool must not be running yet.
         delay_controller: If true, the fabric controller does not start until :meth:`starting_controller` is
             called.
     """
@@ -94,7 +94,7 @@ class PoolStart:
         """The hosts of a three-machine pool's other machines, if the start waits for one of them."""
 
     def begin(self) -> None:
-        """Start the supervisor, unless it is already running.
+        """Start the supervisor, which launches the pool's other processes, unless it is already running.
 
         Raises:
             NotStarted: The disk is full, or a port is taken.
@@ -154,9 +154,12 @@ class PoolStart:
         return True
 
     def await_ready(self, *, first_only: bool = False) -> list[PartitionState.ValueType]:
-        """Wait, with a timeout, until every partition on this machine has reached a stable state.
+        """Wait, with a timeout, until every partition on this machine has finished starting.
 
-        In a three-machine pool, a partition cannot become ready until a second machine is running. If no
+        A partition has finished starting when it is serving, awaiting activation, locked, drained or
+        quarantined.
+
+        In a three-machine pool, a partition cannot finish starting until a second machine is running. If no
         other machine responds, the method returns without waiting and lists the other machines in
         :attr:`awaited`.
 
@@ -275,16 +278,18 @@ class PoolStart:
 
 
 def check_disk_space(directory: Path, needed_bytes: int) -> None:
-    """Check free disk space for a directory, or for its nearest existing parent.
+    """Check that the file system that holds ``directory`` has enough free space.
+
+    If ``directory`` does not exist yet, its nearest existing parent is checked.
 
     Raises:
-        NotStarted: Less than needed_bytes is free.
+        NotStarted: Fewer than ``needed_bytes`` bytes are free.
     """
     existing = next(path for path in (directory, *directory.parents) if path.exists())
     usage = shutil.disk_usage(existing)
     if usage.total and usage.free < needed_bytes:
         raise NotStarted(
-            f"the disk of {existing} is full: {usage.free // _MEBIBYTE} MiB are left, "
-            f"at least {needed_bytes // _MEBIBYTE} are needed",
+            f"the disk of {existing} is full: {usage.free // _MEBIBYTE} MiB are left, but "
+            f"at least {needed_bytes // _MEBIBYTE} MiB are needed",
             "free some space, or move the data directory while the pool is stopped",
         )

@@ -127,9 +127,10 @@ def _run(command: Sequence[str], variables: Mapping[str, str], mask: set[signal.
 
 
 def _reached_the_child(received: signal.struct_siginfo) -> bool:
-    """Return whether the child got this signal too, because a terminal sent it to the process group.
+    """Return whether a signal came from the terminal, and so was also delivered to the child process.
 
-    Such a signal must not be forwarded: many programs treat a second Ctrl-C as a request to abort at once.
+    A terminal sends its signals to the whole process group. Forwarding such a signal would deliver it twice,
+    and many programs treat a second Ctrl-C as a request to abort at once.
     """
     from_kernel = received.si_code > 0
     return from_kernel and received.si_signo in {signal.SIGINT, signal.SIGQUIT}
@@ -137,9 +138,10 @@ def _reached_the_child(received: signal.struct_siginfo) -> bool:
 
 @contextmanager
 def _own_gateway(directory: Path, allowed_hosts: tuple[str, ...]) -> Iterator[str]:
-    """Run a private gateway proxy that also allows ``allowed_hosts``, and yield its URL.
+    """Start a separate gateway proxy for this one command, and yield its URL.
 
-    The pool's shared gateway is not changed, so other programs still cannot reach those hosts.
+    This proxy lets the program connect to ``allowed_hosts`` as well as to the pool. The pool's shared proxy
+    is not changed, so programs that use the shared proxy still cannot reach those hosts.
     """
     with socket.create_server(("127.0.0.1", 0), backlog=limits.GATEWAY_TUNNELS_MAX) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"

@@ -36,7 +36,7 @@ def setup(package: Path | None, sha256: str | None, as_json: bool) -> None:
     service starts.
     """
     if sha256 is not None and package is None:
-        raise click.UsageError("--sha256 needs --package")
+        raise click.UsageError("--sha256 can be used only with --package")
     if package:
         binary, fetched = str(etcd_binary.user_binary()), _unpack(package, sha256)
     else:

@@ -28,7 +28,7 @@ _SILENT = "it does not respond yet"
 
 
 class Progress(NamedTuple):
-    """The result of one readiness check."""
+    """The result of checking once whether the partitions of a starting pool are ready."""
 
     states: list[PartitionState.ValueType] | None
     """The states of this machine's partitions, or None if they are not all ready."""
@@ -40,8 +40,8 @@ class Progress(NamedTuple):
 class Readiness:
     """Polls the states of a starting pool's partitions. Not thread-safe; close it after use.
 
-    To keep polling cheap, it connects to a partition only once its port is open, and reuses the connection
-    until a request fails.
+    To keep polling cheap, it does not connect to a partition until that partition's port is open. It then
+    reuses the connection until a request fails.
     """
 
     def __init__(self) -> None:
@@ -87,8 +87,8 @@ class Readiness:
     def _unreachable_machines(self, connection: Connection) -> tuple[str, ...]:
         """Return the host addresses of the pool's other machines if all of them are unreachable.
 
-        Return an empty tuple if at least one responds. This machine's etcd member needs one other machine to
-        form a quorum.
+        Return an empty tuple if at least one responds, because one other machine is enough for this machine's
+        etcd member to form a quorum.
         """
         if any(self._states_elsewhere(connection)):
             return ()

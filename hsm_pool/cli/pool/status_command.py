@@ -164,9 +164,9 @@ def status(context: click.Context, watch: bool, data_dir: Path, as_json: bool) -
 
 
 def _reload(connection: Connection, data_dir: Path) -> Connection:
-    """Reload the connection file, because it lists process ids, which change when a process restarts.
+    """Read the pool's connection file again, to get the current IDs of processes that have restarted.
 
-    If the file is missing because the pool is stopped or starting, the old connection is returned.
+    If the file is missing because the pool is stopped or starting, return ``connection`` unchanged.
     """
     with suppress(NoConnection):
         return load_connection(data_dir)
@@ -174,7 +174,10 @@ def _reload(connection: Connection, data_dir: Path) -> Connection:
 
 
 def _watch(pool: Pool, connection: Connection, data_dir: Path) -> NoReturn:
-    """Show the status until interrupted, redrawing on a terminal and appending tables otherwise."""
+    """Show the status table repeatedly until the user interrupts the command.
+
+    On a terminal, the table is redrawn in place. Otherwise, each update is printed as a new table.
+    """
     console = _console()
     if not sys.stdout.isatty():
         while True:
@@ -246,7 +249,7 @@ def _show(
 
 
 def _strict_rules(rows: list[dict[str, Any]]) -> list[str]:
-    """Return the compatibility rules that any partition enforces."""
+    """Return the names of the Azure restrictions that at least one partition enforces in strict mode."""
     return list(dict.fromkeys(name for row in rows for name in row["strict_rules"] or ()))
 
 
@@ -294,7 +297,7 @@ def _print_next_steps(
 def _init_recovery(rows: list[dict[str, Any]]) -> str:
     """Return the ``init-recovery`` command to suggest for unlocking the pool.
 
-    The command selects a locked partition that has not lost its data, if there is one.
+    If possible, the suggested command targets a locked partition whose etcd member still has its data.
     """
     intact = [row["index"] for row in rows if row["state"] == "LOCKED" and not row["store_disk_lost"]]
     at = f" --partition {intact[0]}" if intact and intact[0] else ""
@@ -436,10 +439,10 @@ def annotate_activation(
 
 
 def _hardening_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
-    """Yield the active hardening measures of the nodes' processes.
+    """Yield status lines that list the security hardening measures in effect for the nodes' processes.
 
-    Partitions that have the same measures are listed on one line. Node agents are grouped in the same way.
-    The last lines describe the short-lived processes that combine officers' shares during a ceremony.
+    Partitions that have the same measures share one line, and so do the node agents that start them. The
+    final lines describe the short-lived processes that combine officers' shares during a ceremony.
     """
     for who, field in (("partition", "hardening"), ("node agent", "node_agent_hardening")):
         alike: dict[str, list[str]] = {}
@@ -492,14 +495,14 @@ def _controller_lines(controller: dict[str, Any]) -> Iterator[str]:
 
 
 def _machines(connection: Connection) -> Iterator[str]:
-    """Yield the host of each partition that runs on another machine."""
+    """Yield a status line with the host address of each partition that runs on another machine."""
     for entry in connection.partitions:
         if not entry.is_here:
             yield f"partition {entry.index}: on {entry.endpoint.rpartition(':')[0]}"
 
 
 def _missing_files(connection: Connection) -> Iterator[str]:
-    """Yield one line per node that is missing files that cannot be recreated."""
+    """Yield a warning line for each node on this machine that has lost irreplaceable files."""
     for entry in filter(lambda entry: entry.is_here, connection.partitions):
         lost = data_directory.missing_files(Path(connection.data_directory), entry.index)
         if lost:
@@ -517,8 +520,8 @@ def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
 def expiry_warning(ca_file: Path) -> str:
     """Return a warning if the pool's certificates expire soon, and otherwise "".
 
-    The certificates cannot be renewed, because the private keys of most of the issuing CAs were deleted after
-    the pool was created. The warning matters mainly for pools created by older versions of mhsm, whose
+    The certificates cannot be renewed, because most of the issuing CAs' private keys are deleted once the
+    pool has been created. The warning matters mainly for pools created by older versions of mhsm, whose
     certificates last only 825 days.
     """
     from cryptography import x509
@@ -564,7 +567,7 @@ def _exit_code(rows: list[dict[str, Any]]) -> int:
 
 
 def table(rows: list[dict[str, Any]], console: Console) -> RenderableType:
-    """Return the status table, with as many of the leftmost COLUMNS as fit the terminal.
+    """Return the status table, dropping columns from the right until it fits the terminal.
 
     Cells are never wrapped. If columns are omitted, a line below the table says how many.
     """

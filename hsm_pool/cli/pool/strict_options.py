@@ -1,4 +1,7 @@
-"""The options of ``mhsm up`` and ``mhsm run`` that make a pool reject what Azure rejects (strict mode)."""
+"""The strict mode options of ``mhsm up`` and ``mhsm run``.
+
+In strict mode, a pool rejects the requests that Azure would reject, instead of only recording them.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def options(function: F) -> F:
-    """Add --strict and --strict-except."""
+    """Add the --strict and --strict-except options to a command."""
     strict = click.option(
         "--strict/--no-strict",
         default=None,
@@ -46,7 +49,7 @@ def arguments(strict: bool | None, exceptions: Sequence[str]) -> list[str]:
 
 
 def status_lines(strict_rules: Collection[str]) -> list[str]:
-    """Return the line that mhsm status shows for a pool in strict mode."""
+    """Return a list with the ``mhsm status`` line about strict mode, or an empty list if that mode is off."""
     if not strict_rules:
         return []
     exceptions = ", ".join(name for name in RULES if name not in strict_rules)

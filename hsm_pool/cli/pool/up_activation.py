@@ -32,10 +32,12 @@ def serve_with_own_officers(
 
     Args:
         directory: The pool's data directory.
-        states: The states of all partitions, or only that of partition 0 if the others may still be starting.
-        generated: Officer keys that are already being generated, or None.
-        await_all: Waits until all partitions have started, and returns their states.
-        as_json: Whether to omit progress messages.
+        states: The current state of each partition. It may hold only the state of partition 0 if the others
+            are still starting.
+        generated: The officer keys for a new pool, if the caller has already started generating them.
+            Otherwise None.
+        await_all: A function that waits until all partitions have started, and returns their states.
+        as_json: If true, progress messages are not printed.
     """
     if len(states) < PARTITIONS and states != [enclave_pb2.PARTITION_STATE_PROVISIONED]:
         states = await_all()

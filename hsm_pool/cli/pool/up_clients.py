@@ -1,7 +1,8 @@
-"""The options of ``mhsm up`` for programs that cannot read the data directory, such as other containers.
+"""The ``mhsm up`` options that help client programs that cannot read the pool's data directory.
 
-With these options, the user chooses the credentials of the development client in advance, and has the pool's
-CA certificates exported to a directory that the programs can read.
+An example is a program in another container. With these options, the user chooses the credentials of the
+pool's built-in OAuth client in advance, and exports the pool's CA certificates to a directory that the
+programs can read.
 """
 
 from __future__ import annotations
@@ -69,10 +70,10 @@ def options(function: F) -> F:
 def chosen_credentials(
     context: click.Context, client_id: uuid.UUID | None, secret_file: Path | None
 ) -> dict[str, str]:
-    """Return the OAuth client id and secret that the user chose for the pool's development client.
+    """Return the OAuth client ID and secret that the user chose for the pool's development client.
 
-    The result maps the name of each credential's file, in the token issuer's directory, to the content of
-    that file. Exit with an error if the secret is invalid.
+    The token issuer stores each of the two values in its own file, so the result maps file names to file
+    contents. Exit with an error if the secret is invalid.
     """
     source, secret = _SECRET_VARIABLE, up_variables.take_secret(context, _SECRET_VARIABLE)
     if secret_file:
@@ -80,7 +81,9 @@ def chosen_credentials(
             raise click.UsageError(f"--client-secret-file and {_SECRET_VARIABLE} cannot be combined")
         source, secret = str(secret_file), read_token(secret_file, _SECRET_FILE_BYTES_MAX)
     if (secret or secret_file) and not _SECRET.fullmatch(secret):
-        raise click.UsageError(f"{source}: the secret must have 16 to 256 ASCII characters, without spaces")
+        raise click.UsageError(
+            f"{source}: the client secret must have 16 to 256 ASCII characters, without spaces"
+        )
     files = {development_client.CLIENT_ID_FILE: str(client_id or ""), development_client.SECRET_FILE: secret}
     return {name: value for name, value in files.items() if value}
 

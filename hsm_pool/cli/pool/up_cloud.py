@@ -87,10 +87,10 @@ def _checked_address(_context: click.Context, _parameter: click.Parameter, given
 
 
 def refuse_hosted(directory: Path) -> None:
-    """Exit with an error if this pool cannot be started or stopped on its own.
+    """Exit with an error if the pool in ``directory`` is hosted by another pool.
 
-    A pool that was created through another pool's simulated Azure Resource Manager API starts and stops with
-    that pool.
+    A hosted pool is one that a program created through the other pool's simulated Azure Resource Manager API.
+    It starts and stops together with its host, and cannot be started or stopped separately.
     """
     if cloud_settings.load(directory).hosted:
         first = directory.absolute().parents[1]

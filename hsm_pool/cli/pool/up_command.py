@@ -144,7 +144,7 @@ def _is_one_machine_of_three(directory: Path) -> bool:
 
 
 def _store_options(directory: Path, options: dict[str, Any], explicit: set[str]) -> None:
-    """Store the options given for an existing pool, or exit if they cannot be changed."""
+    """Save the options that the user gave for an existing pool. Exit if an option cannot be changed."""
     try:
         pool = data_directory.pool_settings(directory)
     except (OSError, ValueError, data_directory.DirectoryRefused) as refused:
@@ -218,9 +218,9 @@ def _start_and_activate(
 ) -> list[PartitionState.ValueType]:
     """Start the pool, activate or unlock it, and return the partition states.
 
-    A new pool's activation begins as soon as its first partition is ready. The fabric controller is started
-    during the activation, which runs one step at a time and so leaves CPU time free. Starting the controller
-    earlier would slow down the start of the partitions.
+    A new pool's activation begins as soon as its first partition is ready. The fabric controller is not
+    started until then, because it would compete with the starting partitions for CPU time. Activation runs
+    one step at a time, so it leaves enough CPU time for the controller to start.
     """
     with _starting(start, as_json=as_json):
         start.begin()
@@ -289,7 +289,10 @@ def _generate_officers() -> NewOfficers:
 
 
 def _check_admission_policy(directory: Path) -> None:
-    """Exit if the admission policy file is invalid, because the partitions would not start."""
+    """Exit if the admission policy file, which says what code a partition may run, is invalid.
+
+    The partitions would fail to start with an invalid file.
+    """
     file = directory / data_directory.ADMISSION_POLICY
     if not file.exists():
         return

@@ -191,7 +191,7 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
 
 
 def options(function: F) -> F:
-    """Add the options, in the order in which --help lists them."""
+    """Add all options of ``mhsm up`` to a command, in the order in which --help lists them."""
     for option in reversed(_OPTIONS):
         function = option(function)
     return function

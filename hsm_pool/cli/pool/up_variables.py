@@ -53,7 +53,7 @@ def _read_variables(context: click.Context, _parameter: click.Parameter, ignore:
 
 
 def _checked(context: click.Context, parameter: click.Parameter, variable: str, text: str) -> Any:
-    """Validate an environment variable's value for an option, and return it as the option's default.
+    """Validate an environment variable that sets an option, and return the value to use for the option.
 
     For a repeatable option, the value is split at commas.
     """

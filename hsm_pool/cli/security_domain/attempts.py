@@ -77,7 +77,7 @@ class Attempt:
 
     @property
     def detail(self) -> bytes:
-        """A hash of the new officers (share holders) that the ceremony appoints, and of their quorum size.
+        """A hash of the ceremony's new officers (share holders) and of how many of them form a quorum.
 
         Each share submission is cryptographically bound to this hash, so that it cannot be reused in a
         ceremony that appoints different officers. The value is empty if the ceremony appoints no officers.
@@ -93,8 +93,8 @@ def write_attempt(path: Path, ceremony: security_domain_pb2.Ceremony, data_dir: 
     Args:
         path: The file to create.
         ceremony: The ceremony to describe.
-        data_dir: The pool's data directory. The fingerprints of its root certificates are included, spelled
-            as words, so that officers can compare them with their own.
+        data_dir: The pool's data directory, from which the root certificates are read. The file includes
+            their fingerprints as words, so that officers can check that they trust the same certificates.
     """
     content = {
         "purpose": purpose(ceremony),
@@ -120,7 +120,7 @@ def read_attempt(path: Path) -> Attempt:
         content = read_value(path, container.FILE_BYTES_MAX)
         partition = int(content["partition"])
         if not 0 <= partition < PARTITIONS:
-            raise ValueError("the partition index is out of range")
+            raise ValueError("the partition index in the attempt file is out of range")
         return Attempt(
             partition,
             str(content["pool_id"]),
@@ -136,15 +136,16 @@ def read_attempt(path: Path) -> Attempt:
 
 
 def require_evidence(source: Path, attempt: Attempt, anchors: Anchors, receiver: bytes) -> None:
-    """Verify the attestation of the exchange key, and print which partition holds that key.
+    """Verify the attestation of a ceremony's exchange key, and print which partition holds that key.
 
-    Officers encrypt their shares to the exchange key, so this check runs before any share is decrypted.
+    The exchange key is the public key to which officers encrypt their shares. This check proves that the key
+    belongs to a trusted partition, and must run before an officer decrypts a share.
 
     Args:
-        source: The attempt file.
+        source: The path of the attempt file, which describes this run of the ceremony.
         attempt: The contents of that file.
         anchors: The trusted root certificates, and the admission policy (the code that partitions may run).
-        receiver: The exchange public key or the exchange certificate of the attempt.
+        receiver: The exchange public key or the exchange certificate from that file.
 
     Raises:
         EvidenceRefused: The evidence is missing or expired, or is not for this key and this run of the

@@ -1,7 +1,7 @@
 """mhsm attest: verify the partitions' attestation evidence.
 
-The evidence is checked against the platform (hardware vendor) and pool owner root certificates, and against
-the admission policy, which says what code a partition may run.
+The evidence is checked against two root certificates, one for the platform (the hardware vendor) and one for
+the pool's owner. It is also checked against the admission policy, which says what code a partition may run.
 """
 
 from __future__ import annotations

@@ -315,10 +315,10 @@ def _awaited(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def require_no_ceremony(pool: Pool, partitions: Iterable[int]) -> None:
-    """Exit if one of ``partitions`` has a ceremony in progress.
+    """Exit with an error if one of ``partitions`` has a ceremony in progress.
 
-    Callers may omit the partition that will run the new ceremony, because a partition rejects a new ceremony
-    while it is running another.
+    ``partitions`` does not have to include the partition that will run the new ceremony. That partition makes
+    the same check itself when it is asked to start the ceremony.
     """
     for index in partitions:
         try:

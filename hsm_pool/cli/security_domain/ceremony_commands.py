@@ -146,7 +146,9 @@ def _run(
     connection = load_connection(data_dir)
     files = connection.clients.get("administrator")
     if files is None:
-        raise IdentityRefused("the connection file has no administrator certificate")
+        raise IdentityRefused(
+            "cannot sign the transcript: the pool's connection file lists no administrator certificate"
+        )
     identity = transcript.load_identity(
         read_bounded(Path(files.certificate_file), transcript.PEM_BYTES_MAX),
         read_bounded(Path(files.key_file), transcript.PEM_BYTES_MAX),
@@ -165,7 +167,7 @@ def _run(
     values[DATA_DIRECTORY] = _data_directory(data_dir)
     missing = [parameter.name for parameter in plan.parameters if parameter.name not in values]
     if missing:
-        raise PlanRefused(f"parameter {missing[0]} has no value")
+        raise PlanRefused(f"the ceremony plan's parameter {missing[0]} has no value")
     steps = plan.fill_steps(values)
     header = transcript.make_header(
         plan,
@@ -308,7 +310,7 @@ def _active_attempts(connection: Connection) -> dict[int, bytes]:
 
 
 def _match(path: Path, verified: verification.Verified) -> tuple[str, str]:
-    """Find a file's digest in a ceremony transcript, or exit if it is not there.
+    """Check that a ceremony transcript records the digest of the file at ``path``, and exit if it does not.
 
     Return the file's path and a description of where the transcript records the digest.
     """
@@ -362,7 +364,7 @@ def _data_directory(data_dir: Path) -> str:
 
 
 def _ask(terminal: TerminalInteraction, parameter: Parameter) -> str:
-    """Ask for a parameter until its value is acceptable."""
+    """Prompt the user for the value of a ceremony plan's parameter, repeating until the value is valid."""
     default = f" [{parameter.default}]" if parameter.default is not None else ""
     while True:
         answer = terminal.line(f"{parameter.prompt}{default}: ")

@@ -38,10 +38,10 @@ def purpose(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def stage(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return the current stage of a ceremony that gives new officers shares of the security domain.
+    """Return the current stage of a share rotation, which hands the security domain over to new officers.
 
     The stage is "old quorum" while the old officers submit their shares, and "new officers" while the new
-    ones do. Return "" for other kinds of ceremony, which have only one stage.
+    officers submit theirs. Return "" for other kinds of ceremony, which have only one stage.
     """
     if ceremony.purpose != security_domain_pb2.CEREMONY_PURPOSE_SHARE_ROTATION:
         return ""
@@ -68,7 +68,7 @@ def active_ceremonies(
 
 
 def progress(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return the purpose, stage and share count of a ceremony in progress."""
+    """Return a line of text with a ceremony's purpose, its stage and how many shares it has accepted."""
     parts = [purpose(ceremony).replace("_", " ")]
     if stage(ceremony):
         parts.append(f"stage: {stage(ceremony)}")
@@ -89,14 +89,17 @@ def next_command(ceremony: security_domain_pb2.Ceremony) -> str:
 
 
 def fetch_file(partition: int) -> str:
-    """Return the command that fetches the new security-domain file for its officers."""
+    """Return the command line with which newly appointed officers download the new security-domain file."""
     return f"mhsm security-domain fetch-file --partition {partition} --output FILE"
 
 
 def submit_share(
     attempt: Path | str = ATTEMPT_FILE, domain_file: Path | str = DOMAIN_FILE, key: Path | str = OFFICER_KEY
 ) -> str:
-    """Return an officer's submit-share command, with upper-case placeholders for unknown files."""
+    """Return the ``submit-share`` command line to suggest to an officer.
+
+    A file name that the caller does not supply is shown as an upper-case placeholder.
+    """
     return (
         f"mhsm security-domain submit-share --attempt {shlex.quote(str(attempt))} "
         f"--security-domain {shlex.quote(str(domain_file))} --officer-key {shlex.quote(str(key))}"

@@ -79,8 +79,9 @@ class Anchors:
         """Verify attestation evidence that was read from the file ``source``, and return its claims.
 
         Raises:
-            EvidenceRefused: The evidence does not verify. The message says so if the file belongs to another
-                pool, or if the platform and owner root certificates were given the wrong way round.
+            EvidenceRefused: The evidence does not verify. The message points out two likely causes when they
+                apply: the file belongs to another pool, or the platform and owner root certificates were
+                swapped.
         """
         try:
             return self.verifier.verify(evidence, expected)
@@ -156,7 +157,7 @@ def root_words(data_dir: Path) -> dict[str, str]:
 
 
 def encode(evidence: evidence_pb2.Evidence) -> dict[str, str]:
-    """Return evidence in its JSON file format."""
+    """Convert attestation evidence to the JSON object that represents it in a file."""
     return {
         "platform_token": base64.b64encode(evidence.platform_token).decode(),
         "owner_token": base64.b64encode(evidence.owner_token).decode(),
@@ -164,10 +165,11 @@ def encode(evidence: evidence_pb2.Evidence) -> dict[str, str]:
 
 
 def decode(content: Any) -> evidence_pb2.Evidence:
-    """Parse evidence from its JSON file format.
+    """Convert a JSON object that was read from a file to attestation evidence.
 
     Raises:
-        ValueError, KeyError, TypeError: A token is missing or is not valid base64.
+        ValueError, KeyError, TypeError: ``platform_token`` or ``owner_token`` is missing or is not valid
+            base64.
     """
     return evidence_pb2.Evidence(
         platform_token=base64.b64decode(content["platform_token"], validate=True),

@@ -11,11 +11,12 @@ from hsm_pool.tools.interruption import interruptible
 
 @contextmanager
 def report_interruption(partition: int, retry_hint: str = "") -> Iterator[None]:
-    """On interruption, report that a ceremony may be in progress and how to cancel it.
+    """If the ``with`` block is interrupted, report that a ceremony may have started and how to cancel it.
 
     Args:
         partition: The partition that runs the ceremony.
-        retry_hint: A hint on how to retry the command to get its lost response, if it can be retried.
+        retry_hint: Text that tells the user how to repeat the command to get the response that was lost.
+            Empty if the command cannot be repeated.
     """
     with interruptible():
         try:

@@ -148,9 +148,10 @@ def status(**common: Any) -> None:
 
 
 def _fingerprint_inputs(ceremony: security_domain_pb2.Ceremony) -> dict[str, bytes]:
-    """Return the data whose fingerprints the officers compare during a ceremony, keyed by display name.
+    """Return the items whose fingerprints the officers compare during a ceremony, keyed by display name.
 
-    This is the security-domain file, and the public key or certificate to which shares are encrypted.
+    The items are the security-domain file and the public key or certificate to which the officers encrypt
+    their shares.
     """
     file = "new security-domain file" if ceremony.new_file else "security-domain file"
     named = {

@@ -29,9 +29,10 @@ _EXIT_CODES: Final = {"valid": 0, "invalid": FAILED, "unknown": UNKNOWN}
 
 
 def _exit_distinctly_on_crash(command: Callable[..., None]) -> Callable[..., None]:
-    """Decorate ``command`` so that its own errors exit with code 8.
+    """Decorate ``command`` so that it exits with code 8 if it crashes or cannot run the chaos test.
 
-    The usual code for an error, 1, is reserved for a run that finds a violated guarantee.
+    Other commands exit with code 1 on such errors. In ``mhsm chaos``, code 1 means only that the test found a
+    violation of the pool's guarantees.
     """
 
     @functools.wraps(command)

@@ -17,7 +17,10 @@ _FORMER = {"operations": "pools"}
 
 
 def pages() -> dict[str, Path]:
-    """Return the documentation pages by topic, from the source checkout or else the installed package."""
+    """Return the path of each documentation page, keyed by topic.
+
+    The pages come from the source checkout if mhsm runs from one, and otherwise from the installed package.
+    """
     if (_CHECKOUT / "pyproject.toml").is_file():
         return {path.stem: path for path in sorted((_CHECKOUT / "docs").glob("*.md"))}
     files = metadata.files("mhsm-pool-simulator") or []

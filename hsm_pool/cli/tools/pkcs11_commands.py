@@ -160,7 +160,10 @@ def setup(
     from hsm_pool.pkcs11.waiting import await_server
 
     if public_client is not None and not module_file:
-        raise click.UsageError("--public-client needs --module-file; otherwise pass it to mhsm pkcs11 serve")
+        raise click.UsageError(
+            "--public-client can be used here only with --module-file; "
+            "without a module file, pass --public-client to mhsm pkcs11 serve instead"
+        )
     connection = load_running(data_dir)
     home, module = Path(connection.data_directory), client_module()
     pin_ = pins.pin_of(home, pins.DEVELOPMENT_CLIENT)

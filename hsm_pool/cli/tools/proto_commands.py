@@ -1,4 +1,4 @@
-"""mhsm proto: the gRPC contract, for generating clients in other languages."""
+"""mhsm proto: export the gRPC API's .proto files, for generating clients in other languages."""
 
 from __future__ import annotations
 

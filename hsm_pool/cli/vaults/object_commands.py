@@ -20,7 +20,7 @@ from hsm_pool.limits import KEY_BACKUP_BYTES_MAX
 
 @dataclass(frozen=True, slots=True)
 class ObjectType:
-    """The parameters that adapt the shared commands either to secrets or to certificates."""
+    """Describes one object type (secret or certificate) to the commands that both types share."""
 
     word: str
     """Either "secret" or "certificate". It names the command group and client methods like delete_secret."""
@@ -39,7 +39,7 @@ class ObjectType:
     """Additional arguments for the client's list method."""
 
     def resource(self, vault: str, name: str) -> str:
-        """Return an object's resource name."""
+        """Return the full resource name of a secret or certificate, such as vaults/VAULT/secrets/NAME."""
         return f"vaults/{vault}/{self.word}s/{name}"
 
 

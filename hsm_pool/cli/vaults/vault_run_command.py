@@ -57,10 +57,10 @@ def run(names: tuple[str, ...], command: tuple[str, ...], **common: Any) -> None
 
 
 def _probe_namespace(prefix: list[str]) -> str:
-    """Try to set up the mount namespace; return the reason if that fails, or "" if it works.
+    """Test whether a mount namespace can be set up. Return the reason if it cannot, and otherwise "".
 
-    This is tested before the real program runs, because a failure of unshare or mount could not be told apart
-    from the program's own exit code.
+    The test runs before the user's program does. In the real run, there is only one exit code, so a failure
+    of ``unshare`` or ``mount`` would look like a failure of the program.
     """
     try:
         ended = subprocess.run(
