@@ -42,7 +42,7 @@ class DebugStatus(IntEnum):
 
     @property
     def text(self) -> str:
-        """The value's name in RFC 9711's JSON encoding, such as "disabled-since-boot"."""
+        """The name of this debug status in RFC 9711's JSON encoding, such as "disabled-since-boot"."""
         return self.name.lower().replace("_", "-")
 
 
@@ -156,7 +156,10 @@ class Claims:
         return found
 
     def as_dict(self) -> dict[str, Any]:
-        """Return the claims by JSON name, for policies and for display. Bytes are hex-encoded."""
+        """Return the claims as a dict keyed by their JSON names, for policy evaluation and for display.
+
+        Byte strings are hex-encoded.
+        """
         named: dict[str, Any] = {
             "sub": f"spiffe://{self.pool_id}/partition/{self.partition_index}",
             "iat": self.issued_at,

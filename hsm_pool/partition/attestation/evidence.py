@@ -47,10 +47,10 @@ def measurement() -> bytes:
 
 
 def report_data(role: str, *parts: bytes) -> bytes:
-    """Return the report data for attestation evidence: a SHA-256 digest of ``role`` and ``parts``.
+    """Return the digest that ties attestation evidence to one purpose (the evidence's "report data").
 
-    ``role`` names the purpose of the evidence, and ``parts`` are the values that it vouches for. They are
-    encoded unambiguously before hashing.
+    It is a SHA-256 digest of ``role``, which names the purpose, and ``parts``, which are the values that the
+    evidence vouches for. Each part is prefixed with its length before hashing.
     """
     digest = hashlib.sha256(b"mhsm/report-data/v1\x00" + role.encode())
     for part in parts:
@@ -77,10 +77,10 @@ def exchange_key_report_data(
 
 
 def client_report_data(nonce: bytes) -> bytes:
-    """Return the report data for attestation evidence that a client requested with ``nonce``.
+    """Return the digest to include in attestation evidence that a client requested with ``nonce``.
 
-    Report data is a digest in the evidence that binds the evidence to one purpose. Evidence that was issued
-    to a client therefore cannot be reused for another purpose.
+    The digest (the "report data") covers the nonce and the label "client". The label prevents evidence that
+    was issued to a client from being reused for another purpose.
     """
     return report_data("client", nonce)
 
@@ -99,7 +99,10 @@ def certificate_key(certificate_pem: bytes) -> bytes:
 
 
 class Signer:
-    """A P-256 signing key and its certificate, which chains to the platform root or the owner root."""
+    """A P-256 key that signs attestations, and its certificate.
+
+    The certificate chains either to the simulated hardware vendor's root CA or to the pool owner's root CA.
+    """
 
     def __init__(self, certificate_pem: bytes, key_pem: bytes) -> None:
         from hsm_pool.partition.attestation.signing_key import SigningKey
@@ -179,7 +182,7 @@ class Attester:
     def certify(self, statement: bytes) -> bytes:
         """Sign ``statement`` and return it as a CBOR Web Token.
 
-        The signing key is this partition's key that is certified by the pool owner's CA.
+        The signing key belongs to this partition, and its certificate was issued by the pool owner's CA.
         """
         return self._owner.token(statement)
 
@@ -193,9 +196,10 @@ class Attester:
 
     @property
     def certificates_pem(self) -> bytes:
-        """The certificate chains of the platform key and the owner-certified key, in that order, as PEM.
+        """The certificate chains of this partition's two attestation keys, as PEM.
 
-        Each chain starts with its leaf certificate.
+        The chain of the simulated hardware's platform key comes first, followed by the chain of the key that
+        the pool owner's CA certified. Each chain starts with its leaf certificate.
         """
         chain = (
             self._platform.certificate,
@@ -217,7 +221,7 @@ class Attester:
         Args:
             nonce: The verifier's nonce, 8-64 bytes.
             data: Report data, 32 bytes, which binds the evidence to its purpose.
-            exchange_key: HPKE public key that this process holds; b"" for none.
+            exchange_key: An HPKE public key of this process to include in the evidence; b"" for none.
             expires_at: Expiry in seconds since 1970; 0 if the nonce alone establishes freshness.
         """
         claims = Claims(

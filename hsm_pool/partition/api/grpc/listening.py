@@ -1,6 +1,7 @@
-"""Reports which address a listener failed to bind.
+"""Converts a listener's failure to bind its address into an error that names the address.
 
-A pool's ports are chosen when it is created, so another process may have taken one since then.
+A pool's ports are chosen when the pool is created, so another process may be using one of them by the time a
+partition starts.
 """
 
 from __future__ import annotations

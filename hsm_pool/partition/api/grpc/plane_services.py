@@ -90,8 +90,9 @@ class PoolService:
 class PeerService:
     """The gRPC service that partitions call on each other.
 
-    A partition uses it to get the pool's keys from a peer after proving its identity with attestation, to
-    have its audit log cosigned, and to share the state of the checks for Azure compatibility.
+    A partition calls a peer for three purposes: to obtain the pool's keys, after proving its own identity
+    with attestation; to have the peer sign a summary of its audit log; and to share the state that the Azure
+    compatibility checks use.
     """
 
     def __init__(self, partition: Partition, compatibility: Compatibility) -> None:
@@ -146,9 +147,11 @@ class PeerService:
         return peer_pb2.SetTransitionResponse()
 
     def _require_fresh_runtime(self) -> Serving:
-        """Return the partition's runtime, or raise if the partition is drained, quarantined or out of date.
+        """Return the state that this partition serves requests from, after checking that it is up to date.
 
-        A partition in any of these states must not send the pool's keys to a peer.
+        Raise an error if the partition's data may be out of date, or if the partition is out of service
+        because it was drained or failed an integrity check (quarantine). Such a partition must not send the
+        pool's keys to a peer.
         """
         serving = self._partition.serving_or_unconfirmed()
         serving.replica.await_awake(Deadline.after(limits.RENEWAL_SECONDS))

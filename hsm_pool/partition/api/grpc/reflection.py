@@ -29,7 +29,7 @@ def _reflection_files() -> list[FileDescriptorProto]:
 
 
 class _Descriptors:
-    """Wraps a protobuf descriptor pool for the reflection service, and also resolves method names."""
+    """Wraps a protobuf descriptor pool so that reflection can also look up a file by a method's name."""
 
     def __init__(self, pool: descriptor_pool.DescriptorPool) -> None:
         self._pool = pool

@@ -122,7 +122,8 @@ def _check_lists(request: Message) -> None:
 def _may_hold_lists(kind: Descriptor) -> bool:
     """Return whether a protobuf message type could contain repeated fields, directly or in nested messages.
 
-    The result is False for map entries, and for types with only single scalar fields, such as batch items.
+    Return False if all of the type's fields are non-repeated scalars. Also return False for the entry type
+    that protobuf generates for a map field.
     """
     return not kind.GetOptions().map_entry and any(
         field.is_repeated or field.message_type for field in kind.fields

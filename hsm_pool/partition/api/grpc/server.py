@@ -295,7 +295,10 @@ def _servicer(service: object) -> Any:
 
 
 def _tracing(settings: PartitionSettings) -> Tracing | None:
-    """Create the trace exporter, or return None. OpenTelemetry is imported only if a collector is set."""
+    """Create the OpenTelemetry trace exporter, or return None if no trace collector is configured.
+
+    OpenTelemetry is imported only if a collector is configured.
+    """
     if settings.traces is None:
         return None
     from hsm_pool.partition.observability.traces import Tracing

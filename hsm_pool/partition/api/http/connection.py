@@ -68,7 +68,7 @@ class _Rejected(Exception):
 
 
 class Listener(Protocol):
-    """The server state and callbacks that all its connections share."""
+    """The interface through which a connection uses the HTTP server's shared state and callbacks."""
 
     connections: dict[Connection, None]
     """The open connections, ordered from longest idle to most recently active."""
@@ -79,7 +79,10 @@ class Listener(Protocol):
         """Close the connection with the oldest unfinished upload, to free memory for ``connection``."""
 
     def dispatch(self, connection: Connection, request: HttpRequest) -> None:
-        """Dispatch a request. :meth:`Connection.respond` is called with the response after this returns."""
+        """Start handling a request.
+
+        The server passes the response to :meth:`Connection.respond` later, after this method has returned.
+        """
 
 
 class Connection(asyncio.Protocol):
@@ -158,7 +161,10 @@ class Connection(asyncio.Protocol):
         self._advance()
 
     def eof_received(self) -> None:
-        """Let the transport close: a client that sent EOF is not waiting for a response."""
+        """Let asyncio close the connection when the client sends EOF.
+
+        The server assumes that such a client is no longer waiting for a response.
+        """
 
     def pause_writing(self) -> None:
         """Stop handling requests until the client reads its responses."""
@@ -217,9 +223,9 @@ class Connection(asyncio.Protocol):
             self._transport.write(_CONTINUE)
 
     def on_chunk_header(self) -> None:
-        """Make the header size limits apply to the data that follows a chunk header.
+        """Apply the header size limits to the data that follows a chunk header in a chunked request body.
 
-        If this is the last chunk, that data can be trailer fields, which are limited like headers.
+        The last chunk can be followed by HTTP trailer fields, which must obey the same limits as headers.
         """
         self._in_head = True
 
@@ -376,7 +382,10 @@ class Connection(asyncio.Protocol):
 
 @lru_cache(maxsize=1)
 def _date_header(seconds: int) -> str:
-    """Return the Date header line (RFC 9110, 6.6.1), formatted once per second."""
+    """Return the Date header line (RFC 9110, 6.6.1) for the Unix time ``seconds``.
+
+    The result is cached, so the date is formatted only once per second.
+    """
     return f"Date: {formatdate(seconds, usegmt=True)}\r\n"
 
 

@@ -206,9 +206,11 @@ class HttpServer:
     def _sweep(self) -> None:
         """Run periodic maintenance on the event loop.
 
-        It closes timed-out connections, and starts or stops listening on the port that all partitions share.
-        It also forgets which URLs were recently too slow for the event loop, so that requests for them are no
-        longer sent straight to a worker thread.
+        This method closes timed-out connections, and starts or stops listening on the port that all
+        partitions share.
+
+        It also clears the set of slow URLs. Requests for the URLs in that set go straight to a worker thread.
+        Once the set is cleared, the server tries to handle them on the event loop again.
         """
         self._loop.call_later(_SWEEP_SECONDS, self._sweep)
         self._slow_targets.clear()

@@ -115,7 +115,7 @@ class Connection(asyncio.Protocol):
     def respond(self, responses: Sequence[Response]) -> None:
         """Send responses to the host application, and schedule its next buffered request.
 
-        If the connection's input has ended and no request is left, close the connection instead.
+        If no more input will be read and no complete request is buffered, close the connection after sending.
         """
         if self._transport.is_closing():
             return

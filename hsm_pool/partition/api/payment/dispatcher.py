@@ -83,7 +83,8 @@ class HostDispatcher:
     def flush_audit(self) -> bool:
         """Write the audit records of the commands that were handled with ``inline=True``.
 
-        Return whether the responses to those commands may be sent.
+        Return True on success. Return False if the write failed; the caller must then not send the responses
+        to those commands.
         """
         try:
             self._pipeline.flush(self._audit_batch)

@@ -137,11 +137,11 @@ class RestCall:
         return self.call.key(self.names["name"], self.names.get("version", ""), kind=kind)
 
     def mutation(self, render: Callable[[Reply], Mapping[str, Any]]) -> Request[Mapping[str, Any]]:
-        """Wrap this REST request so that a service can commit it as a write.
+        """Convert this REST request to the ``Request`` object that a service needs to change stored data.
 
-        ``render`` converts the result of the write to the JSON response.
+        ``render`` converts the result of the change to the JSON response.
 
-        Azure requests carry no idempotency key, so a retry counts as a new request.
+        Azure's REST requests carry no idempotency key, so a retry is treated as a new request.
         """
         self.resource("/")  # reject an invalid Host header before the change is committed
         return Request(lambda: None, b"", render, orjson.dumps, orjson.loads)
@@ -193,10 +193,11 @@ class RestCall:
         return "" if position == FIRST_PAGE else position
 
     def page(self, path: str, items: Sequence[Mapping[str, Any]], last: str) -> Response:
-        """Build one page of a list response.
+        """Build the response that contains one page of a list.
 
-        If more items follow, the page's ``nextLink`` is a URL that requests the next page with the same
-        query.
+        ``last`` identifies the position after which the next page starts, or is "" if this is the final page.
+        If there is a next page, the response's ``nextLink`` is a URL that requests it with the same query
+        parameters.
         """
         if not last:
             return Response({"value": items, "nextLink": None} if self.call.vault else {"value": items})

@@ -87,7 +87,10 @@ def bundle(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
 
 
 def item(request: RestCall, found: CertificateVersion, *, with_version: bool) -> dict[str, Any]:
-    """Build a CertificateItem for a list response. Its ID includes the version if ``with_version``."""
+    """Build a CertificateItem for a list response.
+
+    The item's ID includes the certificate version only if ``with_version`` is true.
+    """
     version = found.version
     name = version.object_id.name
     attributes = azure_fields.common_attributes(version, found.retention)
@@ -142,7 +145,7 @@ def operation(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
 
 
 def as_in_progress(document: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of a completed CertificateOperation that shows it as still in progress."""
+    """Return a copy of a completed CertificateOperation document, with its status set to ``inProgress``."""
     fields = {name: value for name, value in document.items() if name != "target"}
     return {"status_details": _PENDING_DETAILS, **fields, "status": "inProgress"}
 
@@ -159,6 +162,6 @@ def issuer(request: RestCall, vault: VaultRecord, name: str) -> dict[str, Any]:
 
 
 def issuer_item(request: RestCall, text: str) -> dict[str, Any]:
-    """Build the summary of an issuer that list responses contain."""
+    """Build one item of a response that lists certificate issuers, from the issuer's JSON in ``text``."""
     found = json.loads(text)
     return {"id": request.resource(f"/certificates/issuers/{found['name']}"), "provider": found["provider"]}

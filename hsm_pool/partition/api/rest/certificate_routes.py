@@ -137,7 +137,10 @@ class CertificateRoutes(ObjectRoutes):
 
     def _cancel(self, request: RestCall) -> Response:
         if not request.fields().flag("cancellation_requested"):
-            raise InvalidField("cancellation_requested must be true", field="cancellation_requested")
+            raise InvalidField(
+                "cancellation_requested must be true: cancelling is the only supported update",
+                field="cancellation_requested",
+            )
         mutation = request.mutation(self._operation_renderer(request))
         return Response(self._certificates.change_operation(request.call, self._named(request), mutation))
 

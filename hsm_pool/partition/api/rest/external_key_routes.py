@@ -48,7 +48,10 @@ class ExternalKeyRoutes:
         return Response(_document(self._external_keys.connect(request.call, connection)))
 
     def _update(self, request: RestCall) -> Response:
-        """Update the connection's fields that the request sets. An empty string clears an optional field."""
+        """Update the connection to the external key manager, changing only the fields in the request body.
+
+        An empty string clears an optional field.
+        """
         given = request.fields(restrictions.EKM_CONNECTION)
         _connection(given)  # a malformed request is rejected before any state is read
 
@@ -99,7 +102,7 @@ def _document(record: ExternalKeyManagerRecord) -> dict[str, Any]:
 
 
 def _base64(data: bytes) -> str:
-    """Encode with standard base64. Azure does not use base64url for these certificates."""
+    """Encode a certificate in standard base64, which Azure's external key manager API uses, not base64url."""
     return base64.b64encode(data).decode()
 
 

@@ -45,12 +45,18 @@ does not set one.
 
 
 def key_type(body: JsonFields) -> KeyType:
-    """Parse ``kty``. The -HSM suffix is ignored here, because HSM and software keys are stored alike."""
+    """Parse the key type in the request's ``kty`` field, ignoring any ``-HSM`` suffix.
+
+    The suffix does not affect the key type, because HSM keys and software keys are stored in the same way.
+    """
     return _parse_choice(_KEY_TYPES, body.string("kty").upper().removesuffix(_HSM), body, "kty")
 
 
 def curve(body: JsonFields, key_type: KeyType) -> Curve:
-    """Return the curve of a new key: P-256 by default for an EC key, none for other types."""
+    """Parse the curve (``crv``) of a new key.
+
+    The default for an EC key is P-256. For other key types, return ``Curve.NONE``.
+    """
     named = _parse_choice(_CURVES, body.string("crv") or Curve.P256.azure_name, body, "crv")
     if key_type is KeyType.EC:
         return named
@@ -129,13 +135,19 @@ def requests_hsm_key(body: JsonFields) -> bool:
 
 
 def time_ms(attributes: JsonFields, name: str) -> int | None:
-    """Return a Unix-time attribute in milliseconds, or None if it is absent or zero."""
+    """Read the attribute ``name``, a Unix time in seconds, and convert it to milliseconds.
+
+    Return None if the attribute is absent or zero.
+    """
     seconds = attributes.number(name)
     return values.time_ms(seconds * 1000, name) if seconds else None
 
 
 def release_policy(body: JsonFields) -> KeyReleasePolicy | None:
-    """Return a request's key release policy, or None if it has none. Its syntax is validated later."""
+    """Return the key release policy in a request body, or None if there is none.
+
+    This function does not validate the policy's syntax; that happens later.
+    """
     policy = body.nested("release_policy")
     if not policy.value:
         return None
@@ -183,7 +195,10 @@ def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str
 
 
 def item(request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool) -> dict[str, Any]:
-    """Build a KeyItem for a list response. Its ``kid`` includes the version if ``with_version``."""
+    """Build a KeyItem for a list response.
+
+    The item's ``kid`` includes the key version only if ``with_version`` is true.
+    """
     version = found.version
     name = version.object_id.name
     kid = key_url(request, version) if with_version else request.resource(f"/keys/{name}")

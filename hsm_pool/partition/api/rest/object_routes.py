@@ -57,7 +57,10 @@ class ObjectRoutes(ABC):
     def _item(
         self, request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool
     ) -> Document | None:
-        """Build a list item, or return None to omit it. Its ID includes the version if ``with_version``."""
+        """Build the JSON for one object in a list response, or return None to leave the object out.
+
+        The item's ID includes the object's version only if ``with_version`` is true.
+        """
 
     def _route(
         self,
@@ -76,7 +79,10 @@ class ObjectRoutes(ABC):
         return request.key(self._kind)
 
     def _mutation(self, request: RestCall) -> Request[Mapping[str, Any]]:
-        """Wrap a REST request as a write whose response is the JSON of the changed or deleted object."""
+        """Convert a REST request to the ``Request`` object that a service needs to change stored data.
+
+        The response to the request will be the JSON of the changed or deleted key, secret or certificate.
+        """
         return request.mutation(lambda reply: self._document(request, reply))
 
     def _document(self, request: RestCall, reply: Reply) -> Document:
@@ -134,7 +140,7 @@ class ObjectRoutes(ABC):
 
 
 def _deletion(request: RestCall, found: DeletedKeyReply) -> Document:
-    """Build the extra fields that a soft-deleted object has."""
+    """Build the JSON fields specific to a soft-deleted object: recovery ID, deletion date and purge date."""
     prefix = f"/deleted{found.key.object_id.kind.value}/"
     return {
         "deletedDate": found.key.deleted_time_ms // 1000,

@@ -194,7 +194,7 @@ def document(request: RestCall, vault: VaultRecord, pool_tenant_id: str) -> dict
 
 
 def item(request: RestCall, vault: VaultRecord) -> dict[str, Any]:
-    """Build the summary of a vault that resource lists contain."""
+    """Build the short JSON description of a vault for a Resource Manager list response."""
     stored = json.loads(vault.resource or "{}")
     return {
         "id": vault_id(vault, request.names["subscription"]),
@@ -237,7 +237,10 @@ def vault_uri(request: RestCall, name: str) -> str:
 
 
 def role_definition_id(request: RestCall, guid: str) -> str:
-    """Return the resource ID of a role, in the request's subscription if it has one."""
+    """Return the Resource Manager ID of the role definition ``guid``.
+
+    If the request's URL names a subscription, the ID starts with that subscription's path.
+    """
     subscription = request.names.get("subscription")
     scope = f"/subscriptions/{subscription}" if subscription else ""
     return f"{scope}{AUTHORIZATION}/roleDefinitions/{guid}"
@@ -267,11 +270,11 @@ def role_definition(request: RestCall, role: VaultRole) -> dict[str, Any]:
 
 
 def _networks(vault: VaultRecord, stored: Mapping[str, Any]) -> Mapping[str, Any]:
-    """Return the network properties to report for a vault in place of those in ``stored``.
+    """Return up-to-date network properties for a vault if those in ``stored`` are out of date.
 
-    The stored Resource Manager properties become out of date if the vault's allowed networks are changed
-    through another API. In that case, return properties that describe the current networks. Otherwise, return
-    an empty mapping.
+    ``stored`` holds the properties that were last set through Resource Manager. They become out of date if
+    the vault's allowed networks are changed through another API. If they are still correct, return an empty
+    mapping.
     """
     if checked_networks(addresses(JsonFields(stored))) == vault.addresses:
         return {}

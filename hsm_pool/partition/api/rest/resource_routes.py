@@ -70,7 +70,10 @@ class ResourceRoutes:
         return request.page("", [azure_subscription.subscription(self._vaults.tenant_id)], "")
 
     def _subscription(self, request: RestCall) -> Response:
-        """Return a subscription. Any ID is accepted and reported as belonging to the pool's tenant."""
+        """Handle a request to get an Azure subscription.
+
+        Any subscription ID is accepted, and is reported as belonging to the pool's tenant.
+        """
         name = request.names["subscription"]
         known = azure_subscription.subscription(self._vaults.tenant_id)
         return Response({**known, "id": f"/subscriptions/{name}", "subscriptionId": name})
@@ -175,7 +178,7 @@ class ResourceRoutes:
         return Response(self._vaults.modify(request.call, name, decide, mutation))
 
     def _patch(self, request: RestCall) -> Response:
-        """Update only the fields that the request contains."""
+        """Handle a PATCH request for a vault, changing only the settings that the request contains."""
         body = request.fields(restrictions.VAULT)
 
         def change(vault: VaultRecord) -> VaultChange:

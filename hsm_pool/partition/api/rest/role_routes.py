@@ -195,7 +195,7 @@ def new_assignment(request: RestCall, scope: str, url_scope: str) -> NewAssignme
 
 
 def condition_fields(assignment: RoleAssignment) -> Document:
-    """Return the JSON properties for an assignment's condition; none if it has no condition."""
+    """Return the JSON properties for a role assignment's condition, or an empty dict if it has none."""
     if not assignment.condition:
         return {}
     return {"condition": assignment.condition, "conditionVersion": conditions.VERSION}

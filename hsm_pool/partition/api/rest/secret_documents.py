@@ -60,7 +60,10 @@ def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str
 
 
 def item(request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool) -> dict[str, Any]:
-    """Build a SecretItem for a list response. Its ID includes the version if ``with_version``."""
+    """Build a SecretItem for a list response.
+
+    The item's ID includes the secret version only if ``with_version`` is true.
+    """
     version = found.version
     name = version.object_id.name
     path = f"/secrets/{name}/{version.version_id}" if with_version else f"/secrets/{name}"

@@ -84,8 +84,9 @@ class SecurityDomainRoutes:
     def _download_pending(self, request: RestCall) -> Response:
         """Report the status of a security domain download to a polling client.
 
-        A poll shows that the client has received the security domain, so the first poll activates the pool.
-        That poll always returns InProgress, and polls after the activation return Success.
+        A client starts polling only after it has received the security domain. The first poll therefore
+        confirms receipt, and activates the pool. That poll always returns InProgress, and polls after the
+        activation return Success.
         """
         pending = self._status_url(request, f"{_DOWNLOAD}/pending")
         if self._domain.confirm_download(request.call, request.number("generation")):
@@ -104,7 +105,10 @@ class SecurityDomainRoutes:
     def _upload(self, request: RestCall) -> Response:
         blob = request.fields().value.get("value")
         if not isinstance(blob, str):
-            raise InvalidField("value must be a string that contains the restore blob", field="value")
+            raise InvalidField(
+                "value must be a string that contains the restore blob (the encrypted security domain)",
+                field="value",
+            )
         try:
             data = blob.encode()
         except UnicodeEncodeError:  # JSON can encode an unpaired surrogate

@@ -94,7 +94,9 @@ def _object(given: Mapping[str, Any], parent: str, path: str) -> dict[str, Any]:
             continue
         lower, field = name.lower(), path + name[:_NAME_LENGTH_MAX]
         if names.setdefault(lower, name) != name:
-            raise InvalidField(f"{field} must not be given twice", field=field)
+            raise InvalidField(
+                f"{field} must not be given twice: field names ignore letter case", field=field
+            )
         if lower not in _USER_DATA:
             words = _ENUMERATIONS.get(lower) or _ENUMERATIONS.get(f"{parent}.{lower}")
             fields[name] = _value(value, lower[:_NAME_LENGTH_MAX], field, words)

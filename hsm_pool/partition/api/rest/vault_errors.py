@@ -1,4 +1,4 @@
-"""Builds vault error responses with Azure's wording, because clients and their tests match on it.
+"""Builds vault error responses with Azure's exact messages, because clients and tests check the text.
 
 Source: error bodies of the Azure Key Vault REST API. Unlike Managed HSM errors, they have no activity ID, and
     some have an inner error code.

@@ -18,7 +18,7 @@ _TIME_DIGITS_MAX: Final = 15
 
 
 class FindingRoutes:
-    """Routes that list and clear the findings of all partitions."""
+    """Routes that list and clear findings: the Azure compatibility violations that any partition recorded."""
 
     def __init__(self, compatibility: Compatibility) -> None:
         self._compatibility = compatibility

@@ -65,9 +65,11 @@ class _Guard:
     def _collect(self, request: RestCall, check: Iterator[Violation]) -> tuple[Violation, ...]:
         """Run an Azure compatibility check and return the violations that it finds.
 
-        If strict mode enforces one of the violated rules, raise that violation's error instead.
+        If the pool is configured to enforce one of the violated rules (strict mode), raise that violation's
+        error instead.
 
-        A violation can reveal stored state, so the caller is authorized before any violation is reported.
+        A violation can reveal stored data, so this method checks the caller's permissions before it reports
+        any violation.
         """
         found: list[Violation] = []
         with suppress(RequestError):  # the handler rejects a malformed request with its own message
@@ -209,9 +211,10 @@ class _VaultGuard(_DataPlaneGuard):
         return in_progress.poll(request, response)
 
     def _with_empty_page(self, request: RestCall, response: Response) -> Response:
-        """In strict mode, replace the first page of a list with an empty page whose ``nextLink`` leads to it.
+        """Insert an empty page before the first page of a list, if strict mode enables empty pages.
 
-        Azure can return empty pages, so clients must handle them. A list without items is not changed.
+        Azure can return empty pages, so clients must handle them. The empty page's ``nextLink`` points to the
+        real first page. A list without items is not changed.
         """
         if request.parameter("$skiptoken") or not self._compatibility.enforces(compat_rules.EMPTY_PAGES):
             return response

@@ -49,7 +49,10 @@ _ISSUED_FIELDS: Final = frozenset({"kid", "sid", "x5t", "cer"})
 
 
 class InProgress:
-    """Simulates Azure's asynchronous operations for one key, secret or certificate route. Thread-safe."""
+    """Simulates the time that Azure takes to delete, recover or purge an object, or to issue a certificate.
+
+    Each instance handles the requests of one REST route. The class is thread-safe.
+    """
 
     def __init__(self, services: Services, route: Route, kind: ObjectKind) -> None:
         self._compatibility: Compatibility = services.compatibility
@@ -64,7 +67,10 @@ class InProgress:
         """Whether this route starts an operation that is asynchronous on Azure, such as a deletion."""
 
     def check(self, request: RestCall) -> Iterator[Violation]:
-        """Yield a violation if Azure would reject the request because it is still working on the object."""
+        """Yield a violation if Azure would reject the request because of an unfinished earlier operation.
+
+        For example, Azure may still be deleting the key, secret or certificate that the request names.
+        """
         object_id = self._target(request)
         if object_id is None:
             return
@@ -88,7 +94,10 @@ class InProgress:
             yield _not_found(Phase.ISSUING, f"{did} before its certificate was issued", object_id)
 
     def note_failure(self, request: RestCall, error: MHSMError) -> None:
-        """Mark a simulated purge as finished if ``error`` tells a polling client that the object is gone."""
+        """End the simulated purge delay of an object once a client has seen that the purge is complete.
+
+        The client sees this when its request to get the deleted object fails with a not-found ``error``.
+        """
         if self._action == "GetDeleted" and isinstance(error, DeletedKeyNotFound):
             object_id = self._named(request)
             if self._compatibility.phase(object_id) is Phase.PURGING:
@@ -105,7 +114,10 @@ class InProgress:
         self._compatibility.set_phase(request.call, self._named(request), phase)
 
     def poll(self, request: RestCall, response: Response) -> Response:
-        """Adjust a successful read's response to what Azure would return while still working on the object.
+        """Adjust the response to a successful read if a simulated operation on the object is unfinished.
+
+        The result is the response that Azure would return before it has finished the operation. For example,
+        a list omits an object that is still being recovered.
 
         Raises:
             MHSMError: The object would not exist yet on Azure.
@@ -132,10 +144,10 @@ class InProgress:
         return Response({**unissued, "attributes": {**document["attributes"], "enabled": False}})
 
     def _is_pending(self, request: RestCall, object_id: ObjectId, phase: Phase) -> bool:
-        """Return whether a poll must report the operation as still in progress.
+        """Return whether to tell a polling client that a simulated asynchronous operation is still running.
 
-        An operation is reported as in progress only if strict mode enforces its compatibility rule. Otherwise
-        this method marks the simulated operation as finished.
+        Return True if the pool enforces the Azure compatibility rule for this kind of operation (strict
+        mode). Otherwise, mark the operation as finished and return False.
         """
         if self._compatibility.enforces(_RULES[phase]):
             return True

@@ -43,7 +43,7 @@ class Violation:
     """The start of Azure's error message, where clients are known to match on it."""
 
     def error(self) -> MHSMError:
-        """Return the error to raise in strict mode."""
+        """Return the error to raise if the violated rule is enforced (strict mode)."""
         explanation = f"Strict mode, rule {self.rule.name}: the client {self.message}. {self.rule.remedy}"
         return _ERRORS.get(self.status, InvalidField)(
             f"{self.azure_text} {explanation}".lstrip(),
