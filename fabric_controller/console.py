@@ -53,9 +53,10 @@ def echo(*lines: str, err: bool = False) -> None:
 
 
 def suggest(lines: str) -> None:
-    """Print suggestions, one per line, with "next:" before a command and "hint:" before advice.
+    """Print suggested next steps to standard error. Each of the ``lines`` is a command or a piece of advice.
 
-    The user's --data-dir or --settings option is appended to each command.
+    A command gets the prefix "next:", and advice gets the prefix "hint:". If the user gave --data-dir or
+    --settings, that option is appended to each suggested command.
     """
     for line in _add_pool_option(lines):
         echo(f"{'next' if line.startswith('mhsm') else 'hint'}: {line}", err=True)
@@ -116,7 +117,10 @@ def show_error(
 def print_result(
     text: str | list[str], document: dict[str, Any], *, as_json: bool, suggestion: str | None = None
 ) -> None:
-    """Print a result as text, with suggestions on standard error, or as one JSON object."""
+    """Print a command's result: ``document`` as JSON if ``as_json`` is true, and otherwise ``text``.
+
+    Text output is followed by ``suggestion``, the suggested next steps, on standard error.
+    """
     if as_json:
         click.echo(json.dumps(document))
     else:

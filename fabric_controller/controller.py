@@ -1,4 +1,4 @@
-"""The controller's main loop: poll all partitions, plan, take one step and log the changes.
+"""The controller's main loop: poll all partitions, take the next maintenance step and log any changes.
 
 The loop is a single-threaded wrapper around :mod:`fabric_controller.planner`. It reads the requested
 maintenance (a restart, patch or replacement) from the journal file, and publishes the pool's state by

@@ -70,7 +70,7 @@ class EnclaveError(Exception):
 
     @property
     def outcome_unknown(self) -> bool:
-        """Whether the command may have been executed despite the error."""
+        """Whether the partition may have executed the command even though the call failed."""
         return self.code in OPEN_CODES
 
 

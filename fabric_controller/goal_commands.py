@@ -329,9 +329,10 @@ def _require_no_running_goal(work: Work) -> None:
 
 @contextlib.contextmanager
 def _treat_signals_as_interrupt() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C.
+    """Make SIGTERM and SIGHUP raise KeyboardInterrupt, as Ctrl-C does, while the block runs.
 
-    This lets the command tell the user, before it exits, that the controller continues the maintenance.
+    The command can then tell the user, before it exits, that the requested maintenance has not been
+    cancelled: the controller is a separate process and continues the work.
     """
     numbers = [n for n in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(n) is signal.SIG_DFL]
     for number in numbers:
@@ -390,9 +391,9 @@ def _follow(settings: FabricSettings, entries_seen: int) -> None:
 
 
 def _reason(settings: FabricSettings) -> str:
-    """Return the reason why the controller is waiting, as of its last poll of the partitions.
+    """Return the reason why the controller's current restart, patch or replacement is waiting, or "".
 
-    Return "" if the controller was not waiting.
+    The reason dates from the controller's last poll of the partitions.
     """
     from fabric_controller.controller import read_status_file
 

@@ -49,10 +49,10 @@ def harden(settings: FabricSettings) -> None:
 
 
 def in_force() -> list[str]:
-    """Return the active hardening measures as reported by the kernel, named as in ``mhsm status``.
+    """Ask the kernel which hardening measures are active in this process, and return their names.
 
-    The process cannot read /proc under Landlock, so this function uses system calls that report on the
-    calling thread.
+    The names are those that ``mhsm status`` shows. The Landlock sandbox prevents the process from reading
+    /proc, so this function makes system calls instead. Those calls report on the calling thread.
     """
     found = {
         "no_core_files": resource.getrlimit(resource.RLIMIT_CORE) == (0, 0),

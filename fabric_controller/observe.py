@@ -1,4 +1,4 @@
-"""The controller's view of the pool. This module does no I/O and reads no clock.
+"""Tracks the partitions' state as the controller sees it. This module does no I/O and reads no clock.
 
 Each polling round produces one observation per partition. :func:`observe` merges them into the previous view
 and reports the changes. :mod:`fabric_controller.planner` plans from the result.
@@ -13,7 +13,7 @@ from typing import Any
 
 
 class State(StrEnum):
-    """A partition's state.
+    """The life cycle state of a partition, such as STARTING, SERVING or DRAINED.
 
     The members are those of mhsm.enclave.v1.PartitionState, without UNSPECIFIED and with REPLACED added.
     """
@@ -60,9 +60,10 @@ Observation = Status | Failure
 
 @dataclass(frozen=True, slots=True)
 class PartitionView:
-    """A partition's latest status (None if it has never responded) and latest failure.
+    """What the controller knows about one partition from polling it.
 
-    ``failure`` is None exactly when the partition responded in the last polling round.
+    ``status`` is the last status that the partition reported, or None if it has never responded. ``failure``
+    is the error of the latest poll, or None if the partition responded to that poll.
     """
 
     index: int

@@ -56,7 +56,7 @@ def _send(settings: FabricSettings, client: EnclaveClient, verb: Verb, partition
 
 
 def _failure_hints(verb: Verb, partition: int) -> str:
-    """Return extra hints for a failed command, one per line."""
+    """Return advice to append to the error of a failed drain or resume command, or "" for other commands."""
     if verb is Verb.DRAIN:
         return (
             f"\nif the drain took effect, the partition stays drained until you resume it"

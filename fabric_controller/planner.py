@@ -1,4 +1,6 @@
-"""Chooses the next action from the observed and desired state. Does no I/O and reads no clock.
+"""Chooses the controller's next step in a restart, patch or replacement of partitions.
+
+This module does no I/O and reads no clock.
 
 The planner relies on the observed state of the pool, so a restarted controller continues where the previous
 one stopped. Maintenance must leave at least two partitions serving (part of guarantee G5). The partitions
@@ -81,7 +83,7 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class Idle:
-    """The planner's decision to do nothing, because no maintenance is requested or it is halted."""
+    """The planner's decision to do nothing, because no maintenance was requested or the work has halted."""
 
 
 Decision = Act | Wait | Halt | Done | Idle
@@ -151,8 +153,8 @@ def _restore_capacity(goal: Goal, snapshot: PoolSnapshot, work: Work, now_ms: in
 def _check_failure(view: PartitionView, goal: RollOut, work: Work, now_ms: int) -> Halt | None:
     """Return a Halt decision if this partition's restart or patch has failed, and otherwise None.
 
-    It has failed if the partition rolled back to its previous firmware, rejected the new firmware, or if a
-    command has no retries left.
+    It counts as failed in three cases: the partition rolled back to its previous firmware, the partition
+    rejected the new firmware, or a command to the partition has used all its retries.
     """
     if _has_rolled_back(view, goal, work):
         return Halt(_rollback_reason(view, goal))
@@ -166,7 +168,10 @@ def _check_failure(view: PartitionView, goal: RollOut, work: Work, now_ms: int) 
 
 
 def _next_while_drained(goal: RollOut, view: PartitionView, work: Work, now_ms: int) -> Decision:
-    """Return the next command for a drained partition that is not yet updated or restarted."""
+    """Decide the next step for a partition that has been drained but not yet patched or restarted.
+
+    A patch first stages the new firmware, then activates it, and then restarts the partition.
+    """
     for verb in (Verb.STAGE, Verb.ACTIVATE) if goal.version else ():
         if not _has_succeeded(verb, view.index, work):
             return _attempt(verb, view, work, now_ms, goal.version)
@@ -284,7 +289,10 @@ def others_serving(snapshot: PoolSnapshot, index: int) -> int:
 
 
 def capacity_blocker(snapshot: PoolSnapshot, index: int) -> str:
-    """Return why a partition cannot be taken out of service, or "" if two others are serving."""
+    """Check that at least two other partitions would keep serving if partition ``index`` were drained.
+
+    Return "" if so. Otherwise return a message that names the other partitions that are not serving.
+    """
     if others_serving(snapshot, index) >= SERVING_MIN:
         return ""
     away = ", ".join(
@@ -348,10 +356,10 @@ def _firmware_refused(verb: Verb, view: PartitionView, version: int | None) -> s
 
 
 def _wait(reason: str, work: Work, now_ms: int, waits: str = "") -> Decision:
-    """Return a decision to wait, or a decision to halt if there was no progress for STALL_TIMEOUT_MS.
+    """Return a Wait decision, or a Halt decision if the maintenance has stalled for ``STALL_TIMEOUT_MS``.
 
-    ``reason`` is the message of either decision. If ``waits`` is not empty, it replaces ``reason`` as the
-    message of the Wait decision.
+    Both kinds of decision carry a message for the operator. A Halt uses ``reason``. A Wait uses ``waits``, or
+    ``reason`` if ``waits`` is empty.
     """
     if abs(now_ms - work.progress_ms) > STALL_TIMEOUT_MS:
         return Halt(reason)

@@ -79,10 +79,10 @@ def work_document(snapshot: PoolSnapshot, work: Work, now_ms: int) -> dict[str, 
 
 
 def damaged_document(error: str) -> dict[str, Any]:
-    """Return the ``work`` field of the JSON status for the case that the journal cannot be read.
+    """Return the JSON object that reports the maintenance state as "unknown", with ``error`` as the reason.
 
-    That field normally describes the maintenance in progress. This value gives the state as "unknown", with
-    ``error`` as the reason.
+    If the controller's journal cannot be read, the status output uses this object for its ``work`` field,
+    which normally describes the maintenance in progress.
     """
     return {"state": "unknown", "reason": error}
 
@@ -106,9 +106,10 @@ def _done(snapshot: PoolSnapshot, work: Work) -> list[int]:
 
 
 def half_replaced(view: PartitionView, work: Work) -> bool:
-    """Return whether this partition's replacement may have joined the pool but has not responded yet.
+    """Return whether the replacement of this partition has begun but is not known to have finished.
 
-    In that state the old partition cannot be resumed, and the replacement must be completed.
+    The new partition may already have joined the pool, although it has not responded to the controller yet.
+    The old partition therefore cannot be put back into service, and the replacement must be completed.
     """
     begun_here = any(begun.partition == view.index and not is_admitted(view, begun) for begun in work.begun)
     # The journal may have been lost, but an old partition that still responds reports REPLACED.

@@ -48,7 +48,7 @@ class Partition:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Absolute paths of the PEM files of the controller's TLS client identity."""
+    """Absolute paths of the controller's TLS client certificate, private key and CA certificate (all PEM)."""
 
     certificate_file: str
     key_file: str

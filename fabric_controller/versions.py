@@ -15,7 +15,10 @@ Files in this format do not store a version number. Only later formats will.
 
 
 def newer_format_error(content: Any) -> str | None:
-    """Return an error message if parsed JSON content declares a format version that is too new, else None."""
+    """Check whether a parsed JSON file uses a newer format version than this controller supports.
+
+    Return an error message if it does, and otherwise None.
+    """
     found = content.get("format", KNOWN) if isinstance(content, dict) else KNOWN
     if type(found) is not int or found <= KNOWN:
         return None

@@ -80,8 +80,8 @@ class RollOut:
 class Replacement:
     """A request to replace a dead partition.
 
-    ``incarnation`` is the partition's last reported start counter, which increases each time the partition
-    starts. It is 0 if the value is unknown.
+    ``incarnation`` is a number that increases each time the partition starts. This field holds the last value
+    that the old partition reported, or 0 if that value is unknown.
     """
 
     partition: int
@@ -93,7 +93,10 @@ Goal = RollOut | Replacement
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """A command that was sent to a partition. ``code`` is its gRPC status, or None while that is unknown."""
+    """The record of one maintenance command that the controller sent to a partition.
+
+    ``code`` is the gRPC status code of the call, or None if no result has been recorded yet.
+    """
 
     counter: int
     verb: Verb

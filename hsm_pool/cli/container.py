@@ -63,7 +63,7 @@ def _start_console() -> None:
 
 
 def problem() -> str:
-    """Return why the container is not ready, or "" if it is."""
+    """Run the container's health check. Return "" if the pool is ready, or else the reason why it is not."""
     directory = Path(os.environ.get("MHSM_DATA_DIR") or default_data_directory())
     if DEPLOYED.exists():
         return _partition_problems(DEPLOYED)

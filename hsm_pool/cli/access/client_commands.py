@@ -60,10 +60,10 @@ def create(name: str, data_dir: Path, as_json: bool) -> None:
 @data_directory_option
 @typed_errors
 def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> None:
-    """Replace the certificate of client/NAME, expired or not, with one that lasts 825 days from now.
+    """Renew the certificate of client/NAME, even if it has expired. The new one is valid for 825 days.
 
-    The key, the principal and its roles stay the same. If the current certificate is valid for longer than
-    that, it is not replaced. The pool does not have to be running.
+    The client's key, principal and roles stay the same. A certificate that still has more than 825 days left
+    is not replaced. The pool does not have to be running.
     """
     if everyone == (name is not None):
         raise click.UsageError("give either NAME or --all")

@@ -270,11 +270,12 @@ def _verify(
 
 
 def _layout(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]]:
-    """Locate the audit logs in an audit export or in a pool's data directory.
+    """Locate the audit logs in ``directory``, which is an audit export or a pool's data directory.
 
-    Return the pool id, each partition's log directory, the file with the owner's root certificate, and the
-    checkpoints that the pool recorded in etcd. An export includes those checkpoints. For a data directory the
-    list is empty, because etcd is not read.
+    Returns:
+        The pool ID, each partition's log directory, the path of the pool owner's root certificate, and the
+        checkpoints (signed summaries of the logs) that the pool recorded in etcd. Only an export contains
+        those checkpoints, so the list is empty for a data directory.
     """
     try:
         if (directory / EXPORT_FILE).is_file():
@@ -429,7 +430,10 @@ def full_identity(caller: str, pool_id: str) -> str:
 
 
 def short_identity(identity: str) -> str:
-    """Return a caller's short name: client/NAME for a certificate, or token/ID."""
+    """Shorten a caller's identity from an audit record for display.
+
+    The result is client/NAME for a caller with a client certificate, or token/ID for one with a bearer token.
+    """
     return identity.partition("//")[2].partition("/")[2] or identity
 
 

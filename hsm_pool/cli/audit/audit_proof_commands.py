@@ -78,7 +78,7 @@ def prove(
     which means that the log was truncated or rewritten.
     """
     if (record is None) == (old_checkpoint is None):
-        raise click.UsageError("give the INDEX of a record, or --old-checkpoint")
+        raise click.UsageError("give the INDEX of a record or --old-checkpoint, but not both")
     refuse_existing(output)
     with connect(common, client="administrator") as pool:
         root = load_root(owner_root or root_file(Path(pool.connection.data_directory)))
@@ -208,7 +208,11 @@ def _parse_note(text: str) -> Note:
 
 
 def _verify_proof(proof: Proof, root: x509.Certificate, next_steps: str = "") -> dict[str, Any]:
-    """Verify an audit proof, and return a JSON object that describes the checkpoint and the proven fact."""
+    """Verify an audit log proof against the root certificate ``root``, or exit with an error.
+
+    Return a JSON object that says what was proved: that a record is in the log, or that the log has only been
+    appended to. The object also describes the signed log summary (checkpoint) that the proof relies on.
+    """
     try:
         cosigned = proof.verify(root)
     except ProofRefused as refused:
@@ -236,7 +240,9 @@ def _compare(proof: Proof, saved: Path) -> None:
     checkpoint must be one that the user saved.
     """
     if not isinstance(proof.shown, Consistency):
-        raise click.UsageError("--old-checkpoint needs a consistency proof, got an inclusion proof")
+        raise click.UsageError(
+            "--old-checkpoint needs a consistency proof, but the file holds an inclusion proof"
+        )
     shown = proof.shown
     of_log = _checkpoints_of_log(read_checkpoints(saved), proof.note.checkpoint.origin)
     roots = {checkpoint.root for checkpoint in of_log if checkpoint.size == shown.old_size}

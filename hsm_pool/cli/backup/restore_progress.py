@@ -1,4 +1,4 @@
-"""Progress reports for a full restore. The pool serves no keys while one is in progress."""
+"""Progress reports for the restore of a full backup. The pool's keys cannot be used during a restore."""
 
 from __future__ import annotations
 
@@ -52,9 +52,10 @@ def status_line(state: backup_pb2.Restore) -> str:
 
 
 def next_steps(state: backup_pb2.Restore, location: str = "BACKUP") -> str:
-    """Return the commands that resume or cancel a restore.
+    """Return the commands to suggest for an unfinished restore, one per line.
 
-    A committed restore finishes automatically, so only the status command is suggested for it.
+    Until the restore is committed, the user can resume or cancel it, so those two commands are returned.
+    After that it finishes automatically, so only ``mhsm backup status`` is returned.
     """
     if state.phase == backup_pb2.RESTORE_PHASE_STAGING:
         return f"mhsm backup restore --from {location}\nmhsm backup cancel"

@@ -92,7 +92,10 @@ def create(name: str, vault: str, **options: Any) -> None:
 
 @contextmanager
 def _needs_policy(name: str, policy: dict[str, Any] | None) -> Iterator[None]:
-    """Suggest policy options if the request fails because the certificate has no stored policy."""
+    """Add a hint to the error if creating a certificate fails and the user gave no issuance policy.
+
+    A new certificate has no stored policy to fall back on, so the hint suggests the --dns-name option.
+    """
     try:
         yield
     except InvalidField as error:

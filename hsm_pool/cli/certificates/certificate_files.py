@@ -59,11 +59,11 @@ def read_for_import(files: Sequence[Path], password_file: Path | None) -> tuple[
 
 
 def _as_pfx(data: bytes, ask: Callable[[], bytes]) -> tuple[bytes, str]:
-    """Remove the password from a PFX file, and return the new file and an empty password.
+    """Decrypt a PFX file locally, and return the PFX bytes and the password to send to the pool.
 
-    ``ask`` is called to get the password only if the file has one. If the pool would reject the file, for
-    example because it has no key, the file is returned unchanged with its password, so that the pool reports
-    the error.
+    Normally the result is a new PFX that needs no password, and an empty password. If the pool would reject
+    the file, for example because it has no key, the original file and its password are returned instead, so
+    that the pool reports the error. ``ask`` is called to get the password only if the file needs one.
     """
     password = ""
     try:

@@ -124,10 +124,10 @@ def policy_of(options: Mapping[str, Any], *, new: bool) -> dict[str, Any] | None
 
 
 def with_key_type(key_props: Mapping[str, Any], key_type: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a policy's key properties with --key-type applied.
+    """Return a certificate policy's key properties, updated with the type that --key-type selects.
 
-    If the policy's key type has the -HSM suffix, the new type gets it too. If --key-type repeats the policy's
-    key type and gives no size or curve, the policy's size or curve is kept.
+    If the type in ``key_props`` ends in -HSM, that suffix is also added to the new type. The old key size or
+    curve is kept only if the key type stays the same and ``key_type`` specifies neither a size nor a curve.
     """
     family, _, suffix = str(key_props.get("kty")).upper().partition("-")
     keeps_size = family == key_type["kty"] and not {"key_size", "crv"} & set(key_type)

@@ -57,7 +57,7 @@ def _take_standard_output() -> None:
     context = click.get_current_context()
     if context.params.get("as_json"):
         raise click.UsageError(
-            "--json writes its result to standard output, so the output must be a file, not -"
+            "--json writes its result to standard output, so the output must be a file, not - (stdout)"
         )
     if context.meta.setdefault(OUTPUT_IS_TAKEN, False):
         raise click.UsageError("only one file can go to standard output")

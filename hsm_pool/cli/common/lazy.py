@@ -20,7 +20,7 @@ class Deferred(NamedTuple):
 
 
 class LazyGroup(click.Group):
-    """A group that has lazily imported commands in addition to those added directly."""
+    """A click group whose subcommands can be imported on first use. It also accepts ordinary subcommands."""
 
     def __init__(self, *arguments: Any, deferred: dict[str, Deferred], **options: Any) -> None:
         super().__init__(*arguments, **options)

@@ -1,4 +1,4 @@
-"""Lists the commands that need a specific operating system. A pool needs Linux, but its clients do not."""
+"""Defines which commands need a specific operating system. A pool needs Linux, but its clients do not."""
 
 from __future__ import annotations
 

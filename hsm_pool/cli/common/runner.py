@@ -58,7 +58,10 @@ def typed_errors(function: F) -> F:
 
 
 def _open_closed_streams() -> None:
-    """Open /dev/null for each closed standard stream, so that no other file gets its descriptor."""
+    """If standard input, output or error is closed, reopen it on /dev/null.
+
+    Otherwise the next file that the command opens would get that stream's file descriptor.
+    """
     for descriptor, name, mode in ((0, "stdin", "r"), (1, "stdout", "w"), (2, "stderr", "w")):
         try:
             os.fstat(descriptor)

@@ -1,4 +1,4 @@
-"""Builds and prints the next steps that follow a command's output: suggested commands and hints."""
+"""Builds and prints the suggested commands and hints that are shown after a command's output."""
 
 from __future__ import annotations
 
@@ -80,10 +80,10 @@ def _escape_newlines_of_arguments(next_steps: str) -> str:
 
 
 def command_line_with(changed: str) -> str:
-    """Return the current command line with one option replaced by ``changed`` ("--option value").
+    """Return the current command line with one option changed, to suggest that the user runs it again.
 
-    The result omits --json, --data-dir and --as. :func:`with_pool_options` adds --data-dir and --as again
-    before the suggestion is printed.
+    ``changed`` is the option with its new value, as "--option value". The result omits --json, --data-dir and
+    --as. :func:`with_pool_options` adds --data-dir and --as again before the suggestion is printed.
     """
     context = click.get_current_context()
     words = [context.command_path]
@@ -116,9 +116,10 @@ def _add_pool_options(line: str) -> str:
 
 
 def _is_vault(context: click.Context, name: str) -> bool:
-    """Return whether parameter ``name`` is --vault and has a value.
+    """Return whether ``name`` is the current command's --vault parameter and a vault is selected.
 
-    Suggested commands repeat --vault even if its value came from the MHSM_VAULT environment variable.
+    The vault may have been selected on the command line or by the MHSM_VAULT environment variable. In both
+    cases, --vault is added to the commands that are suggested as next steps.
     """
     return name == "vault" and bool(context.params.get(name))
 

@@ -51,10 +51,10 @@ def crypto() -> None:
 
 
 def _digest(pool: Pool, key_name: str, algorithm: str, file: Path) -> bytes:
-    """Hash a file with the algorithm's hash function.
+    """Return the digest of ``file`` that the signature algorithm ``algorithm`` takes as its input.
 
-    RSNULL has no hash function, so the file's content is returned instead. The ML-DSA digest depends on the
-    public key, which is fetched from the pool.
+    The RSNULL algorithm has no hash function, so the file's content is returned unchanged. For ML-DSA, the
+    digest also depends on the public key, so this function fetches that key from the pool.
     """
     kind = algorithms.named(algorithm).hash
     if algorithms.named(algorithm).scheme is algorithms.Scheme.ML_DSA:
@@ -236,7 +236,7 @@ def decrypt(file: Path, output: Path, **common: Any) -> None:
 @click.option("--output", type=NEW_FILE, required=True, help="File to create for the wrapped key.")
 @using_keys
 def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
-    """Wrap the raw key bytes that a file contains."""
+    """Wrap (encrypt) the raw key material in a file with the key NAME."""
     refuse_existing(output)
     data = read_bounded(file, PAYLOAD_BYTES_MAX)
     with connect(common) as pool:
@@ -258,7 +258,7 @@ def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> 
 @click.option("--output", type=NEW_FILE, required=True, help="File to create for the raw key.")
 @using_keys
 def unwrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
-    """Unwrap a wrapped key."""
+    """Unwrap (decrypt) the key material in a file with the key NAME."""
     refuse_existing(output)
     data = read_bounded(file, PAYLOAD_BYTES_MAX)
     with connect(common) as pool:

@@ -31,7 +31,11 @@ _FILE_BYTES_MAX = 64 * 1024
 @click.option("--output", type=NEW_FILE, required=True, help="File for the attestation.")
 @using_keys
 def attestation(name: str, output: Path, **common: Any) -> None:
-    """Save a key's attestation, a signed statement of its type and its pool. The file has no secrets."""
+    """Save a key's attestation to a file.
+
+    The attestation is a signed statement of the key's type and of the pool that holds the key. It contains no
+    secrets.
+    """
     refuse_existing(output)
     with connect(common) as pool:
         found = pool.get_key_attestation(resource(name, common["vault"]))

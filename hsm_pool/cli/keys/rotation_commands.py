@@ -59,11 +59,11 @@ def show_policy(name: str, **common: Any) -> None:
 def update_policy(
     name: str, time_after_create: str, time_before_expiry: str, expiry_time: str, remove: bool, **options: Any
 ) -> None:
-    """Replace a key's rotation policy as a whole."""
+    """Replace a key's entire rotation policy. No setting of the previous policy is kept."""
     if time_after_create and time_before_expiry:
         raise click.UsageError("give --time-after-create or --time-before-expiry, not both")
     if remove == bool(time_after_create or time_before_expiry or expiry_time):
-        raise click.UsageError("give either policy options or --remove")
+        raise click.UsageError("give either policy options (such as --expiry-time) or --remove, but not both")
     with connect(options) as pool:
         policy = pool.update_key_rotation_policy(
             resource(name, options["vault"]),
