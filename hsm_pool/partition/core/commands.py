@@ -57,7 +57,10 @@ class CreateKeyVersion:
 
 @dataclass(frozen=True, slots=True)
 class UpdateKeyVersion:
-    """Updates the fields that are not None. An empty version_id selects the latest version."""
+    """Updates the properties of one version of a key, secret or certificate.
+
+    A field that is None leaves its property unchanged. An empty ``version_id`` selects the latest version.
+    """
 
     time_ms: int
     object_id: ObjectId
@@ -184,7 +187,10 @@ class AdmitPartition:
 
 @dataclass(frozen=True, slots=True)
 class CompleteAdmission:
-    """Records that a dead partition's etcd member has been replaced, so the new partition may start."""
+    """Records that a dead partition's etcd member has been replaced.
+
+    After that, the partition that replaces the dead one is allowed to start.
+    """
 
     index: int
     number: int
@@ -212,9 +218,9 @@ class ReportSecurityVersion:
 
 @dataclass(frozen=True, slots=True)
 class ReplaceSecurityDomain:
-    """Replaces the pool header, which holds the security domain file.
+    """Replaces the pool's security domain file by replacing the pool header, the record that holds it.
 
-    The digests are the SHA-256 hashes of the old and the new header.
+    ``old_header_digest`` and ``new_header_digest`` are the SHA-256 hashes of the old and the new header.
     """
 
     old_header_digest: bytes
@@ -234,7 +240,10 @@ class ProposeEpoch:
 
 @dataclass(frozen=True, slots=True)
 class HoldEpoch:
-    """Records that another partition also holds the proposed key-encryption key."""
+    """Records that partition ``holder`` has received the new key-encryption key during a key rotation.
+
+    ``epoch`` is the new key's version number.
+    """
 
     epoch: int
     holder: int
@@ -244,10 +253,11 @@ class HoldEpoch:
 class ActivateEpoch:
     """Makes the proposed version (epoch) of the pool's key-encryption key the active one.
 
-    The command also installs a new pool header, which contains that key in encrypted form.
+    The command also replaces the pool header (the record that holds the security domain file). The new
+    header contains the new key in encrypted form.
 
-    ``serving`` lists the partitions that held a lease to serve requests, and ``drained`` lists those that
-    were taken out of service. The two sets must be read at the same moment.
+    ``serving`` lists the partitions that are serving requests, and ``drained`` lists those that have been
+    taken out of service. The caller must read both sets at the same moment.
     """
 
     epoch: int
@@ -369,21 +379,24 @@ class UpdateSettings:
 
 @dataclass(frozen=True, slots=True)
 class AdvanceClock:
-    """Advances the clock that a testing pool uses for keys, secrets, certificates and vaults."""
+    """Advances the clock that keys, secrets, certificates and vaults use for dates such as their expiry.
+
+    This command is used only in a testing pool, one that was created with ``--testing``.
+    """
 
     duration_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class AddFault:
-    """Adds an injected fault to a testing pool."""
+    """Adds an injected fault: an error, delay or connection reset that a testing pool causes on purpose."""
 
     fault: Fault
 
 
 @dataclass(frozen=True, slots=True)
 class ClearFaults:
-    """Removes one injected fault, or all if ``fault_id`` is None."""
+    """Removes the injected fault with ID ``fault_id``, or all injected faults if ``fault_id`` is None."""
 
     fault_id: int | None
 
@@ -417,7 +430,10 @@ class Seeded:
 
 @dataclass(frozen=True, slots=True)
 class SaveBaseline:
-    """Saves or removes items in the baseline, the state that a reset of a testing pool restores."""
+    """Adds vaults, objects or principals to a testing pool's baseline, or removes them from it.
+
+    The baseline is the saved state to which a reset returns the pool.
+    """
 
     items: tuple[Seeded, ...]
 
@@ -467,7 +483,7 @@ class Networks:
 
 @dataclass(frozen=True, slots=True)
 class UpdateVault:
-    """Updates the vault properties that are not None."""
+    """Updates a vault's properties. A field that is None leaves its property unchanged."""
 
     name: str
     role_based: bool | None = None
@@ -723,14 +739,17 @@ class VaultReply:
 
 @dataclass(frozen=True, slots=True)
 class ExternalEndpointReply:
-    """The change that was applied to a private endpoint."""
+    """The reply to a command that created or deleted a private endpoint. It describes that change."""
 
     change: ExternalEndpointChange
 
 
 @dataclass(frozen=True, slots=True)
 class FaultsReply:
-    """The injected faults that a command added, removed or selected for a request."""
+    """The reply to AddFault, ClearFaults or DrawFault.
+
+    It lists the injected faults that the command added, removed or chose to apply to a request.
+    """
 
     faults: tuple[Fault, ...]
 

@@ -9,7 +9,7 @@ from hsm_pool.partition.core.state import Changes, View
 
 
 def find_stored_request(view: View, request_key: bytes, request_digest: bytes) -> RequestRecord | None:
-    """Return the stored response for a request id, or None if there is none.
+    """Return the response that was saved for an earlier request with the same ID, or None if there is none.
 
     Raises:
         RequestIdReused: The id was used for another request.
@@ -38,9 +38,9 @@ def remember(view: View, record: RequestRecord, room: int) -> Changes:
     Args:
         view: The state, including the changes of the write itself.
         record: The response to store.
-        room: The maximum number of evictions, each of which is a delete in the same transaction. If a large
-            write, such as a key restore, leaves too little room, later writes evict the rest. Until then, the
-            stored responses may exceed their limit by a small factor.
+        room: How many old responses may be deleted without making the transaction too large. After a large
+            write, such as a key restore, this may be fewer than need to be deleted. Later writes then delete
+            the rest, and until they do, the stored responses may exceed their limit by a small factor.
     """
     changes: dict[RecordName, Record | None] = {request_name(record.request_key): record}
     surplus = view.request_count() + 1 - limits.REQUESTS_MAX

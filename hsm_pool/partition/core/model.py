@@ -182,7 +182,7 @@ Payload = KeyPayload | SecretPayload | CertificatePayload
 
 @dataclass(frozen=True, slots=True)
 class ObjectVersion:
-    """A version of a key, secret or certificate. Times are Unix milliseconds, 0 for none."""
+    """A version of a key, secret or certificate. Times are Unix milliseconds, or 0 if they are not set."""
 
     object_id: ObjectId
     version_id: str
@@ -276,7 +276,10 @@ class ConnectionReset(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """An injected fault; mhsm.testing.v1.Fault describes the fields."""
+    """An injected fault: an error, delay or connection reset that a testing pool causes on purpose.
+
+    The protobuf message mhsm.testing.v1.Fault describes the fields.
+    """
 
     fault_id: int = 0
     status: int = 0
@@ -351,7 +354,7 @@ class Retention:
 
 @dataclass(frozen=True, slots=True)
 class PoolRecord:
-    """State of the whole pool."""
+    """The stored record of pool-wide settings and state, such as limits and which partitions are drained."""
 
     recoverable_days: int = 90
     drained: frozenset[int] = field(default_factory=frozenset)
@@ -483,7 +486,10 @@ class RestoreRecord:
 
 @dataclass(frozen=True, slots=True)
 class RoleAssignment:
-    """A role given to a principal at a scope; ``name`` is a GUID, unique at its scope."""
+    """The assignment of a role to a principal at a scope.
+
+    ``name`` is a GUID that identifies the assignment. It is unique among the assignments at that scope.
+    """
 
     name: str
     principal_id: str
@@ -542,7 +548,10 @@ class StagedRecord:
 
 @dataclass(frozen=True, slots=True)
 class CheckpointRecord:
-    """The latest checkpoint of a partition's audit log that is recorded in the pool's store."""
+    """The copy of a partition's latest audit log checkpoint that is kept in the pool's shared store.
+
+    A checkpoint is a signed summary of the log.
+    """
 
     partition_index: int
     number: int
@@ -618,7 +627,7 @@ def version_name(object_id: ObjectId, version_id: str) -> RecordName:
 
 
 def request_name(request_key: bytes) -> RecordName:
-    """Return the record name of the stored response to a request."""
+    """Return the name of the record that stores a request's response, which is saved for retries."""
     return ("request", request_key.hex())
 
 
@@ -633,7 +642,7 @@ def role_definition_name(role_definition_id: str) -> RecordName:
 
 
 def checkpoint_name(partition_index: int) -> RecordName:
-    """Return the record name of the checkpoint of a partition's audit log."""
+    """Return the name of the record that stores the latest checkpoint of a partition's audit log."""
     return ("checkpoint", str(partition_index))
 
 

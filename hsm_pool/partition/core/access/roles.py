@@ -285,7 +285,7 @@ class DeniedByAccessPolicy(PermissionDenied):
 
 
 def check(view: View, access: Access) -> None:
-    """Check that the caller's role assignments or access policies allow the request ``access``.
+    """Check that the caller's role assignments or access policies allow the request described by ``access``.
 
     Raises:
         PermissionDenied: No assignment or access policy allows it, or the vault's network rules deny it.
@@ -340,7 +340,8 @@ def check_anywhere(
         principals: The caller and the caller's groups.
         actions: The caller needs at least one of these.
         vault: The target vault; "" if there is none or it is not known yet.
-        in_vaults: Additional actions that are accepted, because the target may turn out to be in a vault.
+        in_vaults: Vault data actions that also pass the check. They are for a request whose target is not
+            known yet, and so may be either in the Managed HSM or in a vault.
 
     Raises:
         PermissionDenied: No assignment allows any of the actions.
@@ -503,7 +504,7 @@ def same_scope(view: View, scope: str, other: str) -> bool:
 
 
 def stored_scope(view: View, scope: str) -> str:
-    """Return a scope with its key name in the letter case that the key was created with.
+    """Return ``scope`` with the key's name spelled in the same letter case as when the key was created.
 
     The scope is returned unchanged if the key does not exist.
 
@@ -523,7 +524,7 @@ def _key_in(scope: str) -> ObjectId:
 
 
 def is_whole_pool(scope: str) -> bool:
-    """Return whether a scope is the whole pool."""
+    """Return whether an RBAC scope is "/" or "/keys", both of which cover every Managed HSM key."""
     return scope in _WHOLE_POOL_SCOPES
 
 

@@ -225,7 +225,8 @@ def allowed_by(permissions: Iterable[str], *, listing: bool | None = None) -> fr
 
     Args:
         permissions: The policy's permission names, in any case.
-        listing: Whether the operation returns a list; None for any operation.
+        listing: True for a list operation, which ignores the permissions that only allow getting one object.
+            False for any other operation, which ignores those that only allow listing. None ignores neither.
     """
     names = set(map(str.lower, permissions))
     if listing is not None:

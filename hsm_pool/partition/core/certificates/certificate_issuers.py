@@ -23,7 +23,7 @@ VAULT_CA_PROVIDER: Final = "Test"
 
 
 def apply(command: SetIssuer, view: View) -> tuple[VaultReply, Changes]:
-    """Merge the fields of a request into the stored issuer.
+    """Create or update a vault's certificate issuer from the fields in ``command``.
 
     Raises:
         MHSMError: The command is rejected.
@@ -57,7 +57,11 @@ def given_contacts(body: JsonFields) -> str:
 
 
 def given_issuer(body: JsonFields, name: str, now: int, before: str = "") -> str:
-    """Return the issuer JSON to store. Fields that the request omits keep their values from ``before``."""
+    """Read a certificate issuer from a request body, and return it as the JSON string to store.
+
+    ``before`` is the JSON that is currently stored for the issuer, if any. Fields that the request omits keep
+    their stored values.
+    """
     known: dict[str, Any] = {"name": name, "provider": "", "attributes": {"created": now}}
     if before:
         known = json.loads(before)

@@ -265,7 +265,7 @@ def merged(base: Mapping[str, Any], document: Mapping[str, Any]) -> dict[str, An
 
 
 def _remaining_key_props(old: KeyProperties, given: JsonFields) -> dict[str, Any]:
-    """Return the stored key properties that still apply after the update in ``given``.
+    """Return the stored key properties (``old``) that a policy update (``given``) does not invalidate.
 
     The old size and curve are dropped if the update selects another key type or curve. If the updated key
     type is HSM-protected, ``exportable`` is set to false.
@@ -330,10 +330,10 @@ def _key_props(given: JsonFields) -> KeyProperties:
             (candidate for candidate in Curve if candidate.size_bits == (size_bits or 256)), curve
         )
         if not curve or size_bits not in {None, curve.size_bits}:
-            raise given.field_error("must match the curve of an EC key: 256, 384 or 521", "key_size")
+            raise given.field_error("must match the size of the EC key's curve (256, 384 or 521)", "key_size")
         size_bits = curve.size_bits
     elif curve:
-        raise given.field_error("must be set only for an EC key", "crv")
+        raise given.field_error("can be set only for an EC key", "crv")
     elif size_bits not in {None, 2048, 3072, 4096}:
         raise given.field_error(f"must be 2048, 3072 or 4096 for an RSA key, got {size_bits}", "key_size")
     return KeyProperties(
@@ -422,7 +422,7 @@ def _lifetime_action(given: JsonFields, validity_months: int) -> LifetimeAction:
     days = trigger.bounded_number("days_before_expiry", 1, TRIGGER_DAYS_PER_MONTH * validity_months)
     if (percentage is None) == (days is None):
         raise given.field_error(
-            "must have exactly one of lifetime_percentage and days_before_expiry", "trigger"
+            "must have exactly one of the fields 'lifetime_percentage' and 'days_before_expiry'", "trigger"
         )
     actions = {item.value: item for item in ActionType}
     action = given.nested("action").choice("action_type", actions, None)

@@ -49,7 +49,7 @@ class ValidityLimit:
         return cls(attributes.field("").rstrip("."), attributes.number("nbf"), attributes.number("exp"))
 
     def check(self, now_ms: int, not_before_ms: int = 0, expires_ms: int = 0) -> None:
-        """Check that the requested ``nbf`` and ``exp`` are not narrower than the certificate's validity.
+        """Check that the requested ``nbf`` and ``exp`` times cover the certificate's whole validity period.
 
         A certificate version always has the validity period of its X.509 certificate. A later ``nbf`` or an
         earlier ``exp`` could not be enforced, so it is rejected.
@@ -60,7 +60,7 @@ class ValidityLimit:
             expires_ms: The certificate's expiry; 0 if it is not issued yet.
 
         Raises:
-            InvalidField: The limit is narrower than the certificate's validity.
+            InvalidField: The requested period starts later or ends earlier than the certificate's.
         """
         if self.not_before * 1000 > max(now_ms, not_before_ms):
             raise self._rejection("nbf", "must not be later than the start of the certificate's validity")
@@ -191,6 +191,8 @@ def _check_json(value: Any, depth: int) -> None:
             raise InvalidField("policy must contain only valid Unicode", field="policy") from None
     elif isinstance(value, Mapping | list):
         if not depth:
-            raise InvalidField(f"policy must not be nested more than {_DEPTH_MAX} deep", field="policy")
+            raise InvalidField(
+                f"policy must not be nested more than {_DEPTH_MAX} levels deep", field="policy"
+            )
         for item in (*value, *value.values()) if isinstance(value, Mapping) else value:
             _check_json(item, depth - 1)

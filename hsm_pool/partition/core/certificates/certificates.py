@@ -37,13 +37,19 @@ CANCELLED = "cancelled"
 
 
 def linked_records(view: View, key: ObjectRecord) -> list[ObjectRecord]:
-    """Return the key and secret of a certificate, or an empty list for any other object."""
+    """Return the records of the key and the secret that belong to a certificate.
+
+    ``key`` is the certificate's own record. If it is the record of another kind of object, the list is empty.
+    """
     found = (view.get(object_name(key.object_id.with_kind(kind))) for kind in key.object_id.kind.parts)
     return [record for record in found if isinstance(record, ObjectRecord)]
 
 
 def linked_versions(view: View, version: ObjectVersion) -> list[ObjectVersion]:
-    """Return the key and secret versions of a certificate version, or an empty list for other objects."""
+    """Return the key version and the secret version that belong to a certificate version.
+
+    The list is empty if ``version`` is not a certificate version.
+    """
     ids = (version.object_id.with_kind(kind) for kind in version.object_id.kind.parts)
     found = (view.get(version_name(object_id, version.version_id)) for object_id in ids)
     return [record for record in found if isinstance(record, ObjectVersion)]
@@ -195,9 +201,9 @@ def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, C
 
 
 def shared(record: CertificateRecord | None, policy: str, time_ms: int) -> CertificateRecord:
-    """Return a certificate's CertificateRecord with its policy set to ``policy``.
+    """Return a copy of ``record`` with its policy set to ``policy``, or a new record if it is None.
 
-    This record holds the data that is common to all versions of the certificate.
+    A CertificateRecord holds the data that all versions of a certificate share.
 
     The policy's update time changes only if the policy differs from the stored one.
     """

@@ -78,7 +78,9 @@ Part = tuple[Attribute, ...]
 
 
 def parse(text: str, field: str) -> tuple[Part, ...]:
-    """Parse a distinguished name into its RDNs, in the order written. An empty string has none.
+    """Parse a distinguished name into its components (RDNs), in the order in which they are written.
+
+    The result is empty if ``text`` is empty.
 
     Raises:
         InvalidField: The name is malformed or uses an unknown attribute type.

@@ -49,8 +49,8 @@ def must_fetch(attempt: FetchAttempt, pool: PoolRecord, index: int, now: float, 
 
     Args:
         attempt: The proposed key's version number (epoch), and the deadline for fetching it from a peer.
-        pool: The pool.
-        index: The partition.
+        pool: The pool-wide state, which lists the partitions that hold the proposed key.
+        index: The index of the partition to check.
         now: The time on the partition's own clock, in seconds.
         holds: Whether the partition actually has the key. This can be false even if the pool lists it as a
             holder. That happens if the partition was killed, and then got the pool's keys from a peer that

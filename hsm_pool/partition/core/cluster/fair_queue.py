@@ -56,7 +56,10 @@ class Ticket:
 
 @dataclass(frozen=True, slots=True)
 class Bounds:
-    """Limits on how many calls may be running, waiting or paused in one FairQueue."""
+    """Limits on how many calls may be running, waiting or paused in one FairQueue.
+
+    A paused call has started but is blocked, and does not count as running.
+    """
 
     running: int
     running_of_principal: int
@@ -166,7 +169,10 @@ class FairQueue:
         return self._start(now)
 
     def resume(self, ticket: Ticket, now: float) -> None:
-        """Resume a paused call immediately. This may exceed the running limit until another call ends."""
+        """Count a paused call as running again, without making it wait in the queue.
+
+        As a result, the number of running calls may exceed its limit until another call ends.
+        """
         if not ticket.paused:
             return
         ticket.paused = False

@@ -102,7 +102,11 @@ class FreshnessTracker:
         return dict(self._peers)
 
     def observe_renewal(self, index: int, renewal: PeerRenewal) -> bool:
-        """Record a lease renewal from the etcd watch, and return whether it is newer than the last one."""
+        """Record another partition's lease renewal, which the etcd watch has delivered.
+
+        Return true if it was recorded. A renewal is ignored if it is this partition's own, or if it is not
+        newer than the last one from the same partition.
+        """
         if index == self._own_index:
             return False
         known = self._peers.get(index)
@@ -128,10 +132,10 @@ class FreshnessTracker:
         To be safe, assume that the renewal was valid and that the partition may now hold a lease.
 
         Args:
-            index: The partition.
-            now: The time.
-            incarnation: The process start counter in that partition's last lease renewal, which was
-                authenticated with a key that has since been rotated; 0 if unknown.
+            index: The index of the other partition.
+            now: The current time.
+            incarnation: The boot count that the renewal states, or 0 if it is unknown. It cannot be verified,
+                because the key that authenticated the renewal has since been rotated.
         """
         if index == self._own_index:
             return
@@ -216,9 +220,10 @@ class FreshnessTracker:
         return frozenset(index for index in self.lease_holders(now) if now < self._peers[index].lease_until)
 
     def lease_holders(self, now: float) -> frozenset[int]:
-        """Return the other partitions that renewed recently enough that their lease might still be valid.
+        """Return the other partitions whose last lease renewal is so recent that it may still be valid.
 
-        Unlike :meth:`serving`, this includes partitions that did not report holding a lease.
+        Each renewal also reports whether its sender already holds a lease. :meth:`serving` requires such a
+        report, but this method does not.
         """
         return frozenset(
             index
@@ -229,7 +234,7 @@ class FreshnessTracker:
         )
 
     def running(self) -> frozenset[int]:
-        """Return the other partitions that have not surrendered their lease or exited."""
+        """Return the indexes of the other partitions that have neither given up their lease nor exited."""
         return frozenset(hold.index for hold in self._holds())
 
     def _holds(self) -> tuple[_Hold, ...]:
@@ -254,11 +259,13 @@ def clock_skew_seconds(offsets: dict[int, float], own_index: int) -> float:
     """Return how far this partition's clock is from the median of all known clocks.
 
     Args:
-        offsets: wall clock minus the observer's boot clock, in seconds, by partition.
-        own_index: index of the observer.
+        offsets: For each partition index, that partition's wall-clock time minus this partition's
+            CLOCK_BOOTTIME, in seconds.
+        own_index: The index of this partition.
 
     Returns:
-        The skew in seconds, or 0.0 if fewer than three clocks are known: with two, either could be wrong.
+        The skew in seconds. It is 0.0 if fewer than three clocks are known, because two clocks that disagree
+        do not show which of them is wrong.
     """
     if len(offsets) < 3 or own_index not in offsets:
         return 0.0
@@ -273,8 +280,9 @@ def agreed_clock_offset(offsets: Mapping[int, float], partitions: int) -> float 
     them early.
 
     Args:
-        offsets: recently reported wall clock minus the observer's boot clock, in seconds, by partition.
-        partitions: number of partitions in the pool.
+        offsets: For each partition that recently reported its wall-clock time, that time minus this
+            partition's CLOCK_BOOTTIME, in seconds.
+        partitions: The number of partitions in the pool.
 
     Returns:
         The lower median of the offsets: the middle one of three, or the earlier of two. None if fewer than a

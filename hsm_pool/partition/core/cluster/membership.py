@@ -169,17 +169,17 @@ def apply(command: MembershipCommand, view: View) -> Changes:
 def _admit(command: AdmitPartition, pool: PoolRecord) -> Changes:
     """Approve the replacement of a partition with a new one that has the same index.
 
-    Repeating the command changes nothing until the new partition has been seen running.
+    Repeating the command has no effect as long as the new partition has not been seen running.
 
-    The approval marks the index as drained (out of service), and only the new partition can return it to
-    service. Otherwise an old partition that is still alive would count as serving until its node agent
+    The approval marks the partition's index as drained (out of service), and only the new partition can undo
+    that. Without this mark, an old partition that is still alive would count as serving until its node agent
     stopped it.
 
-    The pool keeps at least two partitions serving. While this index is drained, no other partition can
-    therefore be drained or replaced, and no other etcd member can be removed.
+    At least two of the three partitions must keep serving. So while one index is drained, no other partition
+    can be drained or replaced, and no other etcd member can be removed.
 
-    The new partition's boot count (incarnation) starts so high that restarts of the old partition never reach
-    it.
+    The pool tells the new partition from the old one by its boot count (incarnation). The new partition's
+    count starts so high that the old partition cannot reach it by restarting.
     """
     if command.index in command.serving:
         raise PartitionServes("a serving partition cannot be replaced")
@@ -236,7 +236,7 @@ def _check_security_version(command: ActivateFirmware | ReportSecurityVersion, p
 
 
 def _check_drained(command: RestartPartition | ActivateFirmware, pool: PoolRecord) -> None:
-    """Require the partition to be drained.
+    """Check that the partition has been drained (taken out of service).
 
     Raises:
         NotDrained: The partition is not drained.

@@ -286,10 +286,10 @@ def _retained_roles(view: View, restore: RestoreRecord) -> Iterator[RecordName]:
 
 
 def _placed(view: View, restore: RestoreRecord, staged: StagedRecord) -> Restorable:
-    """Return the record that a restore writes for one staged record from the backup.
+    """Return the record to write to the pool when the backup record ``staged`` is restored.
 
-    This is normally the staged record itself. However, the caller who started the restore keeps their
-    existing role assignments and custom roles.
+    This is normally the backup's record, unchanged. The exception is the caller who started the restore:
+    their existing role assignments are added to those from the backup, and their custom roles are kept.
     """
     record = staged.record
     if isinstance(record, RoleDefinitionRecord):

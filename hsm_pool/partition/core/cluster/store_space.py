@@ -83,7 +83,7 @@ class StoreRoom:
 
     @property
     def defragmentation_helps(self) -> bool:
-        """Whether etcd's database file is close to the quota, and defragmenting would shrink it enough."""
+        """Whether etcd's database file is nearly at its quota, and defragmenting would free enough space."""
         in_use_max = (limits.STORE_FILE_SHARE - limits.STORE_COMPACT_SHARE) * self.quota_bytes
         return self.file_full and self.in_use_bytes < in_use_max
 
@@ -96,7 +96,9 @@ class StoreRoom:
 
 
 def check(room: StoreRoom | None, command: Command) -> None:
-    """Check that the store has room for a command. ``room`` is None until etcd first reports its usage.
+    """Check that etcd has enough free space for a command.
+
+    ``room`` is etcd's space usage. It is None until etcd first reports its usage, and the check then passes.
 
     Raises:
         StoreFull: The command could make the pool larger, and the store is nearly full.

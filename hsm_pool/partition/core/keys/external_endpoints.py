@@ -38,7 +38,7 @@ def endpoints(view: View) -> ExternalEndpointsRecord:
 
 
 def endpoint(view: View, name: str) -> ExternalEndpoint:
-    """Return a private endpoint.
+    """Return the pool's private endpoint that has the given ``name``.
 
     Raises:
         ExternalKeyManagerMissing: No private endpoint has that name.
@@ -50,7 +50,9 @@ def endpoint(view: View, name: str) -> ExternalEndpoint:
 
 
 def host_of(view: View, connection: ExternalKeyManagerRecord) -> str:
-    """Return the host to connect to, resolving the connection's private endpoint if it uses one.
+    """Return the host of the external key manager.
+
+    If ``connection`` uses a private endpoint, this is the host that the endpoint points to.
 
     Raises:
         ExternalKeyManagerMissing: The connection's private endpoint does not exist.

@@ -43,7 +43,9 @@ def check_new(
 
 
 def replaced(version: ObjectVersion, policy: KeyReleasePolicy | None) -> KeyReleasePolicy | None:
-    """Return a version's release policy after an update. A ``policy`` of None leaves it unchanged.
+    """Return the release policy that a key version will have after it is updated to ``policy``.
+
+    If ``policy`` is None, the version keeps its current policy.
 
     Raises:
         InvalidField: The version cannot have a release policy, or the new policy is invalid.

@@ -46,9 +46,10 @@ class KeyTransferBlob:
 
 
 def parse(document: bytes) -> KeyTransferBlob:
-    """Parse a blob, which has at most IMPORT_BYTES_MAX bytes.
+    """Parse a key transfer blob (BYOK). ``document`` is expected to be at most IMPORT_BYTES_MAX bytes long.
 
-    ``kid`` is [vaults/{vault}/]keys/{key}/versions/{version}, or the Azure URL of a key version.
+    The ``kid`` field in the blob's header identifies the key exchange key. It is either the Azure URL of a
+    key version, or a path of the form ``[vaults/{vault}/]keys/{key}/versions/{version}``.
 
     Raises:
         InvalidField: The blob is malformed. The message names the invalid part.

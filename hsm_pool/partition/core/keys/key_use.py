@@ -57,5 +57,5 @@ def check_use(version: ObjectVersion, operation: KeyOperation, time_ms: int) -> 
         )
     if version.expires_ms and time_ms >= version.expires_ms:
         raise KeyNotUsable(
-            f"{version.object_id.label} has expired at {_utc(version.expires_ms)}", cause="expires"
+            f"{version.object_id.label} expired at {_utc(version.expires_ms)}", cause="expires"
         )

@@ -80,14 +80,14 @@ class ReleasePolicy:
 
 
 def parse(document: bytes | str, operators: frozenset[str] = AZURE_OPERATORS) -> ReleasePolicy:
-    """Parse a policy.
+    """Parse and validate a key release policy.
 
     Args:
         document: JSON in UTF-8, at most RELEASE_POLICY_BYTES_MAX bytes.
-        operators: Which operators may occur.
+        operators: The comparison operators that the policy may use, such as ``equals``.
 
     Raises:
-        InvalidField: The document is malformed or exceeds a limit. The message gives the path.
+        InvalidField: The document is malformed or exceeds a limit. The message names the invalid field.
     """
     data = document if isinstance(document, bytes) else document.encode(errors="replace")
     if len(data) > limits.RELEASE_POLICY_BYTES_MAX:
@@ -102,7 +102,10 @@ def parse(document: bytes | str, operators: frozenset[str] = AZURE_OPERATORS) ->
 
 
 def same_authority(name: str, other: str) -> bool:
-    """Compare authority URLs, ignoring a trailing slash. Microsoft writes them both ways."""
+    """Return whether two attestation authority URLs are the same, ignoring a trailing slash.
+
+    Microsoft writes these URLs both with and without the slash.
+    """
     return name.removesuffix("/") == other.removesuffix("/")
 
 
@@ -110,9 +113,9 @@ def require(policy: ReleasePolicy, authority: str, claims: Mapping[str, Any]) ->
     """Check that the claims issued by an attestation authority meet a policy.
 
     Args:
-        policy: From :func:`parse`.
+        policy: The release policy, as returned by :func:`parse`.
         authority: The verified issuer of the claims. A trailing slash is ignored.
-        claims: Names and JSON values.
+        claims: The attested claims, as a mapping from claim names to JSON values.
 
     Raises:
         PolicyNotMet: The policy does not name this authority, or the claims do not meet the conditions of any
@@ -120,7 +123,7 @@ def require(policy: ReleasePolicy, authority: str, claims: Mapping[str, Any]) ->
     """
     entries = [entry for entry in policy.authorities if same_authority(entry.authority, authority)]
     if not entries:
-        raise PolicyNotMet(f"the policy does not name the authority {authority}")
+        raise PolicyNotMet(f"the policy does not name the authority {authority} as a trusted issuer")
     unmet = _first_unmet(AnyOf(tuple(entry.condition for entry in entries)), claims)
     if unmet:
         message = f"{unmet.claim}: {unmet.operator} {json.dumps(unmet.value)} is required"
@@ -234,7 +237,7 @@ class _Parser:
 def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     fields = dict(pairs)
     if len(fields) != len(pairs):
-        raise ValueError("duplicate field")
+        raise ValueError("a JSON object has a duplicate field")
     return fields
 
 

@@ -91,5 +91,8 @@ class ObjectId(NamedTuple):
         return ObjectId(self.vault, self.kind, self.name.lower())
 
     def with_kind(self, kind: ObjectKind) -> ObjectId:
-        """Return the id of the same-named object of another kind, such as a certificate's key."""
+        """Return an id with the same vault and name as this one, but with the given ``kind``.
+
+        For example, this converts a certificate's id to the id of the certificate's key.
+        """
         return ObjectId(self.vault, kind, self.name)

@@ -34,7 +34,7 @@ def find(view: View, object_id: ObjectId) -> ObjectRecord | None:
 
 
 def spellings(view: View, object_id: ObjectId) -> list[ObjectRecord]:
-    """Return all keys that match a name when case is ignored, in order.
+    """Return the records of all keys whose name matches ``object_id`` when letter case is ignored, in order.
 
     Only a pool that was created by the first release can have more than one match.
     """

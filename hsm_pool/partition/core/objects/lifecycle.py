@@ -108,7 +108,8 @@ def apply(command: ObjectCommand, view: View) -> tuple[Reply, Changes]:
 def _reply(view: View, key: ObjectRecord, version: ObjectVersion) -> VersionReply | CertificateReply:
     """Build the reply to a command that created or changed a version of a key, secret or certificate.
 
-    The reply for a certificate also includes ``key``, the record of the certificate as a whole.
+    ``key`` is the record of the object that ``version`` belongs to. Only the reply for a certificate
+    includes that record.
     """
     retention = vaults.retention_of(view, key.object_id.vault)
     if key.certificate:
@@ -284,7 +285,7 @@ def _update(command: UpdateKeyVersion, view: View) -> tuple[Reply, Changes]:
 
 
 def _updated_payload(command: UpdateKeyVersion, old: ObjectVersion) -> Payload:
-    """Validate and apply the fields of an update that are specific to the object's kind."""
+    """Validate an update, and return the version's key-specific or secret-specific properties after it."""
     match old.payload:
         case KeyPayload(key_operations=before):
             operations = before if command.key_operations is None else command.key_operations
@@ -314,7 +315,7 @@ def _check_room(view: View, object_id: ObjectId, others: Sequence[str], changed:
 
 def _check_times(not_before_ms: int, expires_ms: int) -> None:
     if not_before_ms and expires_ms and expires_ms <= not_before_ms:
-        raise InvalidField("expires must be later than not_before", field="attributes.expires")
+        raise InvalidField("'expires' must be later than 'not_before'", field="attributes.expires")
 
 
 def _delete(command: DeleteKey, view: View) -> tuple[Reply, Changes]:
@@ -371,8 +372,8 @@ def rotatable_version(view: View, object_id: ObjectId) -> ObjectVersion:
         KeyNotFound: No such key.
         KeySoftDeleted: The key is soft-deleted.
         ManagedByCertificate: The key belongs to a certificate and is renewed with it.
-        RotationPolicyMissing: The key has no rotation policy, which Managed HSM requires and a vault does
-            not.
+        RotationPolicyMissing: The key is a Managed HSM key and has no rotation policy. A vault key does not
+            need one.
     """
     key = active_key(view, object_id)
     refuse_managed(view, key.object_id)
