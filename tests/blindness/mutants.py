@@ -56,7 +56,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a bytes field in the enclave contract",
         "proto/mhsm/enclave/v1/enclave.proto",
         "  bool replaced = 8;\n",
-        "  bool replaced = 8;\n  bytes note = 9;\n",
+        "  bool replaced = 8;\n  bytes note = 99;\n",
         _CONTRACT,
         r"GetStatusResponse\.note has type 12",
     ),
@@ -92,7 +92,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "from __future__ import annotations\n",
         "from __future__ import annotations\n\nfrom hsm_pool.partition.store import sealing  # noqa: F401\n",
         _IMPORTS,
-        r"sees the enclave stubs and nothing else of the pool \(G5\) BROKEN",
+        r"imports only the enclave stubs \(G5\) BROKEN",
     ),
 )
 
