@@ -94,7 +94,7 @@ class PayloadTooLarge(RequestError):
 
 
 class RequestIdReused(RequestError):
-    """The request_id was already used for a different request."""
+    """The same request_id was already used for a different request."""
 
     reason = "REQUEST_ID_REUSED"
 
@@ -109,13 +109,16 @@ class DecryptionFailed(RequestError):
 
 
 class ShareRefused(RequestError):
-    """An officer's security-domain share was rejected; metadata names the officer."""
+    """The share of the security domain that an officer submitted was rejected. Metadata names the officer."""
 
     reason = "SHARE_REFUSED"
 
 
 class BackupRefused(RequestError):
-    """The backup is modified, truncated or from another security domain. The cause is not disclosed."""
+    """The backup was rejected because it is modified, truncated or from another security domain.
+
+    The error does not disclose which of these causes applies.
+    """
 
     reason = "BACKUP_REFUSED"
 
@@ -146,7 +149,7 @@ class CertificateNotFound(KeyNotFound):
 
 
 class CertificateInProgress(StateError):
-    """A request for a certificate of that name is still pending."""
+    """A certificate operation (a signing request) is still pending for the certificate of that name."""
 
     code = "ALREADY_EXISTS"
     reason = "CERTIFICATE_IN_PROGRESS"
@@ -234,7 +237,7 @@ class RoleAssignmentNotFound(StateError):
 
 
 class RoleAssignmentExists(StateError):
-    """A role assignment of that name, or of that role, principal and scope, exists."""
+    """A role assignment already exists with the same name, or with the same role, principal and scope."""
 
     code = "ALREADY_EXISTS"
     reason = "ROLE_ASSIGNMENT_EXISTS"
@@ -286,7 +289,7 @@ class OperationNotPermitted(StateError):
 
 
 class LimitExceeded(StateError):
-    """A documented limit (keys, versions) is reached."""
+    """The request would exceed a documented limit, such as the number of keys or key versions."""
 
     reason = "LIMIT_EXCEEDED"
 
@@ -299,7 +302,7 @@ class StoreFull(StateError):
 
 
 class NotActivated(StateError):
-    """The pool is provisioned but its security domain was not downloaded yet."""
+    """The pool has not been activated yet. To activate it, download its security domain."""
 
     reason = "NOT_ACTIVATED"
 
@@ -311,16 +314,21 @@ class AlreadyActivated(StateError):
 
 
 class PoolLocked(StateError):
-    """The partition lacks the pool's keys. If no partition has them, officers must unlock the pool.
+    """The partition does not have the keys that decrypt the pool's data.
 
-    Unlocking needs the security-domain shares of a quorum of officers.
+    If no partition has these keys, a quorum of officers must unlock the pool by submitting their shares of
+    the security domain.
     """
 
     reason = "POOL_LOCKED"
 
 
 class CeremonyState(StateError):
-    """A security-domain ceremony is already in progress, or the request needs one and none is in progress."""
+    """The request conflicts with the state of a security-domain ceremony.
+
+    For example, a ceremony is already in progress, or the request belongs to a ceremony that has not been
+    started.
+    """
 
     reason = "CEREMONY_STATE"
 
@@ -339,20 +347,24 @@ class BackupJobNotFound(StateError):
 
 
 class CourierMissing(StateError):
-    """The pool cannot use Azure Blob Storage for backups: that requires the development token issuer."""
+    """Backups to Azure Blob Storage are unavailable, because the development token issuer is not running."""
 
     reason = "COURIER_MISSING"
 
 
 class ExternalKeyManagerMissing(StateError):
-    """The external key manager's connection or private endpoint is missing, or its host is not allowed."""
+    """The external key manager connection or private endpoint does not exist, or its host is not allowed."""
 
     code = "NOT_FOUND"
     reason = "EXTERNAL_KEY_MANAGER_MISSING"
 
 
 class ExternalKeyManagerExists(StateError):
-    """An external key manager connection or private endpoint already exists, or is in use (on deletion)."""
+    """The external key manager connection or private endpoint cannot be created or deleted.
+
+    It cannot be created if it already exists. A private endpoint cannot be deleted while the connection uses
+    it.
+    """
 
     code = "ALREADY_EXISTS"
     reason = "EXTERNAL_KEY_MANAGER_EXISTS"
@@ -365,7 +377,7 @@ class ExternalKeyManagerRefused(StateError):
 
 
 class FloorOfTwo(StateError):
-    """The operation would leave fewer than two partitions serving."""
+    """The operation was rejected because fewer than two partitions would be left to serve requests."""
 
     reason = "FLOOR_OF_TWO"
 
@@ -402,7 +414,7 @@ class AvailabilityError(MHSMError):
 
 
 class PartitionStarting(AvailabilityError):
-    """The partition is starting, or is still fetching the pool's keys from its peers."""
+    """The partition is starting, or is still fetching the pool's encryption keys from another partition."""
 
     reason = "PARTITION_STARTING"
 
@@ -420,7 +432,7 @@ class PartitionQuarantined(AvailabilityError):
 
 
 class NotFresh(AvailabilityError):
-    """The partition cannot confirm that its data is up to date, for example because its lease expired."""
+    """The partition cannot confirm that its copy of the pool's data is up to date, so it does not serve."""
 
     reason = "NOT_FRESH"
 
@@ -456,7 +468,7 @@ class AuditUnavailable(AvailabilityError):
 
 
 class FaultInjected(AvailabilityError):
-    """A test injected a 502, 503 or 504 status, or a connection reset. Nothing was done."""
+    """A fault that a test injected failed the request (502, 503, 504 or a reset) before it had any effect."""
 
     reason = "FAULT_INJECTED"
 
@@ -477,13 +489,16 @@ class Overloaded(AvailabilityError):
     """Suggested delay before a retry at the same partition."""
 
     def retry_after(self, seconds: float) -> Self:
-        """Set the suggested retry delay, clamped to RETRY_SECONDS_MIN and RETRY_SECONDS_MAX; return self."""
+        """Set the suggested retry delay, and return this error.
+
+        The delay is clamped to the range from ``RETRY_SECONDS_MIN`` to ``RETRY_SECONDS_MAX``.
+        """
         self.retry_seconds = min(max(seconds, limits.RETRY_SECONDS_MIN), limits.RETRY_SECONDS_MAX)
         return self
 
 
 class RequestLost(AvailabilityError):
-    """The request did not arrive in full: it was too slow, far too large or cancelled. Nothing was done."""
+    """The request was not processed, because it was too slow to arrive, far too large or cancelled."""
 
     code = "CANCELLED"
     reason = "REQUEST_LOST"
@@ -515,13 +530,19 @@ class EvidenceRefused(AccessError):
 
 
 class FirmwareRefused(AccessError):
-    """The firmware is a downgrade, is unsigned or modified, has expired metadata, or has not been staged."""
+    """The firmware image was rejected, for example because it is a downgrade, unsigned or modified.
+
+    An image is also rejected if its metadata has expired, or if it has not been staged on the node.
+    """
 
     reason = "FIRMWARE_REFUSED"
 
 
 class CheckpointRefused(AccessError):
-    """This partition will not cosign a peer's audit log checkpoint that conflicts with an earlier one."""
+    """The partition refused to cosign another partition's audit log checkpoint, because of a conflict.
+
+    For example, the checkpoint is inconsistent with one that this partition cosigned earlier.
+    """
 
     reason = "CHECKPOINT_REFUSED"
 

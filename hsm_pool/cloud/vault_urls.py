@@ -1,4 +1,4 @@
-"""Chooses whether a command prints a vault's localhost URL or its URL under vault.azure.net."""
+"""Chooses which URL the CLI prints for a vault: ``localhost`` or ``NAME.vault.azure.net``."""
 
 from __future__ import annotations
 

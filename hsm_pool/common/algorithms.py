@@ -24,7 +24,10 @@ from hsm_pool.errors import AlgorithmNotSupported, InvalidField
 
 
 class Scheme(Enum):
-    """An algorithm's cryptographic scheme, implemented in :mod:`hsm_pool.partition.crypto.operations`."""
+    """The cryptographic scheme that an algorithm uses.
+
+    The schemes are implemented in :mod:`hsm_pool.partition.crypto.operations`.
+    """
 
     RSA_PKCS1V15 = "RSASSA-PKCS1-v1_5 (RFC 8017)"
     RSA_PSS = "RSASSA-PSS (RFC 8017), salt as long as the hash"

@@ -1,4 +1,4 @@
-"""File names that the client writes into an audit export and the verifier reads."""
+"""Names of files in an audit log export, shared by the client that writes it and the verifier."""
 
 PEERS_AFTER = "peers-after.json"
 """The name of a second copy of peers.json, a partition's record of the checkpoints that it cosigned. This

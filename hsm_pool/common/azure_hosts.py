@@ -1,4 +1,4 @@
-"""The host names of Azure's public cloud that the simulator serves through its gateway."""
+"""The Azure public cloud host names that the simulator serves through its HTTPS proxy (the gateway)."""
 
 from __future__ import annotations
 
@@ -43,7 +43,10 @@ def token_issuer(tenant_id: str) -> str:
 
 
 def select_by_server_name(default: ssl.SSLContext, cloud: ssl.SSLContext) -> None:
-    """Make a server switch to the ``cloud`` context when a client asks for one of Azure's names (SNI)."""
+    """Make a TLS server use the ``cloud`` context when a client requests an Azure host name by SNI.
+
+    ``default`` is the server's normal TLS context, which is still used for all other host names.
+    """
 
     def select(connection: ssl.SSLObject | ssl.SSLSocket, server_name: str | None, _: object) -> None:
         if server_name and is_simulated(server_name):

@@ -14,7 +14,10 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class CompatRule:
-    """Describes one restriction that Azure enforces. Write its descriptive fields as complete sentences."""
+    """One restriction that real Azure enforces on requests, with advice on how to comply with it.
+
+    Write the descriptive fields of a rule as complete sentences.
+    """
 
     name: str
     azure: str
@@ -157,5 +160,8 @@ RULES: Final = {rule.name: rule for rule in tuple(globals().values()) if isinsta
 
 
 def enforced(*, strict: bool, exceptions: Collection[str]) -> tuple[str, ...]:
-    """Return the names of the rules that a pool with these settings enforces."""
+    """Return the names of the compatibility rules that the pool enforces by rejecting requests.
+
+    If ``strict`` is true, these are all rules except those named in ``exceptions``. Otherwise there are none.
+    """
     return tuple(name for name in RULES if strict and name not in exceptions)

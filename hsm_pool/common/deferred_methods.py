@@ -54,12 +54,15 @@ class _DeferredMethod:
 
 
 def install() -> None:
-    """Defer the methods of the dataclasses that are defined from now on."""
+    """Make dataclasses that are defined after this call compile their generated methods on first use."""
     if _create_method:
         setattr(dataclasses, _HOOK, _DeferredMethod)
 
 
 def uninstall() -> None:
-    """Stop deferring the methods of new dataclasses. Methods that are already deferred keep working."""
+    """Undo :func:`install`, so that new dataclasses compile their methods when they are defined.
+
+    The methods of dataclasses that were defined earlier are still compiled on first use.
+    """
     if _create_method:
         setattr(dataclasses, _HOOK, _create_method)

@@ -18,7 +18,7 @@ _SUPPORTED_FROM = {5: (3, 5, 28), 6: (3, 6, 9)}
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """A range of etcd versions that may lose acknowledged writes."""
+    """An etcd bug that can lose acknowledged writes, and the range of versions that it affects."""
 
     first: Version
     last: Version

@@ -1,6 +1,7 @@
-"""Keeps the old names of moved modules importable, with a DeprecationWarning.
+"""Keeps the old names of moved modules importable. Importing an old name emits a DeprecationWarning.
 
-_PACKAGES lists the packages that moved as a whole. Single modules are listed in _MOVED or _RENAMED.
+``_PACKAGES`` lists the packages that moved as a whole. Single modules are listed in ``_MOVED`` or
+``_RENAMED``.
 """
 
 from __future__ import annotations
@@ -262,7 +263,7 @@ class _FormerNames:
         return spec_from_loader(fullname, cast("Loader", self), origin=found.origin, is_package=is_package)
 
     def create_module(self, spec: ModuleSpec) -> None:
-        """Return None, which selects the default module type."""
+        """Return None, which tells the import system to create the module object in the default way."""
         del spec
 
     def exec_module(self, module: ModuleType) -> None:
@@ -274,7 +275,7 @@ class _FormerNames:
         sys.modules[module.__name__] = importlib.import_module(now)
 
     def get_code(self, fullname: str) -> CodeType | None:
-        """Return the code of a module that is run by its former name (``python -m``)."""
+        """Return a moved module's code object, so that ``python -m`` still works with its old name."""
         spec = find_spec(current_name(fullname) or fullname)
         assert spec is not None
         return cast("InspectLoader", spec.loader).get_code(spec.name)

@@ -18,7 +18,7 @@ _PORT_MAX: Final = 65_535
 
 
 class Endpoint(NamedTuple):
-    """Where an external key manager listens."""
+    """The host name and port of an external key manager."""
 
     host: str
     """In lower case."""

@@ -46,7 +46,7 @@ def split_target(target: str) -> tuple[str, str]:
 
 
 class _Rejected(Exception):
-    """The request body cannot be read."""
+    """Raised when a request body cannot be read. ``status`` is the HTTP status to respond with."""
 
     def __init__(self, status: HTTPStatus) -> None:
         super().__init__(status)
@@ -135,7 +135,7 @@ class RequestHandler(BaseHTTPRequestHandler):
         raise NotImplementedError
 
     def serve(self, body: bytes) -> None:
-        """Handle the request by calling :meth:`respond`."""
+        """Handle the request. A subclass must implement this, and send its response with :meth:`respond`."""
         raise NotImplementedError
 
     def reject(self, status: HTTPStatus, headers: Iterable[tuple[str, str]] = ()) -> None:
@@ -206,8 +206,8 @@ class RequestHandler(BaseHTTPRequestHandler):
     def _read_chunks(self) -> bytes:
         """Read and decode a chunked request body.
 
-        Such a body ends with a line break, so reading it line by line never consumes bytes of the next
-        request.
+        The connection is read line by line. A chunked body always ends with a line break, so this never
+        consumes bytes that belong to the next request.
         """
         body = _ChunkedBody()
         parser = httptools.HttpRequestParser(body)
@@ -227,4 +227,4 @@ class RequestHandler(BaseHTTPRequestHandler):
         return bytes(body.data)
 
     def log_message(self, format: str, *args: Any) -> None:  # noqa: A002 - the base class names it
-        """Log nothing, because the request line is untrusted input."""
+        """Disable the base class's request logging, which would write untrusted request lines to the log."""

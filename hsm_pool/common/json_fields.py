@@ -35,10 +35,12 @@ def _type_name(value: object) -> str:
 
 
 class JsonFields:
-    """A JSON object. Null fields count as absent, and fields that are never read are ignored.
+    """Reads the fields of a JSON object and checks their types.
+
+    A field whose value is null counts as absent. Fields that the caller never reads are ignored.
 
     Args:
-        value: The object.
+        value: The parsed JSON object.
         path: The object's path in the request, used in error messages; "" for the request body itself.
     """
 
@@ -137,16 +139,26 @@ class JsonFields:
         return found
 
     def choice(self, name: str, choices: Mapping[str, T], default: T) -> T:
-        """Look up a string field in ``choices``, ignoring case. Return ``default`` if it is absent."""
+        """Return the value that ``choices`` maps the string field ``name`` to, ignoring case.
+
+        Return ``default`` if the field is absent.
+        """
         word = self.find(name, str)
         return default if word is None else self._look_up(word, choices, name)
 
     def choices(self, name: str, choices: Mapping[str, T]) -> tuple[T, ...]:
-        """Look up each string of an array in ``choices``, ignoring case and dropping duplicates."""
+        """Return the values that ``choices`` maps the strings in the array field ``name`` to.
+
+        The lookup ignores case, and duplicates are dropped.
+        """
         return tuple(dict.fromkeys(self._look_up(word, choices, name) for word in self.strings(name) or ()))
 
     def find(self, name: str, kind: type[T]) -> T | None:
-        """Return a field after checking its type, or None if it is absent."""
+        """Return the value of the field ``name``, or None if it is absent.
+
+        Raises:
+            InvalidField: The value is not of type ``kind``.
+        """
         found = self.value.get(name)
         if found is None:
             return None

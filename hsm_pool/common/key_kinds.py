@@ -16,7 +16,7 @@ class KeyType(IntEnum):
 
     @property
     def azure_name(self) -> str:
-        """The name in Azure's API, without "-HSM"."""
+        """The key type's name in Azure's API, without the "-HSM" suffix."""
         return "oct" if self is KeyType.OCT else self.name
 
 
@@ -31,12 +31,12 @@ class Curve(IntEnum):
 
     @property
     def azure_name(self) -> str:
-        """The name in Azure's API, such as P-256; "" for NONE."""
+        """The curve's name in Azure's API, such as P-256, or "" for ``Curve.NONE``."""
         return "" if self is Curve.NONE else f"P-{self.name[1:]}"
 
     @property
     def size_bits(self) -> int:
-        """The curve's field size in bits; 0 for NONE."""
+        """The curve's field size in bits, or 0 for ``Curve.NONE``."""
         return 0 if self is Curve.NONE else int(self.name[1:4])
 
 
@@ -55,7 +55,7 @@ class KeyOperation(IntEnum):
 
     @property
     def azure_name(self) -> str:
-        """The name in Azure's API, such as wrapKey."""
+        """The operation's name in Azure's API, such as wrapKey."""
         first, *others = self.name.lower().split("_")
         return first + "".join(word.title() for word in others)
 

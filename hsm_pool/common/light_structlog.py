@@ -1,7 +1,8 @@
-"""Imports structlog without the libraries that it needs only for colors, greenlets and async methods.
+"""Imports structlog without loading rich, greenlet and asyncio.
 
-A server's main module imports this module before any module that logs. structlog's async methods, such as
-``ainfo``, do not work afterwards.
+structlog needs those libraries only for colored output, greenlets and async methods. A server's main module
+must import this module before any module that logs. structlog's async methods, such as ``ainfo``, do not work
+afterwards.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Structured logging: one JSON line per event, redacted before it is written (guarantee G3, key secrecy).
+"""Structured logging: each event is redacted and then written as one line of JSON.
 
-The code never logs secrets, so redaction is a second line of defense. If something is logged by mistake, only
-simple values under non-sensitive field names are written.
+Redaction helps keep keys secret (guarantee G3). It is a second line of defense, because the code is not meant
+to log secrets at all. To limit the damage of a mistake, a field's value is written only if it has a simple
+type and the field's name does not suggest a secret.
 """
 
 from __future__ import annotations

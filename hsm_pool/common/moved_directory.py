@@ -1,6 +1,7 @@
-"""Adjusts the absolute paths in settings files after a data directory was moved or copied.
+"""Adjusts the absolute paths in loaded settings after a data directory was moved or copied.
 
-The files are never rewritten, so an older version can still open the directory at its old path.
+The paths are changed only in memory. The settings files are never rewritten, so an older version of the
+simulator can still open the directory at its original path.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Safe access to paths that other users control: links, devices and pipes are rejected."""
+"""Opens files safely at paths that other users control, by rejecting links, devices and pipes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def open_regular_file(path: Path, flags: int, mode: int = 0o600) -> int:
 
 
 def read_own_file(path: Path, bytes_max: int) -> bytes:
-    """Read a file of at most bytes_max bytes, opened with :func:`open_own_file`.
+    """Read a file of at most ``bytes_max`` bytes, opened with :func:`open_own_file`.
 
     Raises:
         OSError: The file is unreadable, not a regular file, hard-linked or too large.

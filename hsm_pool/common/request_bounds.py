@@ -27,7 +27,7 @@ responses, so this must stay below the 254 levels that orjson can serialize.
 
 
 def load_json(data: bytes, parse: Callable[[bytes], Any], field: str) -> Any:
-    """Return ``parse(data)`` if the JSON document is within the limits.
+    """Parse JSON by calling ``parse(data)``, and enforce the limits on its depth and number of values.
 
     Raises:
         InvalidField: The document exceeds a limit. Errors from ``parse`` pass through.
@@ -45,12 +45,12 @@ def load_json(data: bytes, parse: Callable[[bytes], Any], field: str) -> Any:
 
 
 def too_many_items(field: str) -> InvalidField:
-    """Return the error for a list or object with more than ITEMS_MAX entries."""
+    """Return the error to raise for a list or object that has more than ``ITEMS_MAX`` entries."""
     return InvalidField(f"a list or object must have at most {ITEMS_MAX} entries", field=field)
 
 
 def too_many_values(field: str) -> InvalidField:
-    """Return the error for a request with more than VALUES_MAX values."""
+    """Return the error to raise for a request that contains more than ``VALUES_MAX`` values in total."""
     return InvalidField(f"a request must have at most {VALUES_MAX} values", field=field)
 
 

@@ -39,8 +39,9 @@ class Schema:
 
     Args:
         plain: The names of fields whose values are not checked against a schema.
-        values_max: How many fields and list items a whole body of this schema may have.
-        nested: Maps each other field's name to its own Schema, or to Unsupported.
+        values_max: The maximum total number of fields and list items in a request body with this schema.
+        nested: The remaining fields. Each keyword is a field name. Its value is the Schema of the field's
+            content, or Unsupported if the simulator cannot enforce the field.
     """
 
     def __init__(
@@ -100,7 +101,7 @@ def checked(body: dict[str, Any], schema: Schema) -> dict[str, Any]:
 
 
 class _Walk:
-    """A single pass over a request body, with limits on its size and depth."""
+    """Checks one request body against its schema in a single pass, enforcing the size and depth limits."""
 
     def __init__(self, values_max: int) -> None:
         self._values_max = self._remaining = values_max

@@ -14,7 +14,10 @@ no other route matches the request.
 
 
 class Routed(Protocol):
-    """A route with a method and a path template, in which a ``<name>`` segment matches any text."""
+    """The interface of a route: an HTTP method and a path template such as ``/keys/<name>``.
+
+    A segment in angle brackets is a path parameter, which matches any text.
+    """
 
     @property
     def method(self) -> str:
@@ -102,7 +105,7 @@ def _add_child(node: _Node[R], part: str) -> _Node[R]:
     if node.any is None:
         node.any, node.name = _Node(), name
     if node.name != name:
-        raise ValueError(f"a path parameter has two names: {node.name} and {name}")
+        raise ValueError(f"routes use two names for the same path parameter: <{node.name}> and <{name}>")
     return node.any
 
 

@@ -42,7 +42,7 @@ _PORT_MAX = 65_535
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The absolute paths of a TLS identity's PEM files."""
+    """The absolute paths of the PEM files for one TLS identity: certificate, private key and trusted CAs."""
 
     certificate_file: str
     key_file: str
@@ -52,7 +52,7 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Another partition of the pool; endpoints are host:port."""
+    """The index and the endpoints (host:port) of another partition in the same pool."""
 
     index: int
     peer_endpoint: str
@@ -61,7 +61,10 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class StoreSettings:
-    """The etcd connection settings. The first endpoint is the member on the partition's own node."""
+    """The etcd connection settings.
+
+    The first endpoint is that of the etcd member which runs on the same node as the partition.
+    """
 
     endpoints: tuple[str, ...]
     identity: Identity
@@ -92,10 +95,10 @@ class PlatformSettings:
 
 @dataclass(frozen=True, slots=True)
 class OwnerSettings:
-    """The paths of the PEM files for a partition's signing key that is certified by the pool's owner.
+    """The paths of a partition's signing key and of the certificates that tie it to the pool's owner.
 
-    The three files contain the private key, the certificate that the owner's CA issued for it, and that CA's
-    root certificate.
+    The three PEM files contain the private key, the certificate that the owner's CA issued for that key, and
+    the root certificate of that CA.
     """
 
     certificate_file: str
@@ -180,7 +183,10 @@ class TraceSettings:
 
 @dataclass(frozen=True, slots=True)
 class PaymentSettings:
-    """Where a partition accepts payShield host commands; endpoints are host:port."""
+    """Settings of the listeners on which a partition accepts payShield (payment HSM) host commands.
+
+    Each endpoint has the form host:port.
+    """
 
     endpoint: str
     """This partition's own port, with mutual TLS."""
@@ -220,7 +226,7 @@ class InitialAssignment:
 
 @dataclass(frozen=True, slots=True)
 class FirmwareSettings:
-    """Where a node gets firmware, and where it keeps it."""
+    """The paths of a node's firmware repository, its trusted root metadata and its firmware directory."""
 
     repository: str
     """Directory of a TUF repository."""
@@ -232,7 +238,7 @@ class FirmwareSettings:
 
 @dataclass(frozen=True, slots=True)
 class PartitionSettings:
-    """Everything a partition process needs; endpoints are host:port."""
+    """All settings of one partition process. Each endpoint has the form host:port."""
 
     pool_id: str
     index: int
@@ -307,7 +313,10 @@ class PartitionSettings:
 
     @property
     def issuers(self) -> tuple[TokenSettings | AttestationAuthority, ...]:
-        """The token issuer and attestation authorities whose key sets a partition reads."""
+        """The settings of all token signers that the partition trusts.
+
+        These are the bearer token issuer, if there is one, and the attestation authorities.
+        """
         return (*((self.tokens,) if self.tokens else ()), *self.attestation_authorities)
 
     def __post_init__(self) -> None:
@@ -400,10 +409,10 @@ def listened_on(endpoint: str) -> str:
 
 
 def check_external_key_manager(host: str | None) -> None:
-    """Validate the address of the allowed external key manager.
+    """Check the format of the setting that names the external key manager which the pool may connect to.
 
     Raises:
-        ValueError: The value is not HOST or HOST:PORT.
+        ValueError: ``host`` is not None, and does not have the form HOST or HOST:PORT.
     """
     if host is not None:
         try:
@@ -413,7 +422,10 @@ def check_external_key_manager(host: str | None) -> None:
 
 
 def _check_loopback(name: str, endpoint: str) -> None:
-    """Require a loopback host:port, for endpoints that have no TLS or authentication."""
+    """Raise ValueError unless ``endpoint`` is host:port with a loopback host.
+
+    This check is for endpoints that have no TLS or authentication.
+    """
     host, _, port = endpoint.rpartition(":")
     if host not in _LOOPBACK or not (port.isascii() and port.isdigit() and 1 <= int(port[:6]) <= _PORT_MAX):
         raise ValueError(f"{name} must be host:port with a loopback address as the host")

@@ -1,8 +1,8 @@
-"""Tells the partitions that ``mhsm up`` has not finished, so that they do not report readiness yet.
+"""A marker that keeps the partitions from reporting readiness until ``mhsm up`` has finished.
 
 After the partitions have begun to serve, ``mhsm up`` may still have to load seed data and export the CA
 certificates. Until it is done, it keeps a marker in the data directory. The marker is a symbolic link to the
-command's entry in /proc. If the command is killed, the link dangles and the marker no longer counts.
+command's entry in /proc. If the command is killed, that entry disappears, and the dangling link is ignored.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _MARKER: Final = "starting"
 
 @contextmanager
 def marked(directory: Path) -> Iterator[None]:
-    """Mark the pool in a data directory as starting, for the duration of the block."""
+    """Keep the "pool is starting" marker in a data directory while the ``with`` block runs."""
     marker = directory / _MARKER
     with suppress(OSError):  # a full disk is reported by the start itself
         marker.unlink(missing_ok=True)

@@ -124,7 +124,7 @@ class _Endpoints:
         return RedirectResponse("/sign-in", 303)
 
     async def _visit(self, request: Request) -> Visit | None:
-        """Return the request's Visit, or None if the browser is not signed in.
+        """Return the request's context (a Visit) for a page handler, or None if the browser is not signed in.
 
         For a POST, also read the form and check its CSRF token.
         """

@@ -62,7 +62,7 @@ class Filter:
         )
 
     def admits(self, record: Record) -> bool:
-        """Return whether a record passes the filters that the console applies after fetching it."""
+        """Return whether a fetched audit record meets the filter conditions that partitions cannot check."""
         if self.result == "Denied":
             return bool(record["resultSignature"] == "PERMISSION_DENIED")
         return bool(
@@ -155,7 +155,10 @@ class Verification:
         return self._running.locked()
 
     def start(self, words: Sequence[str], data_directory: Path) -> None:
-        """Start the ``mhsm audit verify`` command given in ``words``, unless one is already running."""
+        """Run ``mhsm audit verify`` in the background, unless a verification is already running.
+
+        ``words`` is the command line, as a list of arguments.
+        """
 
         def verify() -> None:
             began = datetime.now(UTC)

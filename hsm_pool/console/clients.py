@@ -44,14 +44,14 @@ def split_operands(words: Sequence[str]) -> tuple[list[str], list[str]]:
 class Clients:
     """Creates and caches the console's gRPC clients. Thread-safe.
 
-    The clients are recreated when the pool's id, its endpoints or the token file change.
+    The clients are recreated when the pool's ID, its endpoints or the token file change.
 
     Args:
         data_directory: The pool's data directory.
-        client: The client certificate for all requests. If it is "", each request uses the same client as
-            the equivalent mhsm command.
-        token_file: A bearer token to use for everything.
-        show_data_directory: Whether the commands that the console shows need --data-dir.
+        client: The name of the client certificate to use for all requests. If it is "", each request uses the
+            certificate that the equivalent mhsm command uses by default.
+        token_file: A file with a bearer token. If it is given, all requests authenticate with that token.
+        show_data_directory: Whether to add --data-dir to the mhsm commands that the console displays.
     """
 
     def __init__(
@@ -96,10 +96,11 @@ class Clients:
             raise PermissionDenied(f"this action requires the console to run as client/{ADMINISTRATOR}")
 
     def principal(self, default: str) -> str:
-        """Return the id of the principal that makes the console's requests.
+        """Return the ID of the principal that the console's requests authenticate as.
 
-        This is the client given with --as, or else ``default``. If the console uses a bearer token, the
-        result is the placeholder OBJECT-ID.
+        The ID is ``client/NAME``, where NAME is the value of the console's --as option, or ``default`` if
+        that option was not given. If the console uses a bearer token, return the placeholder "OBJECT-ID"
+        instead.
         """
         return "OBJECT-ID" if self.token_file else f"client/{self._client or default}"
 

@@ -103,7 +103,7 @@ class Form:
         return (shlex.join([*clients.options(self.words), *split_operands(self.words)[1]]) + second).strip()
 
     def command(self, clients: Clients, values: Values) -> str:
-        """Return the equivalent command line."""
+        """Return the mhsm command line that does the same as submitting this form with ``values``."""
         arguments = [each.arguments(values[each.name]) for each in self.fields]
         last = [text for text in arguments if text.startswith("-- ")]
         others = [text for text in arguments if text not in last]
@@ -123,7 +123,7 @@ def choices(option: str, names: Sequence[str]) -> dict[str, str]:
 
 
 def lines(value: str) -> list[str]:
-    """Return the non-empty lines of a field."""
+    """Split the text of a multi-line form field into lines, stripping whitespace and dropping blank lines."""
     return [line.strip() for line in value.split("\n") if line.strip()]
 
 

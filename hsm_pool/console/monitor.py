@@ -1,4 +1,7 @@
-"""Samples the pool's processes and metrics in one thread, but only while a browser shows the overview."""
+"""Polls the pool's process states and metrics for the console's overview page.
+
+The polling runs in one background thread, and only while a browser is showing that page.
+"""
 
 from __future__ import annotations
 
@@ -101,7 +104,7 @@ class Event:
 
 
 class Monitor:
-    """Keeps the last two minutes of samples and events. Thread-safe."""
+    """Polls the pool, and keeps its status samples and events of the last two minutes. Thread-safe."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
@@ -120,9 +123,9 @@ class Monitor:
         return _SAMPLE_SECONDS if time.monotonic() < self._steady_from else _STEADY_SAMPLE_SECONDS
 
     def watch(self) -> tuple[list[Sample], list[Event]]:
-        """Return the samples and events, oldest first.
+        """Return the recent samples of the pool's state and the recent events, oldest first.
 
-        Each call starts the sampling thread if necessary, and keeps it running for another _IDLE_SECONDS.
+        Each call starts the sampling thread if necessary, and keeps it running for another ``_IDLE_SECONDS``.
         """
         with self._changed:
             self._wanted_until = time.monotonic() + _IDLE_SECONDS

@@ -97,7 +97,7 @@ class Item:
     purged: datetime | None = None
 
     def contains(self, text: str) -> bool:
-        """Return whether ``text`` occurs in the item's name, ``detail`` field or tags, ignoring case."""
+        """Return whether ``text`` occurs in the item's name, detail column or tags, ignoring case."""
         searched = (self.name, self.detail, *(f"{name}={value}" for name, value in self.tags.items()))
         return any(text.casefold() in each.casefold() for each in searched)
 

@@ -36,7 +36,7 @@ class Grant:
 
     @property
     def words(self) -> tuple[str, ...]:
-        """The command that creates the assignment."""
+        """The mhsm command that creates this role assignment, as a tuple of arguments."""
         options = ("--role", self.role, "--assignee", self.principal, "--scope", self.scope)
         return ("mhsm", "role", "assignment", "create", *options)
 

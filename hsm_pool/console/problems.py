@@ -33,7 +33,7 @@ class Problem:
 
 
 def problem_of(error: Exception, principal: str = "", vault: str = "") -> Problem:
-    """Convert one of the EXPECTED errors to a Problem.
+    """Convert an error to a Problem for display. ``error`` must be of a type listed in ``EXPECTED``.
 
     For a permission error, ``principal`` and ``vault`` are used to suggest a role assignment.
     """

@@ -68,7 +68,10 @@ class Sessions:
         self._failures: deque[float] = deque(maxlen=FAILURES_PER_MINUTE_MAX)
 
     def redeem_link(self, token: str) -> str | None:
-        """Exchange the one-time link's token for a session cookie. Return None if it is wrong or was used."""
+        """Exchange the token of the one-time sign-in link for a session cookie.
+
+        Return None if the token is wrong or has already been used.
+        """
         if not matches(token, self.link_token):
             return None
         self.link_token = ""

@@ -118,7 +118,11 @@ class Visit:
         return str(self.request.path_params.get(name) or self.request.query_params.get(name, ""))
 
     def name(self, parameter: str, *, required: bool = True) -> str:
-        """Return a request parameter that holds a name, after checking that it is safe as a path segment."""
+        """Return the vault, object or version name in the request parameter ``parameter``.
+
+        The name is validated, so that it is safe to use as a path segment. If ``required`` is false and the
+        parameter is absent, return "".
+        """
         value = self.parameter(parameter)
         return valid_name(value, parameter) if value or required else ""
 

@@ -1,8 +1,8 @@
 """The development attestation authority, which signs any claims that the caller supplies.
 
-It replaces Microsoft Azure Attestation and verifies nothing. It runs inside the development token issuer but
-has its own key and issuer name, so attestation tokens and bearer tokens are not interchangeable. It exists
-only in pools with the development profile.
+It stands in for Microsoft Azure Attestation, but does not verify the claims. It runs in the process of the
+development token issuer. It has its own signing key and issuer name, so an attestation token cannot be used
+as a bearer token, or the reverse. It exists only in pools with the development profile.
 """
 
 from __future__ import annotations

@@ -45,7 +45,7 @@ class _Job:
 
     @property
     def in_progress(self) -> bool:
-        """Whether the job has neither finished nor timed out."""
+        """Whether the job is still running, that is, it has not finished and has not timed out."""
         return self.ended_at is None and time.monotonic() < self.begun + JOB_SECONDS_MAX
 
     def status(self) -> BackupJob:

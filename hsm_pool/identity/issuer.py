@@ -239,7 +239,7 @@ class _Server(HTTPServer):
             azure_hosts.select_by_server_name(context, cloud_context)
 
     def process_request(self, request: Any, client_address: Any) -> None:
-        """Hand a connection to a thread."""
+        """Pass a new connection to a worker thread, or close it if the connection limit has been reached."""
         if not self._slots.acquire(blocking=False):
             self.shutdown_request(request)
             return

@@ -21,7 +21,7 @@ _KEY_BYTES_MAX: Final = 4096
 
 
 def new_key() -> ECKey:
-    """Return a key that can sign tokens."""
+    """Generate a new private key for signing tokens."""
     return ECKey.generate_key("P-256", {"kid": uuid.uuid4().hex, "use": "sig", "alg": "ES256"})
 
 

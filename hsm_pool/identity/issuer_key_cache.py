@@ -50,7 +50,7 @@ def check_url(name: str, url: object) -> str:
 
 @dataclass(frozen=True, slots=True)
 class KeySource:
-    """Where an issuer publishes its keys."""
+    """The settings for downloading a remote token issuer's public keys: URL, CA file and refresh interval."""
 
     issuer: str
     url: str
@@ -77,7 +77,9 @@ class KeySource:
 
 
 def stored_source(data_directory: Path) -> KeySource | None:
-    """Return a pool's key source, or None if it has no remote issuer.
+    """Read from pool.json where the token issuer's keys are downloaded from.
+
+    Return None if the pool has no remote token issuer.
 
     Raises:
         DirectoryRefused: pool.json is damaged.
@@ -123,7 +125,7 @@ class KeyCache:
         return [sys.executable, "-m", "hsm_pool.identity.issuer_key_fetcher", *options]
 
     def give_to(self, user: int) -> None:
-        """Make ``user``, which runs the key fetcher, the owner of the cache directory.
+        """Make ``user`` the owner of the cache directory, so that the key fetcher can run as that user.
 
         The partitions can still read the directory.
         """
@@ -140,7 +142,7 @@ class KeyCache:
             self.keys_file.unlink(missing_ok=True)
 
     def set_error(self, error: str) -> None:
-        """Record why the last refresh failed; "" if it succeeded."""
+        """Record why the last refresh of the keys failed. If ``error`` is "", clear the recorded error."""
         if error:
             write_atomically(self._error_file, error.encode()[:_ERROR_BYTES_MAX], _PUBLIC)
         else:

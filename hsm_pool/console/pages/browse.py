@@ -27,7 +27,8 @@ from mhsm.keys.v1 import keys_pb2
 def enter(visit: Visit, kind: Kind) -> str:
     """Return the name of the vault in the request's URL, or "" if the request is for the Managed HSM.
 
-    This also records the vault in ``visit``, and sets the page's active menu section and breadcrumbs.
+    This also stores the vault's name in the request context ``visit``, and sets the page's active menu
+    section and breadcrumbs.
     """
     vault = visit.vault = visit.name("vault", required=kind is not KEY)
     visit.section = "vaults" if vault else "keys"
@@ -137,7 +138,10 @@ def _certificate_facts(pool: Pool, listed: Any) -> dict[str, str]:
 
 
 def _now(pool: Pool) -> datetime:
-    """Return the current time on the pool's clock, which a testing pool can set ahead of real time."""
+    """Return the current time on the pool's clock.
+
+    In a pool created with --testing, this clock may have been set ahead of real time.
+    """
     return datetime.now(UTC) + timedelta(seconds=pool.call(calls.partition_status()).clock_offset_seconds)
 
 

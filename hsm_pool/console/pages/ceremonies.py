@@ -113,9 +113,11 @@ def _show(visit: Visit) -> Response:
 
 
 def _partition(visit: Visit, state: str) -> int:
-    """Return the index of the first partition in ``state`` whose etcd member has not lost its data.
+    """Choose the partition to which the console sends a ceremony request, and return its index.
 
-    If there is none, return 0. The request to that partition then fails with an error that explains why.
+    This is the first partition that is in the state ``state`` and whose etcd member has not lost its data. If
+    there is no such partition, return 0. Partition 0 then rejects the request with an error that explains
+    why.
     """
     visit.section = "ceremonies"
     pool = visit.pool(ADMINISTRATOR, _POLL_SECONDS)
@@ -133,7 +135,9 @@ def _activate(visit: Visit) -> Form:
 
     def run(values: Values) -> Done:
         if "PRIVATE KEY" in values["certificates"]:
-            raise InvalidField("the text contains a private key, which was discarded; give only certificates")
+            raise InvalidField(
+                "the submitted text contains a private key and was discarded: paste only certificates"
+            )
         certificates = [
             officers.certificate_der(pem.encode()) for pem in _PEM.findall(values["certificates"])
         ]
@@ -167,7 +171,7 @@ def _unlock(visit: Visit) -> Form:
         pool = _idle_pool(visit)
         # At a new pool, the same request would begin the recovery of another pool.
         if rows_of(pool, pool.connection)[partition]["state"] != "LOCKED":
-            raise InvalidField("the pool is not locked")
+            raise InvalidField("cannot start an unlock ceremony: the pool is not locked")
         return Done(f"Began the unlock. It needs {pool.init_recovery(partition).required} shares.")
 
     command = [*_COMMAND, "init-recovery", "--partition", str(partition), "--output", "attempt.json"]

@@ -1,4 +1,4 @@
-"""Compatibility findings: requests that succeeded here, but that Azure would have rejected."""
+"""The page that lists requests which the simulator accepted but real Azure would have rejected."""
 
 from __future__ import annotations
 

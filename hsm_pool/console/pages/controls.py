@@ -1,4 +1,4 @@
-"""The clock and the injected faults of a pool that was created with --testing."""
+"""The page for changing the clock and injecting faults in a pool that was created with --testing."""
 
 from __future__ import annotations
 

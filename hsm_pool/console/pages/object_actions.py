@@ -1,4 +1,4 @@
-"""The actions on keys, secrets and certificates."""
+"""The console's forms that create, change and delete keys, secrets and certificates."""
 
 from __future__ import annotations
 

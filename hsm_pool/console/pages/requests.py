@@ -1,4 +1,4 @@
-"""The audit log as a live list of requests, with explanations of denials."""
+"""The page that shows the audit log as a live list of requests, and explains why a request was denied."""
 
 from __future__ import annotations
 

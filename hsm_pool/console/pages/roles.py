@@ -23,7 +23,8 @@ _ASSIGNMENTS_SHOWN: Final = 200
 def _enter(visit: Visit) -> str:
     """Return the URL of the roles page for the vault that the request names, or for the Managed HSM.
 
-    This also records the vault in ``visit``, and sets the page's active menu section and breadcrumbs.
+    This also stores the vault's name in the request context ``visit``, and sets the page's active menu
+    section and breadcrumbs.
     """
     vault = visit.vault = visit.name("vault", required=False)
     visit.section = "vaults" if vault else "roles"

@@ -31,15 +31,16 @@ class BadPackage(Exception):
 
 
 def extract(package: Path, sha256: str | None) -> bytes:
-    """Return the etcd binary in a .deb file or a tar archive.
+    """Verify the checksum of a .deb file or tar archive, and return the etcd binary that it contains.
 
     Args:
-        package: The file.
-        sha256: Its expected checksum in hexadecimal; None if it is one of the known packages.
+        package: The path of the .deb file or tar archive.
+        sha256: The file's expected SHA-256 in hexadecimal. If it is None, the file must match one of the
+            checksums in ``KNOWN_PACKAGES``.
 
     Raises:
-        BadPackage: The checksum differs, or there is no etcd in it.
-        OSError: It cannot be read.
+        BadPackage: The checksum does not match, or the package contains no etcd binary.
+        OSError: The file cannot be read.
     """
     with package.open("rb") as file:
         content = file.read(_BYTES_MAX + 1)

@@ -29,16 +29,16 @@ def user_binary() -> Path:
 def find_etcd(configured: str | None) -> str:
     """Return the path of the etcd binary.
 
-    Use ``configured`` if it is set. Otherwise search PATH, the project's checkout and :func:`user_binary`.
-
-    An unusable binary, such as Ubuntu 22.04's, is skipped if a later location has a usable one.
+    Use ``configured`` if it is set. Otherwise look on PATH, then in the project's source checkout, then at
+    :func:`user_binary`. If the binary in one location is unusable (for example, Ubuntu 22.04's etcd), it is
+    skipped in favor of a usable one in a later location.
 
     Raises:
         EtcdUnusable: No binary was found.
     """
     if configured:
         if not Path(configured).is_file():
-            raise EtcdUnusable(f"{configured} does not exist")
+            raise EtcdUnusable(f"the etcd binary {configured} does not exist")
         return str(Path(configured).resolve())
     on_path = shutil.which("etcd")
     candidates = [*([Path(on_path).resolve()] if on_path else []), _REPOSITORY_BINARY, user_binary()]
@@ -80,7 +80,7 @@ def check_version(binary: str) -> tuple[str, str]:
 
 
 def usable_version(binary: str, timeout_seconds: float = 10.0) -> Version:
-    """Return the version of a binary.
+    """Return the version of an etcd binary, after checking that the pool can safely use that version.
 
     Raises:
         EtcdUnusable: The binary does not run, is not etcd, is known to lose data, or is too old.
@@ -98,7 +98,7 @@ def usable_version(binary: str, timeout_seconds: float = 10.0) -> Version:
         raise EtcdUnusable(f"{binary} does not run") from None
     version = etcd_versions.parse(output.partition("etcd Version: ")[2])
     if version is None:
-        raise EtcdUnusable(f"{binary} is not etcd")
+        raise EtcdUnusable(f"{binary} is not etcd: its --version output contains no etcd version")
     text = ".".join(map(str, version))
     fault = etcd_versions.fault(version)
     if fault and fault.refused:
