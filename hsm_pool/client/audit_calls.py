@@ -76,7 +76,7 @@ def newest_checkpoints(connection: Connection) -> list[str]:
 def _recorded_checkpoints(pool: Pool, partitions: list[int]) -> list[str]:
     """Return the audit log checkpoints that the pool has recorded in its replicated store.
 
-    Each of ``partitions`` is asked, and duplicates are removed.
+    This queries every partition in ``partitions``, and merges their responses without duplicates.
     """
     found: dict[str, None] = {}
     for partition in partitions:
@@ -92,17 +92,19 @@ def partition_directory(export: Path, partition: int) -> Path:
 def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Progress) -> list[int]:
     """Export the audit logs of all partitions to a new directory and return the partitions' indexes.
 
-    Each partition cosigns the other partitions' log checkpoints and keeps a list of those that it signed.
-    Verification compares these lists with the logs. Because the pool keeps running during the export, no
-    single copy of a list would match the logs, so each list is exported twice. The copy that is read before
-    the logs mentions no checkpoint that is newer than the exported logs. The copy that is read after the logs
-    includes every cosignature that the logs contain.
+    Each partition signs checkpoints (summaries) of the other partitions' logs, and keeps a list of the
+    checkpoints that it has signed. Verification compares these lists with the logs, so the lists are exported
+    too.
+
+    Both the logs and the lists keep growing during the export. Each list is therefore exported twice: once
+    before the logs and once after them. Verification can then expect that every checkpoint in the first copy
+    is covered by the exported logs, and that every such signature in the logs appears in the second copy.
 
     Args:
         pool: A client with administrator rights.
         output: The directory to create atomically; it must not exist.
         root_file: The pool owner's root certificate to include, if available.
-        progress: Called after each page.
+        progress: A callback that reports progress after each page of records.
 
     Raises:
         MHSMError: A partition failed to return its records.

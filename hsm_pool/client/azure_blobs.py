@@ -1,4 +1,4 @@
-"""A backup location in Azure Blob Storage, addressed by the URL that Azure's clients supply."""
+"""Reads and writes backups in Azure Blob Storage, at the container URL that an Azure client supplies."""
 
 from __future__ import annotations
 
@@ -90,11 +90,11 @@ class BlobFolder:
         except ResourceNotFoundError:
             raise InvalidField(f"{name} is missing in {self._url}", field="folderToRestore") from None
         if len(content) > bytes_max:
-            raise InvalidField(f"{name} has more than {bytes_max} bytes", field="folderToRestore")
+            raise InvalidField(f"{name} exceeds the limit of {bytes_max} bytes", field="folderToRestore")
         return bytes(content)
 
     def write(self, name: str, content: bytes) -> None:
-        """Write a blob that must not exist.
+        """Create a new blob. An existing blob is never overwritten.
 
         Raises:
             KeyExists: The blob already exists with different content.

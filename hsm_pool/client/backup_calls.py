@@ -55,7 +55,7 @@ def start_restore(manifest: bytes, request_id: str | None = None) -> Call[backup
 
 
 def stage_restore_part(restore_id: str, index: int, content: bytes) -> Call[backup_pb2.Restore]:
-    """Build a StageRestorePart call, which is idempotent."""
+    """Build a StageRestorePart call, which uploads one part (file) of a backup. The call is idempotent."""
     request = message(backup_pb2.StageRestorePartRequest, restore_id=restore_id, index=index, content=content)
     return _restore("StageRestorePart", request)
 
@@ -87,7 +87,7 @@ def get_restore() -> Call[backup_pb2.Restore | None]:
 def restore_key_from_part(
     manifest: bytes, index: int, content: bytes, name: str, request_id: str, *, accept_existing: bool = False
 ) -> Call[backup_pb2.RestoreKeyFromPartResponse]:
-    """Build a RestoreKeyFromPart call."""
+    """Build a RestoreKeyFromPart call, which restores one key from one part (file) of a full backup."""
     request = message(
         backup_pb2.RestoreKeyFromPartRequest,
         manifest=manifest,

@@ -54,7 +54,8 @@ def take(pool: Pool, location: Location, progress: Progress, partition: int = 0)
     Raises:
         KeyExists: The location holds a complete backup or unrelated files.
         InvalidField: The file that records the interrupted backup's id is invalid.
-        RestoreState: The partition no longer holds the interrupted backup's snapshot, so it cannot resume.
+        RestoreState: An interrupted backup cannot be resumed, because the partition no longer holds the
+            snapshot from which it was being read.
     """
     existing = location.names()
     if MANIFEST in existing:
@@ -97,7 +98,9 @@ def _call_on_snapshot(pool: Pool, call: Call[T], partition: int) -> T:
 
 
 def locate(url: str) -> Location:
-    """Return the location of an existing backup, given its directory or its manifest as a path or URL.
+    """Return the location of an existing backup.
+
+    ``url`` is the path or URL of either the backup's directory or its manifest file.
 
     Raises:
         InvalidField: The location holds no backup; the message describes what was found.
@@ -143,7 +146,8 @@ def manifest_of(location: Location) -> bytes:
     """Return the manifest of a complete backup.
 
     Raises:
-        InvalidField: The manifest is missing because the backup was interrupted or is elsewhere.
+        InvalidField: The manifest is missing because the backup was interrupted, or because ``location``
+            holds no backup.
     """
     existing = location.names()
     if MANIFEST not in existing:
@@ -153,7 +157,9 @@ def manifest_of(location: Location) -> bytes:
 
 
 def restore(pool: Pool, location: Location, progress: Progress) -> backup_pb2.Restore:
-    """Replace the pool's contents with a full backup, or resume an interrupted restore of it.
+    """Replace the pool's contents with the full backup at ``location``.
+
+    If an earlier restore of the same backup was interrupted, that restore is resumed.
 
     Raises:
         BackupRefused: The backup cannot be restored to this pool, or a part was modified; nothing changes.

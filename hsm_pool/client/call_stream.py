@@ -65,7 +65,8 @@ class CallStream:
 class _Exchange:
     """Manages one open gRPC stream (a StreamCalls RPC) to a partition. Thread-safe.
 
-    The work is done on gRPC's daemon threads, until the RPC ends or the stream becomes idle.
+    Messages are sent and received on gRPC's own daemon threads, until the RPC ends or the stream becomes
+    idle.
     """
 
     def __init__(self, state: StreamState, start: _Start) -> None:

@@ -81,7 +81,10 @@ def attributes(
     expires: datetime | None = None,
     exportable: bool = False,
 ) -> keys_pb2.KeyAttributes:
-    """Return key attributes. None leaves a field unset, and a naive datetime is treated as UTC."""
+    """Build a KeyAttributes message.
+
+    If an argument is None, its field is left unset. A naive datetime is treated as UTC.
+    """
     return message(
         keys_pb2.KeyAttributes,
         enabled=enabled,
@@ -92,7 +95,7 @@ def attributes(
 
 
 def release_policy(data: bytes, *, immutable: bool = False) -> keys_pb2.KeyReleasePolicy:
-    """Return a key release policy; ``data`` is JSON in Azure's release policy grammar."""
+    """Build a KeyReleasePolicy message from ``data``, a JSON policy in Azure's release policy grammar."""
     return message(keys_pb2.KeyReleasePolicy, data=data, immutable=immutable)
 
 
@@ -301,7 +304,10 @@ def update_key_rotation_policy(
     expiry_time: str = "",
     request_id: str | None = None,
 ) -> Call[keys_pb2.KeyRotationPolicy]:
-    """Build an UpdateKeyRotationPolicy call. Durations are ISO 8601 (P90D); omit all to clear the policy."""
+    """Build an UpdateKeyRotationPolicy call.
+
+    The three durations are in ISO 8601 format, such as "P90D". To clear the policy, omit all of them.
+    """
     policy = message(keys_pb2.KeyRotationPolicy, expiry_time=expiry_time)
     rotate = keys_pb2.LIFETIME_ACTION_TYPE_ROTATE
     if time_after_create:
@@ -326,7 +332,7 @@ class VersionedBytes(bytes):
     """
 
     def __new__(cls, value: bytes, key_name: str) -> Self:
-        """Return the bytes, tagged with the name of the key version that produced them."""
+        """Create a bytes object that also stores ``key_name``, the key version that produced ``value``."""
         result = super().__new__(cls, value)
         result.key_name = key_name
         return result
@@ -457,7 +463,7 @@ def partition_status() -> Call[pool_pb2.GetPartitionStatusResponse]:
 
 
 def evidence(nonce: bytes) -> Call[evidence_pb2.Evidence]:
-    """Build a GetEvidence call."""
+    """Build a GetEvidence call, which requests a signed attestation of a partition's identity and code."""
     request = message(pool_pb2.GetEvidenceRequest, nonce=nonce)
     return Call(stubs.pool_service, "GetEvidence", request, "read", lambda response: response.evidence)
 
@@ -480,7 +486,7 @@ def download_security_domain(
 
 
 def init_recovery(file: bytes = b"") -> Call[security_domain_pb2.Ceremony]:
-    """Build an InitRecovery call."""
+    """Build an InitRecovery call, which starts unlocking a pool or recovering a security domain into it."""
     request = message(security_domain_pb2.InitRecoveryRequest, security_domain_file=file)
     return _ceremony("InitRecovery", request, lambda response: response.ceremony)
 
@@ -492,7 +498,7 @@ def verify_security_domain() -> Call[security_domain_pb2.Ceremony]:
 
 
 def rotate_shares(certificates_der: Sequence[bytes], required: int) -> Call[security_domain_pb2.Ceremony]:
-    """Build a RotateShares call."""
+    """Build a RotateShares call, which starts splitting the security domain's secret among new holders."""
     request = message(
         security_domain_pb2.RotateSharesRequest, officer_certificates_der=certificates_der, required=required
     )
@@ -500,7 +506,7 @@ def rotate_shares(certificates_der: Sequence[bytes], required: int) -> Call[secu
 
 
 def new_generation(certificates_der: Sequence[bytes], required: int) -> Call[security_domain_pb2.Ceremony]:
-    """Build a NewGeneration call."""
+    """Build a NewGeneration call, which starts replacing the security domain's secret with a new one."""
     request = message(
         security_domain_pb2.NewGenerationRequest, officer_certificates_der=certificates_der, required=required
     )
@@ -514,7 +520,7 @@ def rotate_key_encryption_key() -> Call[int]:
 
 
 def submit_share(attempt_id: bytes, submission: bytes) -> Call[security_domain_pb2.Ceremony]:
-    """Build a SubmitShare call."""
+    """Build a SubmitShare call, which submits one holder's share of the security domain's secret."""
     request = message(security_domain_pb2.SubmitShareRequest, attempt_id=attempt_id, submission=submission)
     return _ceremony("SubmitShare", request, lambda response: response.ceremony)
 
@@ -528,7 +534,7 @@ def upload_restore_blob(attempt_id: bytes, restore_blob: bytes) -> Call[security
 
 
 def get_ceremony() -> Call[security_domain_pb2.Ceremony | None]:
-    """Build a GetCeremony call."""
+    """Build a GetCeremony call, which returns the current security domain procedure, such as an unlock."""
     return _ceremony(
         "GetCeremony",
         security_domain_pb2.GetCeremonyRequest(),
@@ -537,6 +543,6 @@ def get_ceremony() -> Call[security_domain_pb2.Ceremony | None]:
 
 
 def cancel_ceremony(attempt_id: bytes) -> Call[None]:
-    """Build a CancelCeremony call."""
+    """Build a CancelCeremony call, which cancels a security domain procedure, such as an unlock."""
     request = message(security_domain_pb2.CancelCeremonyRequest, attempt_id=attempt_id)
     return _ceremony("CancelCeremony", request, lambda _: None)

@@ -64,7 +64,7 @@ def import_certificate(
     keep_order: bool = False,
     request_id: str | None = None,
 ) -> Call[certificates_pb2.Certificate]:
-    """Build an ImportCertificate call; the value is a PFX file, or PEM that includes the private key."""
+    """Build an ImportCertificate call. ``value`` is a PFX file, or PEM that includes the private key."""
     request = message(
         certificates_pb2.ImportCertificateRequest,
         name=name,

@@ -44,7 +44,7 @@ def open_channels(
         connection: The connection file's content.
         client: The name of the client certificate; ignored if a token is given.
         token: A bearer token, or None.
-        channel: The channel factory, such as grpc.secure_channel.
+        channel: The function that creates a channel, such as ``grpc.secure_channel``.
 
     Raises:
         NoClient: No client has that name, or the pool accepts no tokens.
@@ -65,7 +65,10 @@ def open_channels(
 
 
 def options_for(endpoint: str) -> tuple[tuple[str, int], ...]:
-    """Return the channel options for host:port; loopback endpoints bypass any proxy."""
+    """Return the gRPC channel options for ``endpoint`` (host:port).
+
+    For a loopback address, the options disable the use of an HTTP proxy.
+    """
     host = endpoint.rpartition(":")[0].strip("[]")
     try:
         local = ipaddress.ip_address(host).is_loopback

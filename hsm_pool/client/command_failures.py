@@ -1,4 +1,4 @@
-"""Constants and a parser that let a program that runs ``mhsm`` find out why the command failed."""
+"""Constants and a parser for finding out why an ``mhsm`` subprocess failed."""
 
 from __future__ import annotations
 

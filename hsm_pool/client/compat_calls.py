@@ -1,4 +1,4 @@
-"""Builds CompatService calls."""
+"""Builds CompatService calls, which list and clear records of requests that Azure would have rejected."""
 
 from __future__ import annotations
 
@@ -18,13 +18,19 @@ def _service(channel: Channel) -> Any:
 
 
 def list_findings(since: datetime | None) -> Call[compat_pb2.ListFindingsResponse]:
-    """Build a ListFindings call. A naive datetime is treated as UTC."""
+    """Build a ListFindings call, which lists the recorded requests that Azure would have rejected.
+
+    If ``since`` has no time zone, it is treated as UTC.
+    """
     request = message(compat_pb2.ListFindingsRequest, since=since)
     return Call(_service, "ListFindings", request, "read", lambda response: response)
 
 
 def clear_findings() -> Call[list[int]]:
-    """Build a ClearFindings call, whose result is the partitions that did not respond."""
+    """Build a ClearFindings call, which deletes the records of requests that Azure would have rejected.
+
+    The call returns the indexes of the partitions that did not respond, and so may still hold records.
+    """
     request = compat_pb2.ClearFindingsRequest()
     return Call(
         _service, "ClearFindings", request, "mutation", lambda response: [*response.missing_partitions]

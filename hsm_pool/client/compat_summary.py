@@ -1,4 +1,4 @@
-"""Formats compatibility findings for a terminal."""
+"""Formats compatibility findings (records of requests that Azure would have rejected) for a terminal."""
 
 from __future__ import annotations
 

@@ -92,7 +92,7 @@ class PartitionConnection:
 class RestConnection:
     """The settings with which Azure SDK clients connect to the pool's REST API.
 
-    They include the credentials of the built-in development client, which has all roles.
+    They include the credentials of the development client, a built-in service principal that has all roles.
     """
 
     url: str
@@ -166,7 +166,7 @@ class Connection:
 
     @property
     def is_machine_directory(self) -> bool:
-        """Whether this file belongs to one of the servers of a three-machine pool.
+        """Whether this connection file is in the data directory of one server of a three-machine pool.
 
         Such a server has no client certificate with roles, so its directory cannot be used for key
         operations.

@@ -12,8 +12,8 @@
       issuer-keys/       keys.json  (copy of a remote token issuer's keys)
       cloud.json  gateway/  hsms/<name>/  cloud-clients/  (the local cloud: docs/run.md)
 
-In a pool on three machines, each machine has its own directory with only its node. A separate directory for
-the pool's users, named "operator", has no node.
+If a pool runs on three machines, each machine has its own data directory, in which ``nodes/`` holds only that
+machine's node. Clients of such a pool use a separate directory, named "operator", which holds no node.
 """
 
 from __future__ import annotations

@@ -31,14 +31,18 @@ def object_id(pool_id: str, name: str) -> str:
 def chosen_client_id(directory: Path) -> str:
     """Return the client id that was set with ``mhsm up --client-id``, or "" if none was set.
 
-    The development client can always sign in with its object id as the client id, even if another id was set.
+    This id is an additional one: the development client can always also sign in with its default client id,
+    which equals its object id.
     """
     file = directory / CLIENT_ID_FILE
     return file.read_text().strip() if file.is_file() else ""
 
 
 def client_secret(directory: Path) -> str:
-    """Return the client secret from the issuer's directory, creating it if an older pool has none."""
+    """Return the development client's secret, which is stored in the token issuer's ``directory``.
+
+    A pool that an older version created may have no secret yet. In that case, one is generated and saved.
+    """
     file = directory / SECRET_FILE
     if not file.is_file():
         write_atomically(file, secrets.token_urlsafe(_SECRET_BYTES).encode())

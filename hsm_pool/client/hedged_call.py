@@ -1,4 +1,6 @@
-"""The retry and hedging state machine of one call. It does no I/O, so both clients share it.
+"""The state machine that decides when one call is retried, or also sent to another partition (hedged).
+
+It does no I/O, so that the synchronous and asyncio clients can share it.
 
 If a partition takes longer than usual to respond (:mod:`hsm_pool.client.hedging`), it may be paused or
 unreachable, so the call tries another partition. A read-only call is cancelled and sent to the next
@@ -54,7 +56,10 @@ class Balancer:
         self.counts = RetryCounts()
 
     def stay(self, index: int) -> None:
-        """Prefer partition ``index`` for the next call, because a streamed call to it has just succeeded."""
+        """Prefer partition ``index`` for the next call.
+
+        The client calls this after that partition has completed a call over a shared gRPC stream.
+        """
         with self.lock:
             self.rotation.stay(index)
 
@@ -65,7 +70,10 @@ class Balancer:
 
 
 class HedgedCall:
-    """Schedules the attempts of one call. The client must report the outcome of every :class:`Send`.
+    """Decides when, and to which partition, one call is sent and resent.
+
+    Whenever :meth:`next` returns a :class:`Send`, the client must send the call, and then report the outcome
+    with :meth:`record_response` or :meth:`record_failure`.
 
     Args:
         balancer: The client's shared state.
@@ -92,7 +100,8 @@ class HedgedCall:
     def next(self, now: float) -> Send | HealthCheck | float:
         """Return what the client must do next: send the call, check a partition's health, or wait.
 
-        A number tells the client to wait that many seconds, or until an attempt completes if that is sooner.
+        If the result is a number, the client must wait that many seconds, or until one of the RPCs in
+        progress completes if that is sooner.
         """
         balancer = self._balancer
         with balancer.lock:
@@ -173,14 +182,15 @@ class HedgedCall:
         return len(self._attempts.tried | self._in_flight.keys()) < self._balancer.partitions
 
     def _settle(self, *, late: bool) -> None:
-        """Account for a finished attempt that was sent with a shortened timeout; otherwise do nothing.
+        """Update the retry credits after an RPC that was sent with a shortened timeout has finished.
 
         A read-only call gets a short timeout, so that there is time to try another partition if the first one
         is slow. The client has a limited number of credits for such extra requests, and shortening the
         timeout takes one credit in advance.
 
         If the attempt timed out (``late`` is true), the credit stays spent and the call is counted as late.
-        Otherwise no extra request is needed, so the credit is refunded.
+        Otherwise no extra request is needed, so the credit is refunded. If the timeout was not shortened,
+        this method does nothing.
         """
         if self._short and late:
             self._shortened += 1

@@ -43,7 +43,11 @@ class HedgingPolicy:
         return max(DELAY_SECONDS_MIN, _MARGIN * latency.late_seconds) if latency else INITIAL_DELAY_SECONDS
 
     def record_response(self, method: str, seconds: float) -> None:
-        """Record a response's latency, and add a fraction of a credit to the budget for hedged calls."""
+        """Record the latency of a response, and earn a fraction of a credit.
+
+        Sending a slow call to a second partition (hedging) costs one credit. The number of hedged calls is
+        therefore limited in proportion to the number of responses.
+        """
         self._credit = min(_CREDIT_MAX, self._credit + HEDGED_FRACTION)
         latency = self._latencies.get(method)
         if latency is None:
@@ -54,7 +58,10 @@ class HedgingPolicy:
         latency.add_sample(seconds)
 
     def borrow(self) -> bool:
-        """Take one credit from the budget that limits hedged calls. Return False if none is available."""
+        """Spend one credit, which permits sending one slow call to a second partition.
+
+        Return False if no credit is available.
+        """
         if self._credit < 1.0:
             return False
         self._credit -= 1.0

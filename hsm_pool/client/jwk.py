@@ -1,4 +1,4 @@
-"""JSON Web Keys (RFC 7517, 7518) as key material: the form in which Azure's clients import keys."""
+"""Parses JSON Web Keys (RFC 7517, 7518), the format in which Azure's clients supply keys for import."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ def _symmetric_key(file: bytes, encoding: str) -> KeyMaterial:
 
 
 def _read(file: bytes, encoding: str) -> bytes:
-    """Decode a file with an encoding; return b"" if it is not valid in that encoding."""
+    """Decode the content ``file`` as ``encoding``. Return empty bytes if it is not valid in that encoding."""
     if encoding == RAW:
         return file
     try:

@@ -39,7 +39,7 @@ class Location(Protocol):
         """
 
     def write(self, name: str, content: bytes) -> None:
-        """Write an object that must not exist.
+        """Create a new object. An existing object is never overwritten.
 
         Raises:
             KeyExists: The object already exists.
@@ -47,12 +47,12 @@ class Location(Protocol):
 
 
 def local_path(url: str) -> Path | None:
-    """Return the path of a location on this machine, or None for an object store."""
+    """Return the local file system path that ``url`` refers to, or None if it refers to an object store."""
     return Path(url.removeprefix("file://")) if "://" not in url or url.startswith("file://") else None
 
 
 def open_location(url: str) -> Location:
-    """Return the location of a path or URL.
+    """Return a :class:`Location` that reads and writes the backup files at ``url``, a local path or a URL.
 
     Raises:
         InvalidField: No fsspec driver is installed for the URL's scheme.
@@ -164,5 +164,5 @@ def _translate_errors(path: str) -> Iterator[None]:
 
 def _bounded(content: bytes, name: str, bytes_max: int) -> bytes:
     if len(content) > bytes_max:
-        raise InvalidField(f"{name} has more than {bytes_max} bytes", field="location")
+        raise InvalidField(f"{name} exceeds the limit of {bytes_max} bytes", field="location")
     return content

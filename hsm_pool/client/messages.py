@@ -18,11 +18,11 @@ M = TypeVar("M", bound=Message)
 
 
 def message(kind: type[M], **fields: Any) -> M:
-    """Return a protobuf message with these fields; None leaves a field unset.
+    """Build a protobuf message of type ``kind`` from ``fields``. Fields whose value is None are left unset.
 
     Raises:
         InvalidField: A value has the wrong type or is out of range. The error names the field but never the
-            value, which may be secret (guarantee G3, key secrecy).
+            value, because the value may be key material, which must stay secret (guarantee G3).
     """
     try:
         return kind(**fields)

@@ -24,7 +24,7 @@ def write_new_file(path: Path, content: bytes, mode: int = 0o600) -> None:
     Args:
         path: The file to create; its directory must exist.
         content: The file's complete content.
-        mode: Permissions, less the umask.
+        mode: The file's permission bits, to which the umask is applied.
 
     Raises:
         FileExistsError: The file already exists; it is left unchanged.

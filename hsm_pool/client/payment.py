@@ -144,9 +144,10 @@ class PaymentAdmin:
         return self._step("BeginPaymentCeremony", request)
 
     def approve(self, ceremony_id: str, signature: bytes, component: bytes = b"") -> payment_pb2.Ceremony:
-        """Approve a ceremony with an officer's signature.
+        """Submit one security officer's signed approval of a proposed change (a ceremony).
 
-        If the ceremony forms a key from components, also pass this officer's key component.
+        If the proposed change builds a key from components that several officers hold, pass this officer's
+        component in ``component``.
         """
         request = payment_pb2.ApprovePaymentCeremonyRequest(
             ceremony_id=ceremony_id, signature=signature, component=component
@@ -154,7 +155,7 @@ class PaymentAdmin:
         return self._step("ApprovePaymentCeremony", request)
 
     def cancel(self, ceremony_id: str) -> payment_pb2.Ceremony:
-        """Cancel a ceremony, and discard any key components that officers have submitted for it."""
+        """Cancel a proposed change (a ceremony), and discard any key components submitted for it."""
         return self._step(
             "CancelPaymentCeremony", payment_pb2.CancelPaymentCeremonyRequest(ceremony_id=ceremony_id)
         )

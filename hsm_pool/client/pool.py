@@ -40,7 +40,8 @@ class Pool(Methods):
         token: A bearer token to use in place of a client certificate.
         partition: Use only this partition, without retries (for tests and operators).
         timeout_seconds: The timeout of each call including retries; None selects a default per call type.
-        streaming: Whether frequent single cryptographic operations may share a stream.
+        streaming: Whether the client may send frequent, small cryptographic calls over a shared gRPC stream,
+            instead of making one RPC for each.
     """
 
     def __init__(
@@ -76,7 +77,11 @@ class Pool(Methods):
         return Pool(load_running(Path(path)), client, **options)
 
     def close(self) -> None:
-        """Close all channels. Later calls raise PoolClosed; mutations in progress raise CallIndefinite."""
+        """Close all gRPC channels.
+
+        Later calls raise PoolClosed. A write that is still in progress raises CallIndefinite, because it may
+        or may not have taken effect.
+        """
         with self._lock:
             self._closed = True
         for channel in self._channels:

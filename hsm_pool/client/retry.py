@@ -40,11 +40,13 @@ def retriable(error: MHSMError) -> bool:
 
 @dataclass(slots=True)
 class Rotation:
-    """Chooses the partition for each attempt, round-robin, with unresponsive ones last. Not thread-safe.
+    """Chooses the partition to which a call is sent next. Not thread-safe.
 
-    Mutations are an exception: they always try the first partition first. That partition can then combine
-    concurrent mutations into one etcd transaction, whereas transactions from different partitions would
-    conflict with each other.
+    Partitions are chosen round-robin, and unresponsive partitions are tried last.
+
+    Mutations are not distributed round-robin: they go to partition 0 first, unless it is unresponsive. That
+    partition can then combine concurrent mutations into one etcd transaction, whereas transactions from
+    different partitions would conflict with each other.
     """
 
     count: int
@@ -56,7 +58,8 @@ class Rotation:
         """Return the index of the partition to try next.
 
         Args:
-            tried: The partitions already tried in this round.
+            tried: The partitions that this call has already tried. They are skipped, unless all have been
+                tried.
             mutation: Whether the call changes the pool.
         """
         first = 0 if mutation else self._next

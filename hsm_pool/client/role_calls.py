@@ -84,8 +84,8 @@ def create_role_assignment(
 ) -> Call[roles_pb2.RoleAssignment]:
     """Build a CreateRoleAssignment call.
 
-    For an unconditional assignment, leave ``condition`` as None. The pool rejects an empty string, because
-    that is usually a mistake.
+    For an unconditional assignment, leave ``condition`` as None. The pool rejects an empty ``condition``,
+    because that is usually a mistake.
     """
     role: dict[str, Any] = {"role_definition_id": role_definition_id}
     if condition is not None:

@@ -120,7 +120,7 @@ class StreamState:
             self.waiting.remove(pending)
 
     def next_message(self, now: float) -> crypto_pb2.StreamCallsRequest:
-        """Take calls from the queue, and return the next request message of the stream, which holds them."""
+        """Remove a batch of calls from the queue, and return one request message that contains them."""
         self._sent = self.waiting[: limits.STREAMED_CALLS_MAX]
         del self.waiting[: limits.STREAMED_CALLS_MAX]
         message = crypto_pb2.StreamCallsRequest()
@@ -133,7 +133,10 @@ class StreamState:
         return message
 
     def deliver(self, response: crypto_pb2.StreamCallsResponse) -> None:
-        """Complete the calls of the last request message with the results in the partition's response."""
+        """Pass each result in ``response`` to the call that is waiting for it.
+
+        ``response`` is the partition's answer to the most recent request message.
+        """
         self.accepted = True
         sent, self._sent = self._sent, []
         for pending, result in zip(sent, response.results, strict=False):

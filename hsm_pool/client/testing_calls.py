@@ -160,12 +160,12 @@ def reset(request_id: str | None = None) -> Call[int]:
 
 
 def check_reset_progress(calls: int) -> None:
-    """Give up on resetting the pool if too many Reset calls have not been enough to finish.
+    """Raise an error if a reset of the pool is still incomplete after the maximum number of Reset calls.
 
     ``calls`` is the number of Reset calls made so far.
 
     Raises:
-        CommitUnknown: The reset is still incomplete after several minutes.
+        CommitUnknown: The maximum was reached, which takes several minutes.
     """
     if calls >= _RESET_CALLS_MAX:
         raise CommitUnknown(

@@ -45,7 +45,7 @@ def principal_credentials(connection: Connection, name: str) -> dict[str, Any]:
 
 
 def development_authority(connection: Connection) -> str:
-    """Return the name of the development attestation authority, for use in release policies.
+    """Return the name of the pool's built-in attestation authority, for use in key release policies.
 
     The name is the same for all pools, so a key restored to another pool can still be released.
 

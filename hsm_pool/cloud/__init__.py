@@ -5,12 +5,12 @@ starts its processes.
 
 ==========================  =========================================================================
 gateway, routes             The CONNECT proxy, and its routing table.
-api, messages               The HTTP handlers in the token issuer's process. They call the next three.
+api, messages               HTTP handlers, which call entra, graph and resource_manager.
 entra, principals           Sign-in and managed identity, like Microsoft Entra ID.
 graph                       Principal lookups, like Microsoft Graph.
 resource_manager/           Resource groups and Managed HSMs, like Azure Resource Manager.
-settings                    What is stored in the data directory.
+settings                    The settings that are stored in the data directory.
 environment, az_profile     The variables and files that ``mhsm run`` gives to a program.
-vault_urls                  Which URL of a vault a command prints.
+vault_urls                  Chooses the vault URL that a command prints.
 ==========================  =========================================================================
 """

@@ -132,7 +132,7 @@ class CloudHandler(RequestHandler):
         super().__init__(*arguments)  # type: ignore[arg-type]
 
     def allowed_methods(self) -> Sequence[str]:
-        """Return the HTTP methods that this connection accepts for any path.
+        """Return the HTTP methods that are accepted on this connection, before the path is considered.
 
         Each API later rejects a method that the requested path does not support.
         """

@@ -1,4 +1,4 @@
-"""Sign-in like Microsoft Entra ID: the client credentials grant, discovery and managed identity.
+"""Simulates Microsoft Entra ID sign-in: the client credentials grant, OpenID discovery and managed identity.
 
 A request may name any tenant in its URL and any scope, but tokens are always issued for the pool's tenant.
 
@@ -70,8 +70,9 @@ class Entra:
     def managed_identity(self, request: Request) -> Response:
         """Handle a request to the managed identity endpoint.
 
-        The secret in the request identifies the principal. Clients send it in the ``X-IDENTITY-HEADER``
-        header or, if they cannot set that header, as the last path segment.
+        Each request carries a secret, which determines the principal for which the token is issued. Clients
+        send the secret in the ``X-IDENTITY-HEADER`` header or, if they cannot set that header, as the last
+        path segment.
 
         The ``client_id`` parameter is ignored, so that a program still gets a token if it is configured with
         the client id of its production identity.

@@ -40,7 +40,7 @@ _OWN_JAVA_OPTION: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Environment:
-    """The changes to a process's environment."""
+    """The environment variables to set and to unset for a process."""
 
     variables: dict[str, str] = field(repr=False)
     unset: tuple[str, ...]
@@ -97,9 +97,9 @@ def _urls(gateway: GatewayConnection, inherited: Mapping[str, str], vault: str) 
     Each variable keeps its inherited value if that is a production URL of a vault or Managed HSM, and is
     otherwise set to this pool's Managed HSM URL.
 
-    There are two exceptions, in which AZURE_KEYVAULT_URL is set to a vault's URL under vault.azure.net: if
-    ``vault`` is given, or if the variable holds a vault's localhost URL, as set by ``mhsm env --vault`` or a
-    pytest fixture.
+    If ``vault`` is given, AZURE_KEYVAULT_URL is instead set to ``https://<vault>.vault.azure.net``. If
+    ``vault`` is empty but the variable holds the localhost URL of a vault, that URL is converted to the same
+    form. ``mhsm env --vault`` and the pytest fixtures set such localhost URLs.
     """
     urls = {}
     if not vault and (local := _LOCAL_VAULT_URL.fullmatch(inherited.get("AZURE_KEYVAULT_URL", ""))):

@@ -88,7 +88,8 @@ class Gateway:
     def rest_protocol(self) -> asyncio.Protocol:
         """Return the asyncio protocol that relays a new connection to the pool's REST API.
 
-        It is used for the REST port on the address given with ``mhsm up --listen``.
+        The gateway uses this protocol when it accepts REST connections on behalf of the pool, at the address
+        given with ``mhsm up --listen``.
         """
         return _RestConnection(self)
 
@@ -112,7 +113,7 @@ class Gateway:
             connecting.cancel()
 
     def watch(self, client: asyncio.Transport) -> None:
-        """From now on, send ``client`` one line for each connection that the gateway rejects.
+        """Subscribe ``client`` to rejection reports: one line of text for each connection that is rejected.
 
         ``mhsm run`` prints these lines.
         """
@@ -141,7 +142,7 @@ class Gateway:
             self._open(client, target, early, _ESTABLISHED, retry=azure_hosts.is_simulated(host))
 
     def relay(self, client: asyncio.Transport, port_in: Callable[[routes.Routes], int], early: bytes) -> None:
-        """Forward a connection that did not start with a CONNECT request to one of the pool's ports.
+        """Forward a client's connection directly to one of the pool's ports, without a CONNECT handshake.
 
         ``port_in`` selects the port from the routing table. ``early`` holds the bytes that were already
         received.
@@ -285,7 +286,7 @@ class _RestConnection(_Request):
 
 
 class _Relay(asyncio.Protocol):
-    """One direction of a tunnel: writes what it receives to the peer, with backpressure."""
+    """Copies data in one direction of a tunnel, and pauses reading while the receiver cannot keep up."""
 
     def __init__(
         self, peer: asyncio.Transport, on_close: Callable[[], None] = lambda: None, greeting: bytes = b""
@@ -332,7 +333,7 @@ def _respond(client: asyncio.Transport, status: HTTPStatus, message: str) -> Non
 
 
 def _tunnels_max() -> int:
-    """Increase the process's limit on open files, and return how many CONNECT tunnels it then allows."""
+    """Raise the process's open file limit, and return how many CONNECT tunnels fit in the new limit."""
     others = limits.GATEWAY_PENDING_MAX + limits.GATEWAY_WATCHERS_MAX + _SPARE_FILES
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -1,6 +1,7 @@
-"""The lookups of Microsoft Graph that az and Terraform use to turn names into object ids.
+"""Simulates the Microsoft Graph lookups with which the Azure CLI and Terraform resolve names to object ids.
 
-No directory is stored. A lookup of any name or GUID succeeds and returns a principal.
+The simulator stores no list of users or applications. Instead, a lookup of any name or GUID succeeds and
+returns a principal.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class Graph:
         self._principals = principals
 
     def handle(self, request: Request, caller: str) -> Response:
-        """Handle a request of an authenticated principal.
+        """Handle a Graph request from ``caller``, a principal that has already been authenticated.
 
         Raises:
             ApiError: The path is not served.

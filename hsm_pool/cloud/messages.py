@@ -1,4 +1,4 @@
-"""Requests and responses of the local cloud's APIs, independent of the HTTP server."""
+"""Request and response types for the simulated Azure APIs. They do not depend on the HTTP server."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Request:
         """Return the JSON object in the body.
 
         Raises:
-            InvalidField: The body is something else.
+            InvalidField: The body is not a JSON object.
         """
         try:
             value = load_json(self.body, json.loads, "")

@@ -1,4 +1,4 @@
-"""The principals of the local tenant, their credentials and their access tokens.
+"""Issues credentials and access tokens for the principals of the simulated Entra ID tenant.
 
 Principals do not have to be created: any name can be used. A principal's object id and secret are derived
 from its name, and its client id equals its object id, so nothing is stored for it.
@@ -114,11 +114,14 @@ class Principals:
         return name if hmac.compare_digest(secret, self._secret(name)) else None
 
     def name_of_federated_token(self, token: str) -> str | None:
-        """Return the principal of a valid workload identity token, or None."""
+        """Return the name of the principal that a workload identity token identifies, or None if invalid."""
         return self._claim(token, _FEDERATION_ISSUER, "sub")
 
     def name_of_access_token(self, token: str) -> str | None:
-        """Return the principal of a valid access token, or None. The audience is not checked."""
+        """Return the name of the principal that an access token identifies, or None if the token is invalid.
+
+        The token's audience is not checked.
+        """
         return self._claim(token, azure_hosts.token_issuer(self.tenant_id), "app_displayname")
 
     def _secret(self, name: str) -> str:

@@ -61,7 +61,7 @@ class _Watcher:
         return stream
 
     def run(self, stream: socket.socket | None, stopped: socket.socket) -> None:
-        """Read the gateway's stream of rejected hosts until ``stopped`` is readable.
+        """Read the gateway's reports of rejected hosts until the socket ``stopped`` becomes readable.
 
         Reconnect if the gateway restarts.
         """

@@ -82,7 +82,7 @@ class Routes:
         as an open proxy.
 
         Raises:
-            Rejected: The host is neither served nor allowed.
+            Rejected: The host is neither an available simulated Azure host nor an allowed outside host.
         """
         host = azure_hosts.normalize(host)
         if azure_hosts.is_simulated(host):

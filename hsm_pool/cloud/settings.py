@@ -1,4 +1,4 @@
-"""The local cloud's settings: ``cloud.json`` in the data directory."""
+"""The settings of the simulated Azure cloud, which are stored in ``cloud.json`` in the data directory."""
 
 from __future__ import annotations
 
@@ -29,7 +29,8 @@ _PORT_MAX: Final = 65_535
 class CloudSettings:
     """The ``mhsm up`` options that configure the simulated Azure cloud.
 
-    A pool that an older version created has no such file and uses the defaults.
+    They are stored in ``cloud.json``. A pool that an older version created does not have this file, and uses
+    the defaults.
     """
 
     name: str = ""
@@ -49,15 +50,15 @@ class CloudSettings:
         if self.name and not is_hsm_name(self.name):
             raise ValueError(f"the name must have {HSM_NAME_RULE}")
         if not 0 <= self.proxy_port <= _PORT_MAX:
-            raise ValueError("proxy_port must be a port number")
+            raise ValueError("'proxy_port' must be a port number")
         if not 0 <= self.managed_hsms_max <= limits.MANAGED_HSMS_MAX:
-            raise ValueError(f"managed_hsms_max must be between 0 and {limits.MANAGED_HSMS_MAX}")
+            raise ValueError(f"'managed_hsms_max' must be between 0 and {limits.MANAGED_HSMS_MAX}")
         check_host_patterns(self.allowed_hosts)
         check_listen_address(self.listen)
 
     @property
     def is_exposed(self) -> bool:
-        """Whether the pool listens on another address than 127.0.0.1."""
+        """Whether the pool listens on an address other than 127.0.0.1."""
         return self.listen != LOOPBACK
 
     @property
@@ -88,7 +89,7 @@ def is_hsm_name(name: str) -> bool:
 
 
 def check_listen_address(address: str) -> None:
-    """Raise ValueError unless a server can listen on this address."""
+    """Raise ValueError unless ``address`` is an IPv4 address that is neither multicast nor reserved."""
     try:
         parsed = IPv4Address(address)
     except ValueError:
@@ -135,5 +136,5 @@ def load(directory: Path) -> CloudSettings:
 
 
 def store(directory: Path, settings: CloudSettings) -> None:
-    """Save the settings; they apply from the next start."""
+    """Save the settings. They take effect the next time that the pool starts."""
     write_atomically(directory / FILE, settings_module.dump(settings).encode())

@@ -39,14 +39,15 @@ class Call:
         """Return the request's JSON object.
 
         Raises:
-            InvalidField: It is malformed, or sets an access restriction that the simulator would not enforce.
+            InvalidField: The body is malformed, or sets an access restriction that the simulator would not
+                enforce.
         """
         return JsonFields(request_schema.checked(self.request.json(), schema))
 
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A method and a path with named segments such as ``<name>``."""
+    """Maps an HTTP method and a path to a handler. The path may have placeholders such as ``<name>``."""
 
     method: str
     path: str
@@ -60,7 +61,7 @@ def page(items: Iterable[Mapping[str, Any]]) -> Response:
 
 
 def location_of(body: JsonFields) -> str:
-    """Return the ``location`` field as Azure normalizes it: "West Europe" is "westeurope".
+    """Return the body's ``location`` field, normalized as in Azure: "West Europe" becomes "westeurope".
 
     Raises:
         InvalidField: It is missing or malformed.

@@ -57,7 +57,7 @@ class FirstPool:
             connection.close()
 
     def call(self, caller: Request, method: str, path: str) -> Response:
-        """Send a request without a body on behalf of a caller.
+        """Send a request without a body to the pool, using the token of the incoming request ``caller``.
 
         Raises:
             ApiError: The pool returns an error.

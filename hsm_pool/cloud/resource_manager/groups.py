@@ -1,7 +1,8 @@
-"""Resource groups, and the lists of the resources in them.
+"""Handles Resource Manager requests that manage resource groups or list the resources in them.
 
-A group exists if it was created through this API, or implicitly if a resource names it. Implicit groups are
-needed for vaults that were created through another API, and for the pool that ``mhsm up`` started.
+A group exists if it was created through this API, or if an existing resource has it as its resource group.
+The second rule is needed for vaults that were created through another API, and for the pool that ``mhsm up``
+started.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ class Groups:
         self._first_pool = first_pool
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
+        """Return the HTTP routes for resource groups and resource lists."""
         return (
             Route("GET", f"{SUBSCRIPTION}/resourceGroups", self._list),
             Route("GET", GROUP, self._get),

@@ -1,4 +1,4 @@
-"""Managed HSM resources as clients send and receive them.
+"""Parses and builds the JSON representation of Managed HSM resources.
 
 Source: the Azure Key Vault management API: ManagedHsm and DeletedManagedHsm.
 """
@@ -82,7 +82,7 @@ def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHs
     If ``merge`` is true (PATCH), omitted fields keep their values. Otherwise (PUT), they are reset.
 
     Raises:
-        InvalidField: The request is invalid, or changes what was fixed at creation.
+        InvalidField: The request is invalid, or changes a property that can be set only at creation.
     """
     properties = body.nested("properties")
     _check_fixed_fields(hsm, body)
@@ -102,7 +102,10 @@ def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHs
 
 
 def _retention_days(properties: JsonFields) -> int | None:
-    """Return softDeleteRetentionInDays, which ``az keyvault create --hsm-name`` sends as a string."""
+    """Return the ``softDeleteRetentionInDays`` property as an integer, or None if it is absent.
+
+    A string of digits is accepted too, because ``az keyvault create --hsm-name`` sends the value as a string.
+    """
     name = "softDeleteRetentionInDays"
     given = properties.value.get(name)
     if isinstance(given, str) and re.fullmatch(r"[0-9]{1,9}", given):

@@ -59,7 +59,7 @@ class ManagedHsms:
         self._now = now
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
+        """Return the HTTP routes for Managed HSM resources."""
         return (
             Route("GET", f"{_PROVIDER}/managedHSMs", self._list),
             Route("GET", _IN_GROUP, self._list),

@@ -1,4 +1,7 @@
-"""Routes a request for ``management.azure.com``, and serves the subscription and its providers."""
+"""Routes requests for ``management.azure.com`` to their handlers.
+
+This module itself handles the requests for the subscription and its resource providers.
+"""
 
 from __future__ import annotations
 
@@ -40,11 +43,11 @@ class ResourceManager:
         self._router = Router([*routes, *(replace(route, method="HEAD") for route in reads)])
 
     def handle(self, request: Request, caller: str) -> Response:
-        """Handle a request of an authenticated principal.
+        """Handle a request from ``caller``, a principal that has already been authenticated.
 
         Raises:
-            ApiError: It fails.
-            InvalidField: Its body is invalid.
+            ApiError: The request is rejected or fails.
+            InvalidField: The request body is invalid.
         """
         try:
             route, names = self._router.find(request.method, request.parts)

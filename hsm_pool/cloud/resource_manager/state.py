@@ -27,7 +27,7 @@ _DAY_SECONDS: Final = 86_400
 
 
 class StateUnreadable(Exception):
-    """The file is damaged, or a newer version wrote it."""
+    """The file of stored resources is unreadable or damaged, or has an unsupported format version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,7 @@ class ManagedHsm:
 
     @property
     def purge_at(self) -> int:
-        """When the retention period of a deleted Managed HSM ends."""
+        """The time at which the retention period of a deleted Managed HSM ends, in Unix seconds."""
         return self.deleted_at + self.retention_days * _DAY_SECONDS
 
     def wanted(self, now: float) -> Literal["running", "stopped", "purged"]:
@@ -96,7 +96,7 @@ def read(file: Path) -> Resources:
     """Read the stored resources from a file. The result is empty if the file does not exist.
 
     Raises:
-        StateUnreadable: It cannot be read.
+        StateUnreadable: The file is unreadable or damaged, or has an unsupported format version.
     """
     try:
         stored = json.loads(read_own_file(file, _FILE_BYTES_MAX))
