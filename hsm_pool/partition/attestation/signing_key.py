@@ -29,7 +29,7 @@ class SigningKey(EC2Key):
         self._deterministic = private
 
     def sign(self, msg: bytes) -> bytes:
-        """Sign a message and return the signature as r || s."""
+        """Sign a message and return the raw ECDSA signature: the integers r and s, concatenated."""
         algorithm = ec.ECDSA(hashes.SHA256(), deterministic_signing=True)
         r, s = decode_dss_signature(self._deterministic.sign(msg, algorithm))
         return r.to_bytes(_NUMBER_BYTES, "big") + s.to_bytes(_NUMBER_BYTES, "big")

@@ -1,10 +1,12 @@
 """Verifies a partition's attestation evidence.
 
-It checks the platform and owner signatures and their certificate chains, the purpose of the evidence, the
-firmware's security version and the admission policy.
+Evidence is a statement of a partition's identity and code. It carries two signatures: one chains to the
+platform's (hardware vendor's) root CA, and the other to the pool owner's root CA. This module checks both
+signatures, the purpose for which the evidence was issued, and the firmware's security version. It also checks
+the claims against the policy that decides which partitions are trusted.
 
-Verification needs only files, not the network or a pool, so both partitions and officers on offline machines
-use it. Every verification failure raises :class:`EvidenceRefused`.
+Verification needs only files, not the network or a pool, so officers (key holders) can run it on offline
+machines. Partitions use the same code. Every verification failure raises :class:`EvidenceRefused`.
 """
 
 from __future__ import annotations
@@ -34,7 +36,10 @@ _COSE_SIGN1 = 18
 
 @dataclass(frozen=True, slots=True)
 class TrustAnchors:
-    """The platform and owner root certificates. A verifier gets them in advance, not from the evidence."""
+    """The root CA certificates of the platform (the hardware vendor) and of the pool's owner.
+
+    A verifier must get them in advance, and never from the attestation evidence that it verifies.
+    """
 
     platform_root: x509.Certificate
     owner_root: x509.Certificate
@@ -166,10 +171,10 @@ class Verifier:
 def open_token(
     token: bytes, root: x509.Certificate, what: str, now: datetime
 ) -> tuple[bytes, str, x509.Certificate]:
-    """Verify a token and return its payload, the signer's URI and the signer's certificate.
+    """Verify a signed attestation token, and return its payload and its signer's URI and certificate.
 
     Args:
-        token: At most EVIDENCE_TOKEN_BYTES_MAX bytes.
+        token: A COSE_Sign1 message of at most ``EVIDENCE_TOKEN_BYTES_MAX`` bytes.
         root: The root that must have issued the signer's certificate.
         what: "platform" or "owner", for error messages.
         now: The time at which the certificate must be valid.

@@ -54,7 +54,7 @@ def origin(pool_id: str, partition: int, log_id: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Checkpoint:
-    """The signed content of a checkpoint."""
+    """The content of an audit log checkpoint, such as the log's size and root hash, without signatures."""
 
     origin: str
     size: int
@@ -87,10 +87,11 @@ class Checkpoint:
         return parts[1] if len(parts) == 5 else ""
 
     def check_follows(self, before: Checkpoint) -> None:
-        """Check that this checkpoint directly follows another one.
+        """Check that this checkpoint is the direct successor of the checkpoint ``before``.
 
         Raises:
-            CheckpointInvalid: The number is not the next, the previous digest differs, or the log shrank.
+            CheckpointInvalid: The two checkpoints are not numbered consecutively, this one does not contain
+                the digest of ``before``, or it covers fewer records.
         """
         if self.number != before.number + 1:
             raise CheckpointInvalid(
@@ -118,11 +119,11 @@ class Note:
 
     @property
     def text(self) -> str:
-        """The full text of the note, including signatures."""
+        """The full text of the signed checkpoint, including its signature lines."""
         return self.checkpoint.text + "\n" + "".join(line + "\n" for line in self.signatures)
 
     def with_cosignatures(self, lines: Iterable[str]) -> Note:
-        """Return a copy of the note with these cosignature lines added."""
+        """Return a copy of this signed checkpoint with these cosignature lines added."""
         known = set(self.signatures)
         return Note(self.checkpoint, (*self.signatures, *(line for line in lines if line not in known)))
 
@@ -220,7 +221,7 @@ class SignerKey:
 
     @property
     def partition(self) -> int:
-        """The partition index in the signer's name. It is valid only after :meth:`check` has succeeded."""
+        """The partition index, parsed from the signer's name. Rely on it only after :meth:`check` passes."""
         return int(self.name.split("/")[2])
 
     def check(self, root: x509.Certificate, pool_id: str) -> int:
@@ -258,7 +259,9 @@ class SignerKey:
         }
 
     def verify(self, checkpoint: Checkpoint, line: str) -> None:
-        """Verify the signature of the partition that owns the log.
+        """Verify that the signature in ``line`` is this key's signature of ``checkpoint``.
+
+        Use this for the signature of the partition that owns the log, not for a cosignature.
 
         Raises:
             CheckpointInvalid: The signature is invalid.

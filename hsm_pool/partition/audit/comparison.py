@@ -47,7 +47,7 @@ class Comparison:
         return [*differing, *self._beyond.values()]
 
     def sources_beyond(self) -> set[str]:
-        """Return the sources, such as peers or backups, that have a checkpoint beyond the end of the log.
+        """Return the peers, backups and other sources whose checkpoints cover more records than the log has.
 
         Such a checkpoint shows that the log was truncated.
         """

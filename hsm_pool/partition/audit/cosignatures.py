@@ -35,11 +35,12 @@ class Cosignatures:
         self._newest[slot] = max(self._newest.get(slot, 0), checkpoint.number)
 
     def forgotten(self, witness: int, known: Iterable[Checkpoint]) -> list[str]:
-        """Report each log for which partition ``witness`` cosigned a checkpoint that it no longer stores.
+        """Report the checkpoints that partition ``witness`` cosigned but no longer stores.
 
         Only the newest cosigned checkpoint of each log is checked. Cosignatures from before the witness's
-        disk was replaced are ignored, because those checkpoints were legitimately lost with the old disk.
-        They are recognized by their signing key, which has not signed the witness's current audit log.
+        disk was replaced are ignored, because those checkpoints were legitimately lost with the old disk. A
+        cosignature counts as that old if the key that made it has not signed any checkpoint of the witness's
+        current audit log.
 
         Args:
             witness: The partition index of the witness.

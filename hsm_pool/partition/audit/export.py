@@ -24,7 +24,10 @@ class ExportPage:
 
 
 def peers_page(directory: Path, token: str) -> ExportPage:
-    """Return a page of the file that stores the checkpoints of the other partitions' logs."""
+    """Return one page of an export of ``peers.json``, starting at the page token ``token``.
+
+    That file stores the newest checkpoints of the other partitions' audit logs.
+    """
     path = directory / files.PEERS
     return _page([path] if path.exists() else [], token)
 

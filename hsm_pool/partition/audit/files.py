@@ -38,7 +38,7 @@ class Unreadable(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """The first line of a record file."""
+    """The first line of a file of audit records, which gives the file's position in the log."""
 
     log_id: str
     first: int
@@ -47,7 +47,7 @@ class Header:
     """The sequence number of the last committed transaction whose audit records are in earlier files."""
 
     def line(self) -> bytes:
-        """Return the header as a line."""
+        """Serialize the header as one line of JSON, including the newline."""
         value = {
             "format": FORMAT,
             "first": self.first,
@@ -75,7 +75,7 @@ class Header:
             first, sequence = parse_index(value["first"]), parse_index(value["sequence"])
             header = Header(str(value["log"]), first, frontier, sequence)
         except (ValueError, KeyError, TypeError):
-            raise Unreadable(f"{name} does not begin with a header") from None
+            raise Unreadable(f"{name} does not begin with a valid audit log header") from None
         if len(frontier) != first.bit_count() or any(len(root) != HASH_BYTES for root in frontier):
             raise Unreadable(
                 f"{name} has an invalid header: its Merkle subtree hashes ('frontier') "
@@ -97,7 +97,7 @@ def parse_json(data: bytes) -> Any:
 
 
 def parse_index(value: Any) -> int:
-    """Return a JSON value if it is a non-negative 63-bit integer.
+    """Check that a value parsed from JSON is a non-negative 63-bit integer, and return it.
 
     Raises:
         ValueError: The value is anything else. This includes Infinity, 1e999 and 1.5, which Python's JSON
@@ -169,7 +169,7 @@ def sequence_of(record: bytes) -> tuple[int, int]:
 
 
 def parse(record: bytes, where: str) -> dict[str, Any]:
-    """Return a record's fields.
+    """Parse an audit record and return its fields. ``where`` names its location in error messages.
 
     Raises:
         Unreadable: The record is not a JSON object.

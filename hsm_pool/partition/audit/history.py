@@ -18,7 +18,10 @@ _FILE_BYTES = 4 * 1024 * 1024
 
 
 class CheckpointHistory:
-    """Appends checkpoints, their cosignatures and the signers' public keys. Thread-safe."""
+    """Stores an audit log's checkpoints, their cosignatures and the signers' public keys on disk.
+
+    The files are append-only. This class is thread-safe.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -62,8 +65,8 @@ class CheckpointHistory:
     def newest_and_signers(self) -> tuple[Note | None, list[SignerKey]]:
         """Return the newest checkpoint and the public keys of its signers.
 
-        Just after a new checkpoint file has been started, a signer's key can be missing from the result. This
-        is because the newest checkpoint and its signers' keys are then still in the previous file.
+        The result can lack a signer's key just after a new checkpoint file has been started. At that point,
+        the newest checkpoint and its signers' keys are still in the previous file.
         """
         with self._lock:
             if self.newest is None:
@@ -145,7 +148,7 @@ class CheckpointHistory:
         """Remove the checkpoint files that start before this checkpoint number.
 
         Raises:
-            OSError: A file could not be removed. The next call removes it.
+            OSError: A file could not be removed. The next call tries again.
         """
         for path in files.list_files(self._directory, files.CHECKPOINTS):
             if _first_number(path) < number:

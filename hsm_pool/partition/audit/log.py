@@ -1,4 +1,4 @@
-"""The append-only audit log on a partition's disk (guarantee G7, audit).
+"""The append-only audit log on a partition's disk. It supports the pool's audit guarantee (G7).
 
 ``append`` returns once the kernel has the record, so records survive kill -9. A background thread syncs the
 file to disk within 100 ms. A checkpoint (a signed statement of the log's size and root hash) covers only
@@ -142,7 +142,9 @@ class AuditLog:
             self.noteworthy_size = self._size
 
     def append_mutations(self, sequence: int, records: Sequence[bytes]) -> None:
-        """Append the audit records of a committed transaction. Idempotent.
+        """Append the audit records of the committed transaction whose sequence number is ``sequence``.
+
+        Do nothing if the log has already recorded that transaction or a later one.
 
         Raises:
             AuditUnavailable: The write failed, and the failure policy is ``stop``.
@@ -184,7 +186,7 @@ class AuditLog:
         self.lost += len(records)
 
     def _write(self, records: Sequence[bytes]) -> None:
-        """Add all of the records to the log or none of them."""
+        """Append the records to the log file. If the write is incomplete, undo it and raise OSError."""
         data = b"\n".join([*records, b""])
         written = os.write(self._file, data)
         if written != len(data):
@@ -201,7 +203,10 @@ class AuditLog:
             self._current_tree()
 
     def _current_tree(self) -> Tree:
-        """Return the Merkle tree, after adding any records that it lacks. The caller must hold the lock."""
+        """Return the log's Merkle tree, after hashing the newly written records into it.
+
+        The caller must hold the lock.
+        """
         for record in self._unhashed:
             self._tree.append(leaf_hash(record))
         self._unhashed.clear()
@@ -340,14 +345,14 @@ class AuditLog:
             self._synced.notify_all()
 
     def wait_synced(self, size: int, timeout_seconds: float) -> bool:
-        """Wait until ``size`` records are durable; return False on timeout."""
+        """Wait until the log's first ``size`` records are synced to disk. Return False on timeout."""
         with self._synced:
             return self._synced.wait_for(lambda: self.synced_size >= size, timeout_seconds)
 
     # -- proofs --------------------------------------------------------------------------
 
     def consistency_proof(self, old_size: int, size: int) -> tuple[bytes, ...]:
-        """Return the consistency proof between two log sizes.
+        """Return a Merkle proof that the log's first ``size`` records extend its first ``old_size`` records.
 
         Raises:
             Forgotten: Files that the proof needs were removed.
@@ -355,7 +360,7 @@ class AuditLog:
         return self._proof(old_size, lambda tree: tree.consistency_proof(old_size, size))
 
     def inclusion_proof(self, index: int, size: int) -> tuple[bytes, ...]:
-        """Return the inclusion proof for a record.
+        """Return a Merkle proof that the record at ``index`` is among the log's first ``size`` records.
 
         Raises:
             Forgotten: The record's file was removed.
@@ -366,7 +371,7 @@ class AuditLog:
         """Return the Merkle root hash of the log's first ``size`` records, reading from disk if necessary.
 
         Raises:
-            Forgotten: The records for that size were removed.
+            Forgotten: The files that are needed to compute this root hash were removed.
         """
         return self._proof(size, lambda tree: tree.root(size))
 

@@ -1,8 +1,8 @@
 """Detects audit logs that were lost, by finding surviving checkpoints of logs that no longer exist.
 
 A partition that is replaced on an empty disk starts a log with a new id. The old log is lost with its disk,
-but its last checkpoint survives at both peers, in the pool's shared store, in backups and in ceremony
-records.
+but copies of its checkpoints survive on the other two partitions, in the pool's shared store, in backups and
+in the records of security domain ceremonies.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Checks that every committed mutation has complete, identical audit records at all partitions."""
+"""Checks that all partitions have complete and identical audit records of each committed transaction."""
 
 from __future__ import annotations
 
@@ -77,11 +77,16 @@ class LogMutations:
 
     @property
     def span(self) -> tuple[int, int]:
-        """The first and last transaction sequence number in this log. The first is 0 if there is none."""
+        """The sequence numbers of the first and last transactions in this log.
+
+        If the log has no transactions, the first number is 0.
+        """
         return self._first, self._last
 
     def add_record(self, record: bytes, size: int) -> int:
-        """Check the next record of the audit log. Pass every record, including those that change no state.
+        """Check the next record of the audit log.
+
+        The caller must pass every record, including those of operations that changed nothing.
 
         Args:
             record: The record.
@@ -109,8 +114,8 @@ class LogMutations:
         """Finish checking the log.
 
         Args:
-            covered: The number of records that the log's checkpoints cover. If the last transaction's records
-                go beyond that point, it may still be being written, so it is not reported as incomplete.
+            covered: The number of records that the log's checkpoints cover. An incomplete last transaction is
+                not reported if it extends past these records, because the partition may still be writing it.
         """
         if self._open and not self._open.is_complete and self._open.size > covered:
             self._last = self._open.sequence - 1

@@ -36,7 +36,7 @@ _INCLUSION, _CONSISTENCY = "inclusion_proof", "consistency_proof"
 
 @dataclass(frozen=True, slots=True)
 class Inclusion:
-    """Proof that a record is at an index of the log."""
+    """A Merkle proof that the audit log contains a given record at a given index."""
 
     index: int
     record: str

@@ -35,7 +35,10 @@ def normalize_time(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Filter:
-    """Selects audit records. An empty field matches all. Times use the format of :func:`normalize_time`."""
+    """The criteria that an audit record must meet to appear in the results of a query.
+
+    A criterion that is left empty matches every record. Times use the format of :func:`normalize_time`.
+    """
 
     from_time: str = ""
     until_time: str = ""
@@ -90,9 +93,10 @@ def records_from(directory: Path, start: int) -> Iterator[tuple[int, bytes]]:
 
 
 def page(directory: Path, start: int, end: int, size: int, wanted: Filter) -> Page:
-    """Return a page of matching records with indexes from ``start`` up to ``end``.
+    """Return at most ``size`` audit records that match the filter ``wanted``.
 
-    Only a limited number of records is scanned for each page.
+    The search starts at index ``start`` and stops before index ``end``. Each call scans a limited number of
+    records, so a page can be short even though more matches follow.
     """
     found: list[tuple[int, bytes]] = []
     page_bytes, next_index = 0, start

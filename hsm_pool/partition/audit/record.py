@@ -1,7 +1,8 @@
 """One record of the audit log, in the shape of Azure's AuditEvent.
 
 Field names follow Azure Managed HSM logging. A record contains only fields from a fixed list, which describe
-the caller, the operation, the key and the result. It never contains values, digests or error messages.
+the caller, the operation, the key and the result. It never contains the data of a request or response (such
+as secret values or digests), or error messages.
 """
 
 from __future__ import annotations
@@ -49,7 +50,11 @@ _numbers = itertools.count(1)
 
 
 def http_status(code: str, reason: str, *, in_vault: bool) -> int:
-    """Return the HTTP status of a result, for the REST response and the audit record."""
+    """Return the HTTP status for a gRPC status name (``code``) and an ErrorInfo ``reason``.
+
+    Both the REST response and the audit record use this status. ``in_vault`` says whether the request
+    addressed a vault, because vaults and the Managed HSM return 403 for different reasons.
+    """
     if reason in (_FORBIDDEN_IN_VAULTS if in_vault else _FORBIDDEN):
         return HTTP_STATUS["PERMISSION_DENIED"]
     return HTTP_STATUS.get(code, 500)
@@ -75,7 +80,7 @@ class RoleChange:
     scope: str = ""
 
     def properties(self) -> dict[str, str]:
-        """Return the non-empty fields under their audit record property names."""
+        """Return this role change as a dictionary of audit record properties, omitting empty values."""
         named = {
             "roleDefinitionId": self.role_definition_id,
             "roleAssignment": self.assignment,
@@ -146,7 +151,7 @@ class Operation:
 
         Args:
             sequence: The sequence number of the transaction that commits this operation; 0 for none.
-            transaction_records: How many records that transaction carries.
+            transaction_records: The total number of audit records that this transaction produces.
         """
         # A committed operation succeeded, even if its caller timed out just before.
         code, reason = ("OK", "") if sequence else (self.code, self.reason)

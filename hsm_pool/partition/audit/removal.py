@@ -58,10 +58,12 @@ class Removals:
     def step(
         self, committed: RetentionBoundary | None, sequence: int, elsewhere: int
     ) -> RetentionBoundary | None:
-        """Remove old audit files whose removal is committed, or return a new removal to commit.
+        """Perform the next step in removing old audit log files. The caller calls this periodically.
 
-        A removal is expressed as a retention boundary: the oldest record and checkpoint to keep. An
-        interrupted removal resumes after a restart.
+        A removal is described by a retention boundary: the oldest record and checkpoint to keep. If the log
+        exceeds its size limit, this method returns a new boundary, which the caller must commit to etcd. Once
+        the boundary is committed, this method deletes the files that precede it. An interrupted removal
+        resumes after a restart.
 
         The call that first sees a committed boundary removes nothing; a later call does. Calls are
         :data:`limits.AUDIT_NOTE_SECONDS` apart, which gives another partition time to write an audit record

@@ -1,4 +1,4 @@
-"""Tracks which old records of an audit log may legitimately be missing because of its size limit.
+"""Tracks which old audit records were legitimately deleted to keep a log within its size limit.
 
 A retention boundary names the oldest record and checkpoint that a log must still contain. A log's own
 statement of its boundary cannot be trusted: an attacker with disk access could append such a statement, and
@@ -105,8 +105,8 @@ class Claims:
     def cover(self, partition: int, size: int, sequence: int) -> None:
         """Record how many of a log's records are covered by signed checkpoints.
 
-        Later records are unsigned and could be forged. If one of them says that old records were removed, it
-        is ignored.
+        Later records are unsigned and could be forged. A retention boundary (the oldest record that a log
+        must keep) is therefore ignored if it comes from an unsigned record.
 
         Args:
             partition: The partition that owns the log.
@@ -122,10 +122,11 @@ class Claims:
         latest one that can be trusted is returned. A boundary is always trusted if it appears in another
         partition's log.
 
-        A boundary that appears only in the log itself could be forged. It is trusted only if its transaction
-        is newer than every transaction in the other logs, because those logs may have been exported just
-        before it was committed. Such a forgery would be exposed later, when the other logs record a different
-        transaction with the same sequence number.
+        A boundary that appears only in the log itself could be forged. However, it could also be genuine, if
+        the other logs were exported just before it was committed. It is therefore trusted only if its
+        transaction is newer than every transaction in the other logs. A forged boundary that passes this
+        check is exposed later, when the other logs record a different transaction with the same sequence
+        number.
 
         Args:
             partition: The partition that owns the log.

@@ -50,7 +50,7 @@ class Signers:
         return next((key for key in known if key.is_named_by(line)), known[0])
 
     def repeated_names(self) -> dict[str, int]:
-        """Return the signer names that have more than one key, each with its number of keys."""
+        """Return each signer name that several keys share, together with the number of those keys."""
         return {name: len(keys) for name, keys in self._keys.items() if len(keys) > 1}
 
     def check_note(self, note: Note, partition: int) -> dict[int, int]:

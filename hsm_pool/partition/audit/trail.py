@@ -43,10 +43,10 @@ class AuditTrail:
 
     Args:
         settings: The partition's settings.
-        incarnation: The partition's boot count.
-        attester: Certifies the signing key.
+        incarnation: The number of times that the partition has started.
+        attester: Certifies the key that signs the checkpoints.
         owner_root: Certificate of the pool's owner.
-        cosign_peer: Sends a checkpoint to a peer.
+        cosign_peer: Asks another partition to cosign a checkpoint.
     """
 
     def __init__(
@@ -142,7 +142,7 @@ class AuditTrail:
             self.step()
 
     def step(self) -> None:
-        """Create a checkpoint if there are new records, and request cosignatures."""
+        """Create a checkpoint if there are new audit records, and ask the other partitions to cosign it."""
         self._flush_pending()
         try:
             created = self._checkpoint()

@@ -32,7 +32,7 @@ def _inner(left: bytes, right: bytes) -> bytes:
 
 
 def _split(count: int) -> int:
-    """Return the largest power of two below count."""
+    """Return the largest power of two that is less than ``count``."""
     return 1 << ((count - 1).bit_length() - 1)
 
 
@@ -103,7 +103,9 @@ class Tree:
                 self._firsts[level] = first
 
     def inclusion_proof(self, index: int, size: int | None = None) -> tuple[bytes, ...]:
-        """Return the audit path of a leaf (RFC 6962, PATH(m, D[n])).
+        """Return a proof that the leaf at ``index`` is in the tree of ``size`` leaves.
+
+        RFC 6962 calls this the audit path, PATH(m, D[n]).
 
         Raises:
             Forgotten: :meth:`forget` dropped a node that the proof needs.
@@ -182,7 +184,9 @@ def _first_remembered(size: int, level: int) -> int:
 
 
 def verify_inclusion(leaf: bytes, index: int, size: int, proof: Sequence[bytes], root: bytes) -> None:
-    """Verify that a leaf hash is at an index of a tree (RFC 9162 section 2.1.3.2).
+    """Verify that the hash ``leaf`` is at position ``index`` in the tree whose root hash is ``root``.
+
+    The algorithm is from RFC 9162 section 2.1.3.2.
 
     Raises:
         ProofRefused: The proof does not verify.

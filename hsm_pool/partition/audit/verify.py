@@ -134,10 +134,11 @@ class Verifier:
         """Verify each audit log against its own checkpoints, the other logs and checkpoints saved elsewhere.
 
         Args:
-            directories: The log directory of each partition. A missing one is a finding.
+            directories: The log directory of each partition. A missing directory is reported as a problem.
             kept: Checkpoints saved elsewhere, such as in backups, as (signed checkpoint, where it was
                 stored).
-            known_lost: Ids of logs whose loss the operator has acknowledged; these are not findings.
+            known_lost: Ids of logs whose loss the operator has acknowledged; their loss is not reported as a
+                problem.
         """
         for partition, directory in sorted(directories.items()):
             self._collect_signers(partition, directory)
@@ -287,7 +288,8 @@ class Verifier:
     def _check_missing(self, partition: int, checkpoints: list[Checkpoint], anchors: list[Anchor]) -> None:
         """Check that each checkpoint held by a peer or a backup is also in the log's own checkpoint files.
 
-        Checkpoints older than the log's oldest one are skipped, because the size limit may have removed them.
+        Checkpoints older than the oldest one in those files are skipped, because they may have been deleted
+        to keep the log within its size limit.
         """
         shown = {checkpoint.number: checkpoint for checkpoint in checkpoints}
         first = min(shown, default=1)

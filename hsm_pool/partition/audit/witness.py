@@ -119,7 +119,9 @@ class Witness:
 
 
 def _proof_base(known: Checkpoint, committed: CheckpointRecord | None) -> Checkpoint:
-    """Return the checkpoint that another partition's next checkpoint must be proved to extend.
+    """Return the checkpoint from which another partition's next consistency proof must start.
+
+    Before this partition cosigns a new checkpoint, the sender must prove that it extends the returned one.
 
     Normally the result is ``known``, the newest checkpoint of that log that this partition has cosigned.
 

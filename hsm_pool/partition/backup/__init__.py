@@ -1,1 +1,5 @@
-"""Creates and reads backups. Backup data is encrypted to the security domain before it leaves a partition."""
+"""Creates and reads backups.
+
+Backup data is encrypted before it leaves a partition. Decrypting it requires the security domain's backup
+key.
+"""

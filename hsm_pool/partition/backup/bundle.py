@@ -1,4 +1,8 @@
-"""Encrypts and decrypts backups, which consist of a manifest and parts. FORMAT.md specifies the format."""
+"""Encrypts and decrypts backups.
+
+A backup consists of encrypted chunks, called parts, and a manifest that lists them. FORMAT.md specifies the
+format.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +60,7 @@ class Domain:
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """The state of the pool at the time of the backup, as recorded in the manifest."""
+    """The manifest's summary of the pool at the time of the backup, such as its ID and number of keys."""
 
     source_pool_id: str
     sequence: int
@@ -77,7 +81,7 @@ class Manifest:
 
 
 class ContentKey:
-    """The key that encrypts the parts of one backup."""
+    """The key that encrypts the parts (data chunks) of one backup."""
 
     def __init__(self, backup_id: str, key: SecretBytes) -> None:
         self.backup_id = backup_id
@@ -214,14 +218,17 @@ def open_part(manifest: Manifest, index: int, part: bytes) -> SecretBytes:
 
 
 def part_digest(part: bytes) -> bytes:
-    """Return the digest that a manifest stores for a part."""
+    """Return the digest of an encrypted backup part, as listed in the backup's manifest."""
     return hashlib.sha256(part).digest()
 
 
 def seal_key_backup(
     domain: Domain, backup_private_key: SecretBytes, snapshot: Snapshot, plaintext: bytes
 ) -> bytes:
-    """Create the backup of a single key. It has only one part, which is embedded in the manifest."""
+    """Create the encrypted backup of a single key.
+
+    Unlike a full backup, it has only one part (data chunk), which is embedded in the manifest.
+    """
     sealer = Sealer(os.urandom(16).hex(), domain, backup_private_key, KEY_FORMAT)
     content = sealer.content_key.seal(0, plaintext)
     return canonical({**sealer.manifest(snapshot, [part_digest(content)]), "content": encode(content)})

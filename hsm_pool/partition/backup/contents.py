@@ -48,7 +48,7 @@ class StoredKey:
 
     @property
     def records(self) -> tuple[ObjectRecord | ObjectVersion, ...]:
-        """The key's record, followed by the records of its versions."""
+        """The records to store for this entry: first the key itself, then each of its versions."""
         return (self.key, *self.versions)
 
     @property
@@ -129,7 +129,9 @@ def into_batches(everything: Iterable[Stored]) -> list[tuple[Restorable, ...]]:
 
 
 def serialize_part(keys: PoolKeys, part: Sequence[Stored]) -> SecretBytes:
-    """Return the plaintext of a part. The caller must encrypt it immediately.
+    """Serialize the entries of one backup part (chunk).
+
+    The result contains decrypted key material, so the caller must encrypt it immediately.
 
     Raises:
         Tampered: Key material cannot be decrypted.
@@ -180,11 +182,16 @@ def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
     except BackupRefused:
         raise
     except Exception:  # noqa: BLE001 - a protobuf error or an unknown enum value
-        raise BackupRefused("a part of the backup is not readable") from None
+        raise BackupRefused(
+            "a part of the backup is not readable: its decrypted contents are malformed"
+        ) from None
 
 
 def move_to_vault(keys: PoolKeys, stored: StoredKey, vault: str) -> StoredKey:
-    """Move an object to another vault under the same name, re-encrypting its material for that vault."""
+    """Return a copy of the backed-up object ``stored`` that belongs to ``vault`` and has the same name.
+
+    The secret material of each version is encrypted again for the new vault.
+    """
     source = stored.key.object_id
     object_id = source._replace(vault=vault)
     if object_id == source:
@@ -221,5 +228,5 @@ def _restore_key(keys: PoolKeys, entry: record_pb2.BackupKey) -> StoredKey:
     if entry.split:
         expected = tuple(version_id for version_id in expected if version_id in stated)
     if not versions or stated != expected or {one.object_id for one in versions} != {key.object_id}:
-        raise BackupRefused("a part of the backup is not readable")
+        raise BackupRefused("a part of the backup is not readable: its decrypted contents are malformed")
     return StoredKey(key, tuple(versions), entry.split)

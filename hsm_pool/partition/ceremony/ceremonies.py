@@ -51,7 +51,7 @@ _THUMBPRINT = re.compile(r"[0-9A-Za-z_-]{43}")
 
 
 class Ceremonies:
-    """Runs a partition's ceremonies, one at a time. Thread-safe."""
+    """Runs a partition's security domain ceremonies, such as activation, one at a time. Thread-safe."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
@@ -64,7 +64,7 @@ class Ceremonies:
 
     @property
     def accepted_shares(self) -> int:
-        """The number of shares that the ceremony in progress has accepted."""
+        """The number of security domain shares that the ceremony in progress has accepted from officers."""
         attempt = self._attempts.current
         return len(attempt.accepted_officers) if attempt else 0
 
@@ -228,7 +228,10 @@ class Ceremonies:
         return epochs.rotate(self._partition, requester)
 
     def submit_share(self, attempt_id: bytes, submission: bytes, requester: Requester) -> Ceremony:
-        """Pass an officer's share to the child process, and complete the ceremony if enough shares are in.
+        """Submit an officer's (key holder's) share of the security domain secret to the current ceremony.
+
+        The share is passed to the ceremony's child process. If that process now has enough shares, the
+        ceremony is completed.
 
         Args:
             attempt_id: Identifies the ceremony.
@@ -269,7 +272,8 @@ class Ceremonies:
     def upload_restore_blob(self, attempt_id: bytes, restore_blob: bytes, requester: Requester) -> Ceremony:
         """Complete a recovery with an Azure-format restore blob instead of individual officers' shares.
 
-        The blob is passed to the ceremony's child process.
+        The officers create the blob offline by combining their shares. It is passed to the ceremony's child
+        process.
 
         Raises:
             CeremonyState: The attempt is not in progress or is not a recovery, or its child process died.
@@ -305,7 +309,7 @@ class Ceremonies:
         return attempt.snapshot()
 
     def cancel(self, attempt_id: bytes) -> None:
-        """Abort the ceremony and discard its shares.
+        """Abort the ceremony ``attempt_id``, and discard the security domain shares submitted so far.
 
         Raises:
             CeremonyState: The attempt is not in progress.
@@ -397,7 +401,7 @@ def _completed(header: record_pb2.PoolHeader) -> Ceremony:
 
 
 def request_digest(certificates_der: Sequence[bytes], required: int, request_id: str) -> bytes:
-    """Return the SHA-256 digest that identifies a download request, so that retries can be detected."""
+    """Return a SHA-256 digest that identifies a security domain download request, to detect retries."""
     digest = hashlib.sha256(b"mhsm/activation/v1\x00")
     for part in (request_id.encode(), str(required).encode(), *certificates_der):
         digest.update(len(part).to_bytes(4, "big") + part)

@@ -152,7 +152,8 @@ class Attempts:
         Raises:
             InvalidField: The child rejected the officers, the quorum or the file.
             CeremonyState: Another ceremony is in progress on this partition, or the child died.
-            PartitionStarting: No child can start until the partition has restarted.
+            PartitionStarting: Python was reinstalled, so the partition is restarting and cannot start a child
+                process yet.
         """
         if self.live():
             raise CeremonyState(IN_PROGRESS)

@@ -4,8 +4,8 @@ A partition keeps running when Python or its virtual environment is reinstalled,
 prevents it from starting child processes from the new files. Restarting the partition fixes that.
 
 A partition that does not hold the pool's keys restarts itself. A partition that holds the keys does not,
-because its memory may contain one of their last copies. The operator must restart it through the fabric
-controller, which first checks that two other partitions are serving.
+because its memory may contain one of the last copies of those keys. The operator must restart it through the
+fabric controller, which first checks that two other partitions are serving.
 """
 
 from __future__ import annotations
@@ -60,7 +60,9 @@ def start_child(
 def _require_restart(partition: Partition) -> NoReturn:
     if partition.holding_keys():
         # It may be one of the last key holders. A controller restart checks that two others are serving.
-        raise CeremonyState(f"{_REPLACED}: restart it first (mhsm-fabric restart {partition.settings.index})")
+        raise CeremonyState(
+            f"{_REPLACED}: restart the partition first (mhsm-fabric restart {partition.settings.index})"
+        )
     # Shut down gracefully: the servers wait for this response, then the node agent starts a new process.
     os.kill(os.getpid(), signal.SIGTERM)
     raise PartitionStarting(f"{_REPLACED}: the partition is restarting; try again")

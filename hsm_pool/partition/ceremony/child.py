@@ -64,7 +64,11 @@ def _refusal(error: SecurityDomainError) -> ceremony_pb2.CeremonyResponse:
 
 
 class _Ceremony:
-    """One ceremony: collects shares, then performs the requested action once it has enough."""
+    """The state of one security domain ceremony in the child process.
+
+    It collects the officers' shares of the security domain secret. Once it has enough shares, it performs the
+    requested action, such as a recovery.
+    """
 
     def __init__(self, begin: ceremony_pb2.CeremonyRequest) -> None:
         self._open = begin.open
@@ -202,9 +206,9 @@ class _Ceremony:
         object into which they were loaded.
 
         Raises:
-            InvalidFile: The secrets belong to another domain. This is also raised in a new pool if the file
-                that started the ceremony differs from the decrypted ``file``. Such a file cannot be
-                authenticated, and the officers might be unable to open it later.
+            InvalidFile: The secrets belong to another domain. In a new pool, this is also raised if the
+                ceremony was started with a security domain file other than ``file``. That other file cannot
+                be authenticated, and the officers might be unable to decrypt it later.
         """
         recovery = self._recovery
         if recovery is None:

@@ -50,8 +50,9 @@ def begin(partition: Partition, new: NewDomain, operation: Operation, *, unconfi
     Args:
         partition: A partition of a pool that has no keys yet.
         new: The security domain that was just created or recovered.
-        operation: The audit record.
-        unconfirmed: Whether the pool stays inactive until its download is confirmed.
+        operation: The request's details, from which its audit record is built.
+        unconfirmed: If true, the pool stays inactive until the caller confirms that it has received the
+            security domain file.
 
     Raises:
         AlreadyActivated: Another activation came first.
@@ -78,10 +79,12 @@ def rotate(
     """Activate a new key-encryption key and return its epoch (version number).
 
     Args:
-        partition: A serving partition, or one that holds the keys of a pool with an unconfirmed download.
+        partition: A partition that holds the pool's keys. It must be serving requests, unless the pool is
+            still waiting for its security domain download to be confirmed.
         requester: The caller that requested the rotation.
-        old_header_digest: The digest of the header when the ceremony started; b"" for the current header.
-        new: The new security domain, if the generation changes.
+        old_header_digest: The digest that the pool header had when the ceremony started. The rotation fails
+            if the header has changed since. Pass b"" to use the current header.
+        new: The new security domain, if the rotation also replaces the security domain.
 
     Raises:
         CeremonyState: A concurrent change interfered, or a serving partition did not receive the key.
@@ -120,8 +123,7 @@ def rotate(
 def sealed(domain: SecurityDomainFile, keys: PoolKeys, epoch: int) -> record_pb2.SealedEpoch:
     """Encrypt the pool's keys to the security domain's public recovery key, using HPKE.
 
-    The result includes a marker that says which key-encryption key is active: the one whose version number is
-    ``epoch``.
+    The result also records ``epoch``, the version number of the key-encryption key that is active.
     """
     plaintext = keys.at_epoch(epoch).export().reveal()
     return record_pb2.SealedEpoch(

@@ -1,4 +1,7 @@
-"""Starts a partition's ceremony child and sends it commands, one at a time and with a timeout."""
+"""Starts the child process that runs a security domain ceremony, and sends commands to it.
+
+Commands are sent one at a time, and each has a timeout.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ _RESPONSE_SECONDS = 60.0
 class CeremonyChild:
     """A running ceremony child process. Call :meth:`close` when done.
 
-    Not thread-safe: the ceremony lock serializes the commands of an attempt.
+    Not thread-safe: callers hold the partition's ceremony lock, so only one command is sent at a time.
     """
 
     def __init__(self) -> None:
@@ -37,7 +40,7 @@ class CeremonyChild:
 
     @property
     def alive(self) -> bool:
-        """Whether the child still runs."""
+        """Whether the child process is still running."""
         return self._process.poll() is None
 
     def ask(self, request: ceremony_pb2.CeremonyRequest) -> ceremony_pb2.CeremonyResponse:

@@ -10,8 +10,8 @@ decrypt their shares of the security domain secret. Each request has the followi
     first poll   the header is confirmed ──► the pool is active; downloads can no longer replace it
 
 The Azure CLI (az) cannot prove that each officer can decrypt their share. Instead, the first status poll is
-taken as confirmation that the caller has received the file (guarantee G4, quorum). The pool stays inactive
-until that poll, because the response with the file may have been lost.
+taken as confirmation that the caller has received the file. This supports the quorum guarantee (G4). The pool
+stays inactive until that poll, because the response with the file may have been lost.
 
 All state is stored in the pool header in etcd, and the partitions get the keys from each other. Any partition
 may therefore crash, and any partition may handle the next request.
@@ -59,7 +59,10 @@ class UnverifiedDownload:
     def download(
         self, certificates_der: Sequence[bytes], required: int, requester: Requester, deadline: Deadline
     ) -> record_pb2.PoolHeader:
-        """Create the security domain, or replace it if its status has not been polled yet.
+        """Create the security domain for a download request.
+
+        If an earlier download already created one and no client has polled its status yet, replace that
+        domain.
 
         This is idempotent: retrying the request that created the domain returns the same domain.
 
@@ -98,10 +101,13 @@ class UnverifiedDownload:
         return current
 
     def confirm(self, generation: int | None, requester: Requester, deadline: Deadline) -> bool:
-        """Activate the pool in response to a poll of its download status.
+        """Activate the pool when a client polls the status of the security domain download.
+
+        The poll is taken as confirmation that the client has received the security domain file.
 
         Args:
-            generation: The generation of the polled download, or None for the current one.
+            generation: The version number of the security domain that the poll refers to, or None for the
+                current version.
             requester: The caller that polls.
             deadline: When to give up.
 

@@ -5,8 +5,9 @@ Source: Azure Key Vault, actions and attributes for ABAC conditions. The grammar
     condition = operand {"AND" operand} | operand {"OR" operand}
     operand   = "!" operand | "(" condition ")" | "ActionMatches{" string "}" | attribute operator string
 
-A request may lack an attribute: a listing has no secret name, for example. A comparison with it is then
-unknown, and stays unknown when negated (three-valued logic), so a missing attribute never grants access.
+A request may lack an attribute: a listing has no secret name, for example. A comparison with a missing
+attribute evaluates to "unknown" rather than to true or false (three-valued logic). Negating "unknown" gives
+"unknown" again, so a missing attribute never grants access.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ def validate(condition: str) -> None:
     """Check that a condition follows the grammar.
 
     Raises:
-        InvalidField: It does not. The message names the position.
+        InvalidField: The condition is not valid. For a syntax error, the message gives the line and column.
     """
     _parse(condition)
 

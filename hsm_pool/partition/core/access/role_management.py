@@ -61,7 +61,7 @@ RoleReply = RoleDefinitionReply | RoleAssignmentReply
 
 
 def apply(command: RoleCommand, view: View) -> tuple[RoleReply, Changes]:
-    """Validate an RBAC command and return its reply and record changes.
+    """Validate a command that changes roles, and return its response and the records to write or delete.
 
     Raises:
         MHSMError: The command is rejected.
@@ -157,7 +157,7 @@ def assignment(view: View, scope: str, name: str) -> RoleAssignment:
 
 
 def initial(assigned: list[RoleAssignment]) -> Changes:
-    """Return the records for a new pool's initial role assignments."""
+    """Return the records that must be written to store a new pool's initial role assignments."""
     changes: dict[RecordName, Record | None] = {ROLES: RolesRecord(1)}
     for entry in assigned:
         record = changes.get(principal_name(entry.principal_id))
@@ -227,7 +227,8 @@ def _updated(stored: RoleAssignment, command: CreateRoleAssignment) -> RoleAssig
     """Return a copy of the ``stored`` assignment, updated with the fields that a PUT request may change.
 
     Raises:
-        InvalidField: The request omits the assignment's condition, which would widen the access silently.
+        InvalidField: The stored assignment has a condition and the request omits it. Dropping the condition
+            would silently grant more access.
     """
     new = command.assignment
     if stored.condition and not new.condition and not command.remove_condition:
@@ -292,7 +293,8 @@ def _check_kind(view: View, new: RoleAssignment) -> None:
 
     Raises:
         InvalidField: A Managed HSM role is assigned in a vault, or a vault role at a Managed HSM key scope.
-            This is also raised if the assignment has a condition that could not restrict any of its access.
+            This is also raised if the assignment has a condition but gives no access to secrets, because
+            conditions apply only to secrets.
     """
     vault, of_vaults = roles.vault_of_scope(new.scope), new.role_definition_id in VAULT_ROLES
     if vault and not of_vaults:
