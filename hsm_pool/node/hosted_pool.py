@@ -1,7 +1,8 @@
-"""Starts the pool of a Managed HSM that Resource Manager created, provisioning it first if it is new.
+"""Starts the pool for a Managed HSM that was created through the simulated Azure Resource Manager.
 
-``python -m hsm_pool.node.hosted_pool --first-pool D --name NAME``. The process then becomes that pool's
-supervisor.
+Run it as ``python -m hsm_pool.node.hosted_pool --first-pool D --name NAME``. D is the data directory of the
+pool that ``mhsm up`` started, and NAME is the name of the Managed HSM. The process provisions the Managed
+HSM's pool if it is new, and then becomes that pool's supervisor.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 
 def provision(first_pool: Path, directory: Path, hsm: state.ManagedHsm) -> None:
-    """Create the data directory of an unactivated pool.
+    """Create the data directory of a new pool for the Managed HSM ``hsm``. The pool is not activated.
 
     The pool's initial administrators get the Administrator role, as in Azure. If the built-in development
     client is one of them, it also gets the Crypto User and Crypto Officer roles, as it does in the pool that

@@ -37,7 +37,10 @@ def problem_in(metrics: str) -> str:
 
 
 def problems(directory: Path) -> list[str]:
-    """Return the reasons why this machine's partitions are not ready, or nothing if any of them is ready."""
+    """Return the reasons why this machine's partitions are not ready.
+
+    The result is empty if at least one of them is ready.
+    """
     try:
         connection = load_running(directory)
     except NoConnection as error:

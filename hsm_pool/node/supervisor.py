@@ -75,7 +75,7 @@ _log = structlog.get_logger()
 
 
 class AgentReport(NamedTuple):
-    """The status that a node agent reports."""
+    """The status of a node's partition and etcd member, as the node agent reports it to the supervisor."""
 
     process_ids: dict[str, int | None]
     hardening: list[str]
@@ -101,11 +101,12 @@ def parse_agent_report(line: bytes) -> AgentReport:
     ids, hardening = event.get("process_ids"), event.get("hardening")
     if not isinstance(ids, dict) or not isinstance(hardening, list) or len(hardening) > _MEASURES_MAX:
         raise ValueError(
-            f"'process_ids' must be an object and 'hardening' an array of at most {_MEASURES_MAX} entries"
+            "in the node agent's status line, 'process_ids' must be an object, "
+            f"and 'hardening' must be an array of at most {_MEASURES_MAX} entries"
         )
     report = event.get("failures")
     if not isinstance(report, dict):
-        raise ValueError("'failures' must be an object")
+        raise ValueError("'failures' in the node agent's status line must be a JSON object")
     found: dict[str, int | None] = {}
     failures: dict[str, int] = {}
     for name in ("partition", "store_member"):
@@ -220,9 +221,10 @@ class Supervisor:
             return None, str(why)
 
     def _create_controller(self) -> tuple[Child | None, str]:
-        """Return the fabric controller's process and the reason why it has no sandbox ("" if it has one).
+        """Create the fabric controller's child process, and return (controller, reason).
 
-        The controller is None on the second and third machine.
+        ``reason`` explains why the controller cannot run in a sandbox, or is "" if it can. In a three-machine
+        pool, only the first machine runs the controller, so ``controller`` is None on the others.
         """
         directory = self._directory / "fabric"
         if 0 not in self._indexes:
@@ -373,7 +375,10 @@ class Supervisor:
             self._reports[index] = self._reports[index]._replace(process_ids={})
 
     def _read(self, descriptor: int, child: Child) -> bool:
-        """Read output from an agent or the controller's sandbox; return whether process ids changed."""
+        """Read the process ids that a node agent or the fabric controller's sandbox has printed.
+
+        Return whether a new report arrived, which means that the process ids may have changed.
+        """
         try:
             data = os.read(descriptor, _LINE_BYTES_MAX)
         except BlockingIOError:
@@ -549,9 +554,10 @@ class Supervisor:
 
 
 def _lock(directory: Path) -> None:
-    """Lock the data directory for the lifetime of this process, and write its id to the lock file.
+    """Lock the data directory until this process exits, and write the process id to the lock file.
 
-    This retries briefly, because checking whether a supervisor is running also takes the lock.
+    If the lock is taken, retry for a short time. Another process may hold it only briefly, to check whether a
+    supervisor is running.
     """
     lock = os.open(directory / SUPERVISOR_LOCK, os.O_RDWR | os.O_CREAT, 0o600)
     deadline = time.monotonic() + _LOCK_SECONDS

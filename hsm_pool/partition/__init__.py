@@ -1,17 +1,17 @@
 """The HSM partition: one process inside the trust boundary. Read its packages in this order.
 
 1. ``core/``: pure decision logic, without I/O, for objects, roles, membership and leases.
-2. ``store/``: commits changes to etcd and keeps the partition's replica fresh.
-3. ``runtime/``: the process lifecycle from provisioned to serving, healing from peers, and background jobs.
+2. ``store/``: commits changes to etcd and keeps the partition's copy of the data up to date.
+3. ``runtime/``: starts the partition, obtains the pool's keys from its peers, and runs background jobs.
 4. ``services/``: the request pipeline and the operations that callers can request, for any transport.
 5. ``api/``: the gRPC, REST and payment servers, which translate requests into those operations.
 
 Supporting packages:
 
 - ``ceremony/``: security domain ceremonies, and the short-lived child process that alone holds shares.
-- ``crypto/`` and ``pki/``: key operations; X.509 certificates and PFX files.
-- ``attestation/``, ``firmware/`` and ``sandbox/``: evidence of the running code; its images; its confinement.
-- ``audit/``, ``backup/`` and ``tokens/``: the audit log; the backup format; bearer token validation.
+- ``crypto/`` and ``pki/``: key operations, X.509 certificates and PFX files.
+- ``attestation/``, ``firmware/`` and ``sandbox/``: code attestation, firmware images and process isolation.
+- ``audit/``, ``backup/`` and ``tokens/``: the audit log, the backup format and bearer token validation.
 - ``payment/``: the Payment HSM, which is loaded only if it is enabled.
 - ``observability/``: metrics and traces.
 """

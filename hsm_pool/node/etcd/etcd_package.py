@@ -47,7 +47,7 @@ def fetch(binary: Path, on_progress: Callable[[str], None]) -> None:
 
     Args:
         binary: The destination path; parent directories are created.
-        on_progress: Called with a line of progress.
+        on_progress: Called with each progress message.
 
     Raises:
         NotFetched: Neither source provided a usable binary. The message says why each one failed.
@@ -86,7 +86,10 @@ def install(content: bytes, binary: Path) -> None:
 
 
 def _from_apt(work: Path, on_progress: Callable[[str], None]) -> bytes:
-    """Return the distribution's etcd; apt verifies its checksum against the signed package lists."""
+    """Download the Linux distribution's etcd package with apt, and return the etcd binary's bytes.
+
+    apt verifies the package's checksum against the signed package lists.
+    """
     for program in ("apt-get", "dpkg"):
         if shutil.which(program) is None:
             raise NotFetched(f"{program} was not found")
@@ -106,9 +109,9 @@ def _from_apt(work: Path, on_progress: Callable[[str], None]) -> bytes:
 
 
 def _from_conda(work: Path, on_progress: Callable[[str], None]) -> bytes:
-    """Return conda-forge's etcd, verified against the pinned checksum before it is ever run."""
+    """Download etcd from conda-forge, verify the binary's pinned SHA-256 checksum, and return its bytes."""
     if platform.machine() not in CONDA_BUILDS:
-        raise NotFetched(f"no etcd build is known for {platform.machine()}")
+        raise NotFetched(f"no etcd build is known for the CPU architecture {platform.machine()}")
     package, sha256 = CONDA_BUILDS[platform.machine()]
     names = [*_CONDA_CLIENTS, *filter(None, map(os.environ.get, _CONDA_VARIABLES))]
     client = next(filter(None, map(shutil.which, names)), None)
@@ -123,7 +126,7 @@ def _from_conda(work: Path, on_progress: Callable[[str], None]) -> bytes:
         raise NotFetched(f"{package} cannot be fetched: {failure}")
     content = _read_binary(work / "env" / "bin" / "etcd")
     if hashlib.sha256(content).hexdigest() != sha256:
-        raise NotFetched(f"the binary of {package} does not have the expected SHA-256")
+        raise NotFetched(f"the etcd binary in {package} does not have the expected SHA-256")
     return content
 
 
@@ -134,7 +137,10 @@ def _read_binary(binary: Path) -> bytes:
 
 
 def _create_apt_state(work: Path) -> list[str]:
-    """Create private package list and cache directories, and return the apt options that select them."""
+    """Create directories in ``work`` for apt's package lists and cache.
+
+    Return the options that make apt use these directories instead of the system's.
+    """
     for name in _APT_STATE_DIRECTORIES.values():
         (work / name / "partial").mkdir(parents=True)
     return [f"--option={option}={work / name}" for option, name in _APT_STATE_DIRECTORIES.items()]

@@ -4,8 +4,8 @@ A member that restarts with its old id but no data has forgotten its Raft votes 
 acknowledged. Together with a lagging member, it could form a majority that rolls back acknowledged writes,
 which would break durability (guarantee G1). etcd detects the loss only if it can reach the other members.
 
-The node agent therefore records when the member first has a write-ahead log, in a file outside the member's
-directory. From then on, it starts the member only if the log still exists.
+Once the member has created its write-ahead log, the node agent therefore records that fact in a file outside
+the member's directory. From then on, the agent starts the member only if the log still exists.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class StoreDisk:
 
     @property
     def joining(self) -> bool:
-        """Whether the member is joining a running cluster and does not know its id yet."""
+        """Whether the etcd member is joining a running cluster and has not obtained its member id yet."""
         return self._admission > 0 and not self._had_log
 
     @property

@@ -44,7 +44,9 @@ _LISTENING_SECONDS = 0.2
 
 
 def with_binary(settings: NodeSettings) -> NodeSettings:
-    """Return a node's settings, with another etcd binary if the configured one no longer exists.
+    """Return ``settings`` with the path of the etcd binary updated, if that binary no longer exists.
+
+    The path is changed only if another etcd binary is found on this machine.
 
     Call this before the node agent restricts its own file access.
     """
@@ -105,7 +107,7 @@ def other_members_listen(settings: StoreMemberSettings, timeout_seconds: float =
 
 
 def has_successor(settings: StoreMemberSettings) -> bool:
-    """Return whether any other member is listening, so that a stopping member can transfer leadership."""
+    """Return whether another etcd member is listening and could take over as leader when this one stops."""
     return any(_listens(url, _LISTENING_SECONDS) for url in _other_peer_urls(settings))
 
 
@@ -126,7 +128,7 @@ def _listens(url: str, timeout_seconds: float) -> bool:
 def command_of(
     settings: StoreMemberSettings, version: Version, *, joining: bool, comparing: bool
 ) -> list[str]:
-    """Return a member's command line with the flags that an etcd version accepts.
+    """Return the command line that starts an etcd member, using the flags that etcd ``version`` accepts.
 
     etcd's automatic compaction stays off. The partitions compact explicitly, because only they know which
     revisions they have applied. etcd's authentication and leases are not used either.
@@ -134,9 +136,9 @@ def command_of(
     Args:
         settings: The member's settings.
         version: The etcd version.
-        joining: Whether it joins running members.
-        comparing: Whether it compares its data with the other members' before serving, and exits if they
-            differ. The leader also compares all members periodically in either case.
+        joining: Whether the member joins a cluster that is already running.
+        comparing: Whether the member compares its data with the other members' before serving, and exits if
+            they differ. The leader also compares all members periodically in either case.
     """
     options = {
         "name": settings.name,

@@ -1,4 +1,4 @@
-"""Renews the certificates of clients in a data directory.
+"""Renews the TLS client certificates that are stored in a pool's data directory.
 
 A client is identified by the URI in its certificate, so it keeps its roles and PINs after a renewal. The
 private key is reused, so only the certificate file is replaced, atomically. The pool does not have to be
@@ -46,7 +46,7 @@ class Renewal:
 
 
 def client_names(directory: Path) -> list[str]:
-    """Return the clients that have a certificate in a data directory."""
+    """Return the names of the clients that have a certificate in the pool's data directory."""
     return sorted(
         file.stem
         for file in (directory / "clients").glob("*.crt")
@@ -66,7 +66,8 @@ def prepare(directory: Path, name: str) -> Renewal:
     file, ca_key = directory / "clients" / f"{name}.crt", directory / "pki" / "client-ca.key"
     if not ca_key.is_file():
         raise NotRenewable(
-            f"the CA key {ca_key} is missing; for a three-machine pool, use the operator's directory"
+            f"the CA key {ca_key} is missing; if the pool runs on three machines, "
+            "use the operator's directory as the data directory, because only that one has the CA key"
         )
     if not file.is_file():
         raise NotRenewable(f"the pool has no client {name}: {file} is missing")
@@ -86,7 +87,7 @@ def prepare(directory: Path, name: str) -> Renewal:
 
 
 def store(renewal: Renewal) -> None:
-    """Replace the certificate file, keeping its mode and owner."""
+    """Write the renewed certificate to the client's certificate file, keeping the file's mode and owner."""
     if renewal.new_pem is None:
         return
     before = renewal.file.stat()

@@ -1,4 +1,7 @@
-"""Creates a pool's CA for Azure's host names, and the server certificates that it issues."""
+"""Creates TLS server certificates for Azure's host names, and the local CA that signs them.
+
+The simulator presents these certificates to clients that connect to it under an Azure host name.
+"""
 
 from __future__ import annotations
 
@@ -19,9 +22,9 @@ _CA_KEY: Final = "pki/cloud-ca.key"
 
 
 def issue_for_first_pool(directory: Path, hsm_name: str) -> None:
-    """Create the CA for Azure's host names if needed, and issue new server certificates.
+    """Issue new TLS server certificates for Azure's host names, first creating their CA if it is missing.
 
-    The pool that ``mhsm up`` started, which is in ``directory``, must not be running.
+    ``directory`` is the data directory of the pool that ``mhsm up`` starts. That pool must not be running.
     """
     if not ((directory / CA_CERTIFICATE).is_file() and (directory / _CA_KEY).is_file()):
         new = Authority(f"pool {tenant_id_of(directory)[:8]} local cloud", domains=azure_hosts.DOMAINS)

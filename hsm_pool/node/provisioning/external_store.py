@@ -20,22 +20,25 @@ _HOST_AND_PORT = re.compile(r"([A-Za-z0-9._-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\]):(\
 
 
 class StoreRefused(ValueError):
-    """The cluster description is invalid; the message names the field and the reason."""
+    """The description of an external etcd cluster is invalid. The message names the field and the reason."""
 
 
 def external_store(description: object, directory: Path) -> ExternalStore:
-    """Return the cluster that a JSON object describes.
+    """Validate the JSON description of an external etcd cluster, and return it as an ExternalStore.
 
     Args:
-        description: ``endpoints`` (a list or a comma-separated string, each ``host:port`` or
-            ``https://host:port``) and the PEM files ``ca_file``, ``certificate_file`` and ``key_file``.
+        description: The parsed JSON object. Its ``endpoints`` field is a list or a comma-separated string of
+            ``host:port`` or ``https://host:port`` entries. Its fields ``ca_file``, ``certificate_file`` and
+            ``key_file`` are paths of PEM files.
         directory: The base for relative paths, normally the directory of the description file.
 
     Raises:
         StoreRefused: A field is missing or invalid, or a file cannot be read.
     """
     if not isinstance(description, dict):
-        raise StoreRefused("expected a JSON object with endpoints, ca_file, certificate_file and key_file")
+        raise StoreRefused(
+            "expected a JSON object with the fields 'endpoints', 'ca_file', 'certificate_file' and 'key_file'"
+        )
     endpoints = _endpoints(description.get("endpoints"))
     authorities, certificate, key = (
         _path(description, name, directory) for name in ("ca_file", "certificate_file", "key_file")

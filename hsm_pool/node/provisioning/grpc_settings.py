@@ -1,4 +1,7 @@
-"""The ``grpc`` object of the connection file: what a standard gRPC client needs in order to fail over."""
+"""Builds the ``grpc`` section of a pool's connection.json.
+
+That section holds the settings that a standard gRPC client needs in order to fail over between partitions.
+"""
 
 from __future__ import annotations
 
@@ -64,7 +67,7 @@ _GRPC_JS_SERVICE_CONFIG: Final = {
 
 
 def grpc_settings(partitions: Sequence[Mapping[str, Any]], name: str = "") -> dict[str, Any]:
-    """Return the ``grpc`` object.
+    """Return the ``grpc`` section of connection.json, which configures gRPC clients for failover.
 
     Args:
         partitions: The ``partitions`` entries of the connection file.

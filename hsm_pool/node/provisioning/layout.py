@@ -87,7 +87,9 @@ class ExternalIssuer:
     keys_refresh_seconds: int | None = None
 
     def key_source(self) -> KeySource | None:
-        """Return the remote source of the issuer's signing keys, or None if partitions read them locally.
+        """Return the settings for fetching the token issuer's public keys from a remote URL.
+
+        Return None if the partitions read the keys locally instead.
 
         Raises:
             ValueError: A field is invalid.
@@ -176,7 +178,7 @@ def provision(directory: Path, new: NewPool, machines: Machines | None = None) -
         directory: The data directory. For three machines, the parent of each machine's directory and the
             operator's directory.
         new: The options of the new pool.
-        machines: None for a pool on this machine.
+        machines: The three machines that the pool runs on, or None if it runs only on this machine.
 
     Raises:
         DirectoryRefused: The directory exists and is not empty, or an option is invalid.
@@ -346,7 +348,8 @@ class _Builder:
             issuer: The CA that signs the certificate.
             path: The path part of the SPIFFE URI.
             trusted: The CA that this identity uses to verify its peers.
-            server_on: The index of the node that it serves on; None for a client-only identity.
+            server_on: For a server certificate, the index of the node that runs the server. None for a client
+                certificate.
             server_name: An additional DNS name for a server.
             validity: The certificate's lifetime.
         """
@@ -472,7 +475,9 @@ class _Builder:
         try:
             root = (repository / "metadata" / "1.root.json").read_bytes()
         except OSError:
-            raise DirectoryRefused(f"{repository} is not a firmware repository") from None
+            raise DirectoryRefused(
+                f"{repository} is not a firmware repository: cannot read metadata/1.root.json in it"
+            ) from None
         return FirmwareSettings(
             repository=str(repository.resolve()),
             root_file=self._write(f"{base}/firmware/root.json", root),
@@ -533,7 +538,9 @@ class _Builder:
                 return None
 
     def _keys_of_issuer(self, index: int, name: str, key: ECKey, url: str) -> tuple[str, str]:
-        """Return the location of the development issuer's keys, and the CA file for fetching them.
+        """Return where node ``index`` gets the built-in token issuer's public keys, as (location, CA file).
+
+        In a single-machine pool, the location is ``url``, and the CA file verifies that server's certificate.
 
         In a three-machine pool, each node gets a local file with the keys. Authentication then keeps working
         if the first machine, which runs the issuer, is down.
@@ -571,7 +578,10 @@ class _Builder:
         return ("client/application", *self._development_client()) if chosen is None else chosen
 
     def _development_client(self) -> tuple[str, ...]:
-        """Return the development client's object id, if the pool has the development issuer."""
+        """Return a tuple with the object id of the built-in development client.
+
+        The tuple is empty if the pool does not use the built-in token issuer.
+        """
         has_one = self._new.tokens == "development"
         return (object_id(self._pool_id, development_client.NAME),) if has_one else ()
 

@@ -1,4 +1,4 @@
-"""Addresses, ports and connection file entries of a pool on three machines."""
+"""Defines the addresses, ports and connection.json entries of a pool that runs on three machines."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Machines:
 
     @staticmethod
     def client(index: int) -> str:
-        """Return the name of the client certificate with which machine ``index`` queries partition status."""
+        """Return the name of the client certificate that machine ``index`` uses to query partition status."""
         return f"machine-{index}"
 
 

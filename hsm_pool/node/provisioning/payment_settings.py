@@ -1,4 +1,7 @@
-"""Turns the Payment HSM of a single-machine pool on or off: its settings, ports and host certificate."""
+"""Enables or disables the Payment HSM of a single-machine pool.
+
+This module writes the Payment HSM's settings, chooses its ports and creates its host certificate.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,10 @@ def wanted(directory: Path, changes: Mapping[str, Any]) -> list[PaymentSettings 
 
 
 def store(directory: Path, chosen: list[PaymentSettings | None]) -> None:
-    """Write each partition's settings while the pool is stopped. Safe to retry after an interruption."""
+    """Write the Payment HSM settings in ``chosen`` to the partitions' settings files.
+
+    The pool must be stopped. It is safe to call this again after an interruption.
+    """
     if any(chosen):
         _create_host_certificate(directory)
     files = {}

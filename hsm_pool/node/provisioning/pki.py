@@ -78,7 +78,7 @@ class Authority:
 
     @classmethod
     def read(cls, certificate_file: Path) -> Authority:
-        """Like :meth:`load`, given the path of NAME.crt. The private key is in NAME.key."""
+        """Load a CA from its certificate file, NAME.crt, and the private key file next to it, NAME.key."""
         return cls.load(certificate_file.read_bytes(), certificate_file.with_suffix(".key").read_bytes())
 
     @property
@@ -92,9 +92,9 @@ class Authority:
         return private_key_pem(self._key)
 
     def renew(self, certificate: x509.Certificate, validity: timedelta) -> x509.Certificate:
-        """Return a certificate with the same key, subject and extensions, valid from now.
+        """Reissue ``certificate`` with the same key, subject and extensions, valid from now.
 
-        The old one may have expired. The new one does not outlast the CA.
+        The old certificate may already have expired. The new certificate expires no later than the CA.
 
         Raises:
             ValueError: This CA did not issue the certificate, or the CA has expired.
@@ -125,10 +125,11 @@ class Authority:
         client: bool = True,
         validity: timedelta = POOL_VALIDITY,
     ) -> tuple[bytes, bytes]:
-        """Return (certificate PEM, key PEM) of a new identity.
+        """Generate a private key and issue a certificate for it. Return (certificate PEM, key PEM).
 
         Args:
-            uri: The identity's only URI name.
+            uri: The URI that identifies the holder. It is the certificate's only URI subject alternative
+                name.
             server: Whether the certificate is valid for a TLS server on localhost and 127.0.0.1.
             server_name: An additional DNS name that identifies this server.
             hosts: Additional IPv4 addresses and DNS names of the server's machine.
@@ -147,7 +148,10 @@ class Authority:
         return self._issue(uri.rpartition("//")[2], names, usages, validity)
 
     def issue_for_hosts(self, hosts: Sequence[str], validity: timedelta) -> bytes:
-        """Return a TLS server certificate for these DNS names only, followed by its key, as PEM."""
+        """Issue a TLS server certificate that is valid only for the DNS names in ``hosts``.
+
+        Return PEM data that contains the certificate followed by its private key.
+        """
         names = list(map(x509.DNSName, hosts))
         return b"".join(self._issue(hosts[0], names, [ExtendedKeyUsageOID.SERVER_AUTH], validity))
 

@@ -1,4 +1,4 @@
-"""Records which ports belong to which of this user's pools, so that a new pool does not choose them.
+"""Records the ports of the current user's pools, so that a new pool does not choose the same ports.
 
 The record is needed because a pool that is stopped or still being created does not listen on its ports, so
 the kernel reports them as free. The record is in /var/tmp because it must survive a reboot and must not

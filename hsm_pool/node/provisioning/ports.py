@@ -82,13 +82,13 @@ def free_ports(count: int, excluded: Collection[int] = ()) -> list[int]:
 
 
 def reserve_new(directory: Path, building: Path, count: int, rest_port: int | None) -> list[int]:
-    """Choose and reserve the ports of a new pool: ``count`` ports, followed by the REST port.
+    """Choose and reserve the ports of a new pool. Return ``count`` ports, followed by the REST port.
 
     Args:
         directory: The pool's data directory.
         building: The temporary directory in which the pool is being created.
         count: Ports needed besides the REST port.
-        rest_port: The user's choice, if any.
+        rest_port: The REST port that the user requested, or None to choose one automatically.
 
     Raises:
         OSError: No free ports were found.
@@ -101,7 +101,9 @@ def reserve_new(directory: Path, building: Path, count: int, rest_port: int | No
 
 
 def reserve_stored(directory: Path) -> None:
-    """Reserve the ports of an existing pool, which may have been moved or created by an older version.
+    """Reserve the ports of an existing pool, so that new pools do not choose them.
+
+    The pool may have no reservation yet, if its directory was moved or an older version created it.
 
     A pool from an older version may have no usable REST port or gateway port. In that case, choose and store
     the missing ports now.
@@ -137,7 +139,7 @@ def rest_port(directory: Path) -> int | None:
     Return None if no port is stored, or if the pool already uses that port for something else.
 
     Raises:
-        DirectoryRefused: The file is damaged.
+        DirectoryRefused: The file that stores the port does not contain a valid port number.
     """
     file = directory / REST_PORT_FILE
     if not file.is_file():
@@ -164,7 +166,7 @@ def own_ports(directory: Path) -> set[int]:
 
 
 def endpoints_of(partitions: Iterable[PartitionSettings]) -> Iterator[str]:
-    """Yield every host:port that the partitions and their store members listen on."""
+    """Yield every host:port that the partitions and their etcd members listen on."""
     for partition in partitions:
         yield from (partition.client_endpoint, partition.peer_endpoint, partition.enclave_endpoint)
         yield from (partition.node_endpoint, partition.metrics_endpoint)

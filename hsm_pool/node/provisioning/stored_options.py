@@ -30,7 +30,7 @@ class ImmutableOption(Exception):
 
 
 def changed_files(directory: Path, wanted: NewPool, explicit: Collection[str]) -> dict[Path, Content]:
-    """Return the new content of each settings file that the options change.
+    """Return the new content of each settings file that the ``mhsm up`` options in ``wanted`` change.
 
     Args:
         directory: The pool's data directory.
@@ -55,7 +55,10 @@ def changed_files(directory: Path, wanted: NewPool, explicit: Collection[str]) -
 
 
 def store(files: dict[Path, Content]) -> None:
-    """Write each settings file atomically while the pool is stopped. Safe to retry after an interruption."""
+    """Write each settings file in ``files`` atomically.
+
+    The pool must be stopped. It is safe to call this again after an interruption.
+    """
     for path, content in files.items():
         mode = path.stat().st_mode & 0o777
         write_atomically(path, (json.dumps(content, indent=2) + "\n").encode(), mode)
@@ -163,7 +166,7 @@ def _attestation_authorities(stored: _Stored, wanted: NewPool) -> None:
 
 
 def _first_user_id(stored: _Stored, wanted: NewPool) -> None:
-    """Store the lowest id of the range of Unix user ids that the pool's processes run as.
+    """Update the stored first Unix user id. The pool's processes run as consecutive ids starting there.
 
     File ownership does not have to be changed here, because the supervisor sets it at each start.
     """
@@ -173,7 +176,8 @@ def _first_user_id(stored: _Stored, wanted: NewPool) -> None:
 def _administrators(stored: _Stored, wanted: NewPool) -> None:
     if not set(wanted.administrators) <= set(stored.partitions[0]["initial_administrators"]):
         raise ImmutableOption(
-            "--administrator", "this pool was created with other administrators (assign roles with mhsm role)"
+            "--administrator",
+            "this pool was created with different initial administrators (to add one, use 'mhsm role')",
         )
 
 

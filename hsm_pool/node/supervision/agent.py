@@ -79,7 +79,7 @@ def hangs(settings: NodeSettings, partition: Child) -> bool:
 
 
 def active_version(settings: NodeSettings) -> int:
-    """Return the firmware version that the next partition start will use."""
+    """Return the firmware version that the partition will run the next time it starts."""
     try:
         return Slots(Path(settings.firmware.directory)).active().version if settings.firmware else INSTALLED
     except FirmwareRefused:
@@ -92,7 +92,9 @@ def run(
     users: NodeUsers | None = None,
     held: HeldFiles | None = None,
 ) -> None:
-    """Run the node until SIGTERM, or until the agent needs a restart. Call from the main thread.
+    """Start and supervise the node's partition and etcd member. Call this from the main thread.
+
+    Return when SIGTERM arrives, or when the node agent itself must be restarted.
 
     Args:
         settings: The node's settings.

@@ -45,7 +45,9 @@ _mount_state: _MountState | None = None
 
 
 def refresh_mounts() -> None:
-    """Recreate the bind mounts, if any, to pick up replaced paths. The process must be single-threaded.
+    """Recreate any bind mounts, so that they refer to the files and directories now at their source paths.
+
+    The calling process must be single-threaded.
 
     Running children keep the mounts that they were started with.
 
@@ -63,12 +65,15 @@ def refresh_mounts() -> None:
 
 
 def expose_paths(needed: Iterable[Path]) -> None:
-    """Make files and directories reachable by other users; their own permissions still apply.
+    """Let other users reach the paths in ``needed``, even if they cannot enter the parent directories.
+
+    This is done with bind mounts. The permissions of the paths themselves still apply.
 
     The process must be single-threaded.
 
     Raises:
-        PathNotReachable: A path's own mode denies access, or root is not allowed to mount here.
+        PathNotReachable: A path's own permissions deny access to other users, or this environment does not
+            allow root to create mounts.
     """
     global _mount_state
     needed = tuple(needed)

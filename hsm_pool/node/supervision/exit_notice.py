@@ -17,7 +17,7 @@ _CALL_SECONDS = 1.0
 
 
 def incarnation(settings: NodeSettings) -> int:
-    """Return the partition's latest incarnation number (its start counter), or 0 if it never started."""
+    """Return how many times the partition has started (its incarnation number), or 0 if it never has."""
     path = Path(settings.incarnation_file)
     return int(path.read_text()) if path.exists() else 0
 
@@ -64,7 +64,7 @@ class ExitNotices:
             self._threads.append(thread)
 
     def close(self) -> None:
-        """Wait for the notices in progress to finish or time out."""
+        """Wait until all pending process-exit notifications have been delivered or have timed out."""
         for thread in self._threads:
             thread.join()
 

@@ -43,7 +43,9 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def start_together(children: Sequence[Child], command: Sequence[str]) -> None:
-    """Start several children by forking one launcher process. Each waits until :func:`release` is called.
+    """Start several child processes by running one launcher process that forks them all.
+
+    Each child then waits until :func:`release` is called for it.
 
     If the launcher fails, the children remain scheduled to start, and the caller starts them one by one.
 
@@ -113,7 +115,8 @@ def fork_children(options: Sequence[str]) -> int:
     Call this while the process has only one thread.
 
     Returns:
-        The child's index in ``options``. Only children return, once the supervisor lets them continue.
+        The child's index in ``options``. The function returns only in the child processes, and only after the
+        supervisor has let them continue.
     """
     supervisor = os.getppid()
     inherited = [list(map(int, option.split(","))) for option in options]

@@ -90,9 +90,10 @@ class _HostedPool:
         return routes.HsmRoute(status, self._port)
 
     def stop(self) -> bool:
-        """Send SIGTERM, or SIGKILL once the grace period is over; return whether the process has exited.
+        """Ask the pool's process to stop, and return whether it has exited.
 
-        It does not block, so call it repeatedly.
+        This method does not block, so call it repeatedly. The first call sends SIGTERM. Calls after the grace
+        period send SIGKILL.
         """
         process = self.child.process
         if process is None or process.poll() is not None:
@@ -106,7 +107,10 @@ class _HostedPool:
 
 
 class LocalCloud:
-    """Runs the gateway, and a pool for each Managed HSM created through Resource Manager. Main thread only.
+    """Runs the gateway, and a pool for each Managed HSM created through Resource Manager.
+
+    The gateway is the proxy that routes requests for Azure's host names to the pools. Use this class only on
+    the main thread.
 
     The constructor writes files to the data directory, so call it before the supervisor assigns that
     directory's files to the pool's users.
@@ -161,7 +165,7 @@ class LocalCloud:
         self._gateway.run_as = RunAs(user_id)
 
     def children(self) -> list[Child]:
-        """Return the processes that should be running."""
+        """Return the child processes to keep running: the gateway and each pool that is not being stopped."""
         return [self._gateway, *(pool.child for pool in self._hosted.values() if pool.kill_at is None)]
 
     def stopping_children(self) -> list[Child]:
@@ -182,7 +186,7 @@ class LocalCloud:
             _log.warning("the routing table was not updated", reason=error.strerror)
 
     def connection(self) -> dict[str, Any]:
-        """Return the ``gateway`` object of connection.json."""
+        """Return the ``gateway`` section of connection.json, which tells clients how to use the proxy."""
         return {
             "proxy_url": f"http://127.0.0.1:{self._settings.proxy_port}",
             "ca_file": str(self._directory / cloud_certificates.CA_CERTIFICATE),

@@ -31,12 +31,12 @@ class NodeUsers:
 
     @property
     def partition_runs_as(self) -> RunAs:
-        """The credentials that the partition is started with."""
+        """The Unix user and capabilities that the partition process runs with."""
         return RunAs(self.partition)
 
     @property
     def member_runs_as(self) -> RunAs:
-        """The credentials that the store member is started with."""
+        """The Unix user and capabilities that the etcd member runs with."""
         return RunAs(self.store_member)
 
 
@@ -105,7 +105,8 @@ def create_if_missing(directory: Path, mode: int, user: int | None) -> bool:
     Args:
         directory: A path in the node's directory, where only the agent creates entries.
         mode: Permissions.
-        user: The new owner (the group is the agent's); None for the current user.
+        user: The user id of the directory's owner, or None for the current user. The directory's group is the
+            node agent's group.
     """
     if directory.exists():
         return False

@@ -63,7 +63,10 @@ class Admission:
 
 
 def read(settings: NodeSettings) -> Admission:
-    """Return the latest recorded approval to replace this node's partition (number 0 if there is none)."""
+    """Return the latest saved approval to replace this node's partition.
+
+    If there is none, return an Admission whose ``number`` is 0.
+    """
     path = Path(settings.data_directory) / _FILE
     if not path.exists():
         return Admission(0, 0, done=True)
@@ -168,7 +171,7 @@ class AdmissionWatch:
         return Admission(number, lowest, done=False)
 
     def close(self) -> None:
-        """Interrupt the calls in progress and stop the threads."""
+        """Cancel the pending long-poll requests to the other partitions, and stop the polling threads."""
         self._stopping.set()
         for channel in self._channels:
             channel.close()

@@ -25,7 +25,7 @@ def open_process(process_id: int) -> int:
 
 
 def send_signal(descriptor: int, number: int) -> None:
-    """Send a signal to the process of a descriptor.
+    """Send signal ``number`` to the process that the pidfd ``descriptor`` refers to.
 
     Raises:
         ProcessLookupError: The process has exited and was reaped.

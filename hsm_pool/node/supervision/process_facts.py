@@ -30,7 +30,7 @@ _GENERATIONS = 2
 
 
 def supervisor_process_id(directory: Path) -> int | None:
-    """Return the id of the process that holds the supervisor lock, or None if the lock is free."""
+    """Return the process id of the pool's supervisor, or None if no supervisor holds the pool's lock file."""
     try:
         import fcntl
     except ImportError:  # Windows, where no pool runs
@@ -69,7 +69,7 @@ def startup_message(connection: Connection) -> str:
 
 
 def signal_own(process_id: int, number: signal.Signals, connection: Connection) -> bool:
-    """Send a signal to a process if it is the pool's supervisor or one of its descendants.
+    """Send a signal to a process, but only if it is the pool's supervisor or a descendant of it.
 
     Return whether the signal was sent.
 

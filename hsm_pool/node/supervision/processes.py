@@ -117,7 +117,8 @@ class Child:
         backoff_seconds: The initial and the maximum delay before a restart.
         pipe_output: Keep its standard output as a pipe for the owner to read.
         run_as: Another user to run as; None for this process's own.
-        rest_socket: An open socket that it inherits; the REST_SOCKET environment variable holds the number.
+        rest_socket: An open socket that the child inherits. The child finds its file descriptor number in the
+            REST_SOCKET environment variable.
         descriptors: Other open files that it inherits.
     """
 
@@ -177,7 +178,7 @@ class Child:
                 os.close(output)
 
     def reap(self) -> bool:
-        """Return whether the process has exited since the last call, and if so schedule its restart."""
+        """Return whether the process has exited since the last call. If it has, schedule its restart."""
         if self.process is None or (exit_code := self.process.poll()) is None:
             return False
         self.process, self.exit_code = None, exit_code
@@ -191,7 +192,7 @@ class Child:
         self.start_at = now + min(last, first * 2 ** min(_DOUBLINGS_MAX, max(0, self.failures - 1)))
 
     def due(self) -> bool:
-        """Return whether the scheduled start time has been reached."""
+        """Return whether the process is scheduled to start or restart, and that time has come."""
         return self.start_at is not None and time.monotonic() >= self.start_at
 
     def settle(self) -> bool:
@@ -270,7 +271,7 @@ class Child:
 
 
 def _rotate(logs: Sequence[Path]) -> None:
-    """Rename each log to the next older name, overwriting the oldest."""
+    """Rotate log files: rename each file in ``logs`` to the next path in the list, overwriting the last."""
     for newer, older in reversed(list(pairwise(logs))):
         if newer.exists():
             newer.replace(older)

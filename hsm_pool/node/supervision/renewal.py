@@ -65,7 +65,7 @@ class RestartPolicy:
         return ended and partition.failures >= failures_min and bool(self._held.replaced())
 
     def wait_seconds(self, partition: Child, longest_seconds: float) -> float:
-        """Return how long the agent may wait before it calls :meth:`due` again."""
+        """Return how many seconds the node agent may wait before it checks again whether it must restart."""
         return min(longest_seconds, _WAITING_SECONDS) if self.needed(partition) else longest_seconds
 
     def due(self, partition: Child, member: Child | None) -> bool:

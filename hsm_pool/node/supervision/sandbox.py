@@ -3,7 +3,8 @@
 This supports guarantee G5 (the fabric controller cannot see keys).
 
 In its own namespaces the controller sees no other process, and no files except Python, its code and its data
-directory. It shares the host's network to reach the enclave interfaces. Source: bwrap(1).
+directory. It shares the host's network, so that it can call the partitions' gRPC API for the controller.
+Source: bwrap(1).
 """
 
 from __future__ import annotations

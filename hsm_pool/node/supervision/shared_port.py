@@ -71,7 +71,7 @@ class SharedPort:
         self._sockets = [_bind(address, port) for _ in range(PARTITIONS)]
 
     def descriptor(self, partition: int) -> int:
-        """Return the socket that a partition inherits."""
+        """Return the file descriptor of the shared-port socket that a partition's process inherits."""
         return self._sockets[partition].fileno()
 
     def stop_listening(self, partition: int) -> None:
@@ -104,7 +104,7 @@ class SharedPort:
 
 
 def _kernel_migrates_connections() -> bool:
-    """Return whether the kernel migrates queued connections to another socket when theirs closes."""
+    """Return whether the kernel moves a closed socket's queued connections to another socket on its port."""
     try:
         return _MIGRATES.read_text().strip() == "1"
     except OSError:

@@ -29,8 +29,8 @@ class StartOrder:
     The supervisor's loop must call :meth:`poll`. Not thread-safe.
 
     Args:
-        nodes: For each node, its member's data directory (None if it has no member) and a function that lets
-            its agent continue.
+        nodes: One pair for each node. The first item is the data directory of the node's etcd member, or None
+            if it has no member. The second is a function that lets the node's agent continue.
     """
 
     def __init__(self, nodes: Iterable[tuple[Path | None, Callable[[], None]]] = ()) -> None:
@@ -39,7 +39,10 @@ class StartOrder:
         self._deadline = 0.0
 
     def poll(self) -> None:
-        """Let the next waiting node agents continue their startup, if their turn has come."""
+        """Let each waiting node agent continue its startup once its turn has come.
+
+        The agents start in order, so that their etcd members do not block each other while bootstrapping.
+        """
         while self._waiting:
             directory, release = self._waiting[0]
             if _is_new(directory) and _is_new(self._previous) and time.monotonic() < self._deadline:

@@ -55,7 +55,7 @@ class Users:
 
     @property
     def agent_runs_as(self) -> RunAs:
-        """The credentials that a node agent is started with."""
+        """The Unix user and capabilities that a node agent runs with."""
         return RunAs(self.node_agent, ownership.CAPABILITIES)
 
 
@@ -67,19 +67,23 @@ class NotSeparated(Exception):
 
 
 def separate(directory: Path, first: int, etcd: str, partitions: Sequence[PartitionSettings]) -> Users:
-    """Set up mounts and file ownership for separate users. Call at startup, while single-threaded.
+    """Set up mounts and file ownership so that each kind of pool process can run as its own Unix user.
+
+    Call this at startup, while the calling process has only one thread.
 
     Args:
         directory: The pool's data directory.
         first: The first user id.
-        etcd: The store's binary; "" when the store is external.
+        etcd: The path of the etcd binary, or "" if the pool uses an external etcd cluster.
         partitions: Settings of all partitions.
 
     Raises:
         NotSeparated: The processes cannot run as separate users on this machine.
     """
     if os.geteuid() != 0:
-        raise NotSeparated("the user who started the pool is not root")
+        raise NotSeparated(
+            "cannot run processes as separate users, because the user who started the pool is not root"
+        )
     users = Users.beginning_at(first)
     if conflict := _find_id_conflict(users):
         raise NotSeparated(conflict)

@@ -76,7 +76,7 @@ class AuditService:
                 found = self._records.export_log(request.page_token)
             case _:
                 raise InvalidField(
-                    "content must be EXPORT_CONTENT_PEERS or EXPORT_CONTENT_LOG", field="content"
+                    "'content' must be EXPORT_CONTENT_PEERS or EXPORT_CONTENT_LOG", field="content"
                 )
         return audit_pb2.ExportRecordsResponse(
             file_name=found.file_name,

@@ -48,7 +48,7 @@ protobuf field headers.
 
 @dataclass(frozen=True, slots=True)
 class _Method:
-    """A unary method that a stream can carry."""
+    """A unary gRPC method that clients can also call through the StreamCalls stream."""
 
     name: str
     parse: Callable[[bytes], Any]
@@ -77,7 +77,7 @@ class CallStreams:
         self._open: set[grpc.ServicerContext] = set()
 
     def handler(self, identify: Callable[[grpc.ServicerContext], Caller], watch: CallWatch) -> Any:
-        """Return the method handler for one listener.
+        """Return the gRPC method handler that serves the StreamCalls RPC on one listener.
 
         Args:
             identify: Authenticates the caller.
@@ -195,7 +195,7 @@ class CallStreams:
         return response
 
     def _parse(self, data: bytes) -> list[tuple[_Method, bytes, float]]:
-        """Return the method, the serialized request and the timeout in seconds of each call in a message."""
+        """Parse a stream message into one (method, serialized request, timeout in seconds) tuple per call."""
         if len(data) > _MESSAGE_BYTES_MAX:
             raise PayloadTooLarge(f"a message must be at most {_MESSAGE_BYTES_MAX} bytes, got {len(data)}")
         calls = parse_request(data, crypto_pb2.StreamCallsRequest.FromString).calls
@@ -212,7 +212,9 @@ class CallStreams:
                 for call in calls
             ]
         except KeyError:
-            raise InvalidField(f"method must be one of {', '.join(self._methods)}", field="method") from None
+            raise InvalidField(
+                f"a call's method must be one of {', '.join(self._methods)}", field="method"
+            ) from None
 
     def _run_call(self, method: _Method, data: bytes, call: Call) -> Any:
         if len(data) > limits.STREAMED_CALL_BYTES_MAX or not call.deadline.remaining():

@@ -354,7 +354,10 @@ def _unversioned(call: Call, name: str) -> KeyReference:
 
 
 def _issuer_name(call: Call, name: str) -> str:
-    """Parse ``vaults/{vault}/issuers/{issuer}``, set the call's vault and return the issuer name."""
+    """Parse ``name`` as ``vaults/{vault}/issuers/{issuer}``, and return the issuer name.
+
+    The vault's name is stored in ``call.vault``.
+    """
     parts = name.split("/")
     if len(parts) != 4 or (parts[0], parts[2]) != ("vaults", "issuers"):
         raise InvalidField("name must have the form vaults/{vault}/issuers/{issuer}", field="name")
@@ -403,7 +406,7 @@ def _message(found: FoundCertificate) -> pb.Certificate:
 
 
 def _item(found: CertificateVersion) -> pb.Certificate:
-    """Build the summary of a certificate version that list responses contain."""
+    """Build the summary message that represents a certificate version in list responses."""
     version = found.version
     attributes = pb.CertificateAttributes(
         enabled=version.enabled,

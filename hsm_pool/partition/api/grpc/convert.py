@@ -40,7 +40,10 @@ KeysMessage = keys_pb2.CreateKeyRequest | keys_pb2.ImportKeyRequest | keys_pb2.U
 
 
 def key(call: Call, name: str, *, version_allowed: bool = True) -> KeyReference:
-    """Parse ``[vaults/{vault}/]keys/{key}[/versions/{version}]`` and add it to the audit record."""
+    """Parse a key's resource name, note the key in the call's audit record, and return a reference to it.
+
+    ``name`` has the form ``[vaults/{vault}/]keys/{key}[/versions/{version}]``.
+    """
     parts = name.split("/")
     if len(parts) > 2 and parts[0] == "vaults":
         call.vault, parts = checked_name(parts[1]), parts[2:]
@@ -70,7 +73,11 @@ def vault_field(vault: str) -> str:
 
 
 def in_vault(call: Call, name: str, kind: ObjectKind, *, version_allowed: bool = True) -> KeyReference:
-    """Parse ``vaults/{vault}/{kind}/{name}[/versions/{version}]`` and add it to the audit record."""
+    """Parse the resource name of an object in a vault, and return a reference to that object.
+
+    ``name`` has the form ``vaults/{vault}/{kind}/{name}[/versions/{version}]``. The object is also noted in
+    the call's audit record.
+    """
     parts = name.split("/")
     versioned = version_allowed and len(parts) == 6 and parts[4] == "versions"
     if (len(parts) == 4 or versioned) and parts[0] == "vaults" and parts[2] == kind.value:
@@ -188,7 +195,8 @@ def updated_tags(
 ) -> dict[str, str] | None:
     """Return the validated tags that an update sets, or None to keep the existing tags.
 
-    An empty ``given`` removes all tags only if ``replace_tags`` is set.
+    If ``given`` is empty, the existing tags are kept, unless ``replace_tags`` is true. In that case, they are
+    all removed.
     """
     return values.tags(given, kind) if given or replace_tags else None
 
@@ -234,7 +242,7 @@ def page_position(token: str) -> str:
 
 
 def timestamp(milliseconds: int) -> Timestamp:
-    """Return Unix milliseconds as a timestamp."""
+    """Convert a Unix time in milliseconds to a protobuf Timestamp."""
     return Timestamp(seconds=milliseconds // 1000, nanos=milliseconds % 1000 * 1_000_000)
 
 
@@ -301,7 +309,9 @@ def rotation_policy(message: keys_pb2.KeyRotationPolicy) -> RotationPolicy:
     policy = RotationPolicy(expiry_time=values.duration(message.expiry_time))
     for action in message.lifetime_actions:
         if action.action != keys_pb2.LIFETIME_ACTION_TYPE_ROTATE:
-            raise InvalidField("action must be LIFETIME_ACTION_TYPE_ROTATE", field="policy.lifetime_actions")
+            raise InvalidField(
+                "a lifetime action must be LIFETIME_ACTION_TYPE_ROTATE", field="policy.lifetime_actions"
+            )
         match action.WhichOneof("trigger"):
             case "time_after_create" if action.time_after_create:
                 policy = replace(policy, time_after_create=values.duration(action.time_after_create))

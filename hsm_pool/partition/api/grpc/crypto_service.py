@@ -36,7 +36,7 @@ _UsesKey = (
 
 @contract_errors
 class CryptoService:
-    """Cryptographic operations."""
+    """The gRPC service for cryptographic operations, such as signing and encryption."""
 
     StreamCalls = None
     """:mod:`~hsm_pool.partition.api.grpc.call_streams` serves this method. The attribute exists only because
@@ -154,7 +154,7 @@ class CryptoService:
 
 
 class _Converted(Generic[M, I]):
-    """A sequence of a batch request's items that converts each protobuf message only when it is read.
+    """A lazy view of the items in a batch request. Each protobuf item is converted only when it is read.
 
     The batch's length can therefore be checked, and an oversized batch rejected, before any conversion.
     """

@@ -116,11 +116,11 @@ class TokenBuckets:
 
 
 class CallRateLimiter:
-    """Rate-limits calls before their requests are read or audited. Thread-safe.
+    """Rate-limits the fabric controller's calls before their requests are read or audited. Thread-safe.
 
-    Rejections are summarized in at most one audit record per second. With one record each, a flood of
-    rejected calls would push all other records out of the size-limited audit log. Status and health calls
-    have separate buckets, so a partition does not appear to be down during a flood of commands.
+    Rejections are summarized in at most one audit record per second. If each rejection had its own record, a
+    flood of rejected calls would push all other records out of the size-limited audit log. Status and health
+    calls have separate buckets, so a partition does not appear to be down during a flood of commands.
     """
 
     def __init__(self, partition: int, audit_log: AuditLog, clock: Callable[[], float] = boot_time) -> None:

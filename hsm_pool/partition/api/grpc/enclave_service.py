@@ -20,7 +20,10 @@ class _Command(Protocol):
 
 
 class EnclaveService:
-    """The gRPC service that the fabric controller calls. Its fields are only numbers, enums and booleans."""
+    """The gRPC service that the fabric controller calls.
+
+    Its messages hold only numbers, enums and booleans.
+    """
 
     def __init__(self, commands: Commands, is_healthy: Callable[[], bool]) -> None:
         self._commands = commands

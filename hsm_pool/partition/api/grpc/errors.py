@@ -1,4 +1,4 @@
-"""Converts typed errors to gRPC statuses: google.rpc.Status with ErrorInfo (AIP-193)."""
+"""Converts MHSMError exceptions to google.rpc.Status messages with ErrorInfo details (Google AIP-193)."""
 
 from __future__ import annotations
 

@@ -96,14 +96,17 @@ class HealthWatchers:
             self._remove(watcher)
 
     def announce_drain(self) -> None:
-        """Tell the watchers that this partition is draining, and give them time to switch partitions."""
+        """Tell the clients that watch this partition's health that it is being taken out of service.
+
+        If there are any such clients, wait briefly so that they can switch to another partition.
+        """
         with self._changed:
             self._refresh()
         if self._watchers:
             self._stopping.wait(limits.DRAIN_GRACE_SECONDS)
 
     def close(self) -> None:
-        """End all streams; otherwise a graceful stop of the server would wait for them."""
+        """End all open health ``Watch`` streams, so that a graceful shutdown does not wait for them."""
         with self._changed:
             self._stopping.set()
             self._changed.notify()

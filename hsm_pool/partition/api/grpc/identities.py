@@ -21,7 +21,7 @@ class CertificateIdentities:
         )
 
     def __call__(self, context: grpc.ServicerContext) -> Caller:
-        """Return the caller.
+        """Return the identity of the caller, taken from its TLS client certificate.
 
         Raises:
             Unauthenticated: The client certificate does not identify a caller of this pool.
@@ -36,7 +36,7 @@ class TokenIdentities:
         self._authenticator = authenticator
 
     def __call__(self, context: grpc.ServicerContext) -> Caller:
-        """Return the caller.
+        """Validate the call's bearer token, and return the identity of the caller.
 
         Raises:
             Unauthenticated: The call has no token, more than one token or an invalid token.

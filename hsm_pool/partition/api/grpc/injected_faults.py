@@ -25,7 +25,7 @@ def check_delivery(fault: Fault) -> None:
     unknown.
 
     Raises:
-        CommitUnknown: The fault resets the connection after the commit.
+        CommitUnknown: ``fault`` simulates a connection reset after the change was committed.
     """
     if fault.connection_reset:
         raise CommitUnknown(f"injected fault {fault.fault_id}: {fault.effect}", fault_id=str(fault.fault_id))

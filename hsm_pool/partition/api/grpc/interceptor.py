@@ -43,8 +43,8 @@ class GrpcCall(Call):
 class _UnaryCall:
     """Performs the steps of a unary call that are specific to gRPC.
 
-    It reads the request and runs the handler. It then adds the response's size to the total of response bytes
-    that clients have not read yet, because that total is limited.
+    It reads the request and runs the handler. It then counts the response's size against the partition's
+    memory limit for responses that clients have not read yet.
     """
 
     reader: RequestReader
@@ -81,7 +81,7 @@ def _call_deadline(context: grpc.ServicerContext) -> Deadline:
 
 
 class PipelineInterceptor(grpc.ServerInterceptor):
-    """Authenticates the calls of one listener, and passes them to the pipeline.
+    """A gRPC interceptor that authenticates each call on one listener and passes it to the request pipeline.
 
     Args:
         pipeline: Authorizes, queues and audits the calls.

@@ -30,7 +30,7 @@ _FORMS = {
 
 @contract_errors
 class KeyService:
-    """Key lifecycle operations."""
+    """The gRPC service that manages keys: it creates, imports, reads, updates and deletes them."""
 
     def __init__(self, keys: Keys, creation: KeyCreation, releases: KeyReleases, backups: Backups) -> None:
         self._keys = keys
