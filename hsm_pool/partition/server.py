@@ -18,7 +18,9 @@ from hsm_pool.partition.store.leases import system_time_ms
 
 
 class PartitionServer:
-    """Everything that a partition process runs, except the hardening of the process itself.
+    """A partition together with its services and network listeners.
+
+    This class does not harden or sandbox the process that it runs in.
 
     Args:
         settings: The partition's configuration.
@@ -64,7 +66,7 @@ class PartitionServer:
                     self._rest.share(shared_listener, self.services.pool_status.accepts_pool_requests)
 
     def start(self) -> None:
-        """Accept requests and start looking for the pool's keys.
+        """Start accepting requests, and start a background thread that obtains the pool's encryption keys.
 
         Raises:
             CannotListen: The metrics port is in use.

@@ -62,9 +62,10 @@ class Lmk(ABC):
     def mac_state_key(self, mac_key: CipherKey) -> CipherKey:
         """Return the key that encrypts the intermediate state of a multi-part MAC before it goes to the host.
 
-        A host that learned the intermediate state could forge MACs. The returned key is therefore different
-        for each MAC key. If all MAC keys shared it, a host could finish the MAC with another key whose value
-        it knows, and work back from the result to the state.
+        The state must stay secret, because a host that learned it could forge MACs. A separate encryption key
+        is derived for each MAC key, to prevent the following attack. If all MAC keys shared one encryption
+        key, a host could submit the encrypted state together with a different MAC key whose value it knows.
+        From the resulting MAC, it could then compute the plaintext state.
         """
         return CipherKey(mac_key.algorithm, hmac.digest(self._mac_state_key, mac_key.material, "sha256")[:24])
 
@@ -101,9 +102,10 @@ class KeyBlockLmk(Lmk):
 
 
 class VariantLmk(Lmk):
-    """Thales' published test local master key (LMK), which uses the variant scheme instead of key blocks.
+    """The test local master key (LMK) that Thales has published for its older "variant" key format.
 
-    It is provided for applications whose existing test data contains keys encrypted under it.
+    Keys in that format are not key blocks. This LMK is provided for applications whose existing test data
+    contains keys encrypted under it.
     """
 
     schemes = "UT"
@@ -153,7 +155,7 @@ def _check_digit(pin: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """The LMKs and authorizations that host commands use.
+    """The local master keys (LMKs) of the Payment HSM, and the activities that officers have authorized.
 
     The LMKs are ordered by ID, and the first one is the default.
     """
@@ -186,6 +188,6 @@ class State:
 def load_lmk(lmk_id: int, material: bytes, *, test: bool) -> Lmk:
     """Create a local master key (LMK) object from its stored key material.
 
-    If the material is empty, the result is Thales' published variant test LMK.
+    Empty ``material`` stands for the test LMK that Thales has published for its variant key format.
     """
     return KeyBlockLmk(lmk_id, material, test=test) if material else VariantLmk(lmk_id)

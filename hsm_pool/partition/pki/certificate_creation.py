@@ -138,10 +138,10 @@ def content_of(keys: PoolKeys, version: ObjectVersion) -> record_pb2.Certificate
 
 
 def material_of(keys: PoolKeys, version: ObjectVersion, content: bytes = b"") -> KeyMaterial:
-    """Decrypt and return the key material of a key version.
+    """Return the key material of a certificate's key, decrypting it from the key version ``version``.
 
-    A certificate that has not been issued yet has no key version. In that case, pass the certificate's
-    version as ``version`` and its private key as ``content``.
+    A certificate that has not been issued yet has no key version. In that case, pass the certificate's own
+    version as ``version``, and its already decrypted private key as ``content``.
     """
     material = SecretBytes(content) if content else open_version(keys, version)
     key = version.certificate if content else version.key
@@ -149,7 +149,7 @@ def material_of(keys: PoolKeys, version: ObjectVersion, content: bytes = b"") ->
 
 
 def new_material(generator: KeyGenerator, policy: CertificatePolicy, timeout_seconds: float) -> KeyMaterial:
-    """Generate the key that a policy describes.
+    """Generate a private key of the type and size that a certificate policy specifies.
 
     Raises:
         Overloaded: Key generation timed out.
@@ -164,9 +164,10 @@ def reusable_material(
 ) -> KeyMaterial | None:
     """Return the private key to reuse for a certificate's next version, or None if a new key is needed.
 
-    The previous version's key is reused only if the policy asks for that, and the key still meets the policy,
-    which may have changed. The key does not meet it if its type or size differs, if it is not exportable but
-    the policy requires that, or if it is a software key and the policy requires an HSM key.
+    The previous version's key is reused only if the policy asks for reuse and the key still meets the policy,
+    which may have changed since then. A new key is needed if the policy now specifies another type or size,
+    requires an exportable key and the old key is not exportable, or requires an HSM key and the old key is a
+    software key.
 
     Args:
         keys: The pool's encryption keys.

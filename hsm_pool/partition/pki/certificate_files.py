@@ -80,7 +80,7 @@ def parse_import(value: str, password: str, *, keep_order: bool, now_ms: int) ->
 
 
 def has_traditional_key(value: str) -> bool:
-    """Return whether a file for :func:`parse_import` is PEM with a PKCS #1 or SEC 1 private key.
+    """Return whether a certificate file is PEM with a private key in PKCS #1 or SEC 1 format, not PKCS #8.
 
     Raises:
         InvalidField: The file is too large, empty, or neither base64 nor PEM.
@@ -93,11 +93,11 @@ def derived_policy(found: Imported, given: Mapping[str, Any] | None = None) -> C
     """Derive a policy from an imported certificate. Fields in ``given`` override the derived ones.
 
     Args:
-        found: From :func:`parse_import`.
+        found: The certificate and its key, as returned by :func:`parse_import`.
         given: A complete or partial policy in Azure's JSON format.
 
     Raises:
-        InvalidField: As :func:`certificate_policy.of_document`.
+        InvalidField: The resulting policy is invalid. See :func:`certificate_policy.of_document`.
     """
     key = found.key
     kind: dict[str, Any] = {"kty": key.key_type.azure_name, "key_size": key.size_bits}
@@ -160,7 +160,7 @@ def as_pem(key: PrivateKey | None, chain: Sequence[bytes]) -> SecretBytes:
 
 
 def pfx_to_pem(data: SecretBytes) -> SecretBytes:
-    """Convert a PFX that :func:`as_pfx` wrote with the empty password to PEM."""
+    """Convert a PFX to PEM. The PFX must have been written by :func:`as_pfx` with an empty password."""
     found = pfx.load(data.reveal(), "")
     return _pem([key.reveal() for key in found.keys], found.certificates)
 
@@ -242,7 +242,7 @@ def _read_pfx(data: bytes, password: str) -> tuple[list[SecretBytes], list[bytes
 
 
 def _check_names(chain: Sequence[bytes]) -> None:
-    """Reject a certificate whose subject or dates cannot be parsed, because API responses need them."""
+    """Check that each certificate's subject and dates can be parsed, because API responses include them."""
     for number, certificate in enumerate(chain, 1):
         try:
             certificate_reading.facts(certificate)

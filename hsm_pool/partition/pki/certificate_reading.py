@@ -100,7 +100,10 @@ def leaf(chain: Sequence[bytes], public_key_der: bytes) -> bytes | None:
 
 
 def order_chain(chain: Sequence[bytes], first: bytes) -> tuple[bytes, ...]:
-    """Sort a chain from leaf to root. Unrelated certificates go last."""
+    """Sort a certificate chain from the leaf certificate, ``first``, to the root.
+
+    Certificates that are not on the path from the leaf to the root are placed at the end.
+    """
     remaining = {item: _encoded(item, "subject") for item in chain if item != first}
     found, issuer_name = [first], _encoded(first, "issuer")
     while issuer := next((item for item, subject in remaining.items() if subject == issuer_name), None):

@@ -68,16 +68,16 @@ def check(policy: CertificatePolicy) -> None:
     """Check that a policy can be encoded in a certificate, before a key is generated for it.
 
     Raises:
-        InvalidField: As :func:`signing_request`.
+        InvalidField: A value in the policy cannot be encoded in a certificate.
     """
     signing_request(policy, ec.generate_private_key(ec.SECP256R1()))
 
 
 def create_self_signed(policy: CertificatePolicy, key: PrivateKey, now_ms: int) -> bytes:
-    """Return the certificate (DER) that a policy describes, signed with its own key.
+    """Create the self-signed certificate (DER) that a policy describes, for the private key ``key``.
 
     Raises:
-        InvalidField: As :func:`signing_request`.
+        InvalidField: A value in the policy cannot be encoded in a certificate.
     """
     return _certificate(policy, key.public_key(), _subject(policy), key, now_ms)
 
@@ -92,7 +92,7 @@ def issue(
     """Issue the certificate (DER) that a policy describes, from a CA created by :func:`create_ca`.
 
     Raises:
-        InvalidField: As :func:`signing_request`.
+        InvalidField: A value in the policy cannot be encoded in a certificate.
     """
     issuer = x509.load_der_x509_certificate(issuer_certificate_der).subject
     return _certificate(policy, public_key, issuer, issuer_key, now_ms)

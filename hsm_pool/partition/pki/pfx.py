@@ -3,10 +3,10 @@
 Azure's variant uses old algorithms (3DES and SHA-1), but it is the only variant that OpenSSL, Java, .NET and
 Go can all open with an empty password.
 
-The reader does not use cryptography's PKCS #12 loader, because that loader cannot limit key derivation
-iterations: a file of 1 KiB could keep a partition busy for half an hour. This module limits the total number
-of iterations per file. Before it derives the first key, it checks all iteration counts that can be read
-without decrypting anything against that limit.
+The reader does not use the PKCS #12 loader of the ``cryptography`` library, because that loader cannot limit
+key derivation iterations: a file of 1 KiB could keep a partition busy for half an hour. This module limits
+the total number of iterations per file. To reject an expensive file early, it adds up the iteration counts in
+the unencrypted parts of the file before it derives any key.
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ class Activation:
         return header
 
     def stored_header(self) -> PoolHeader | None:
-        """Read the pool's header from the store, or return None if there is none.
+        """Read the pool header, which holds the security domain file, from etcd. Return None if absent.
 
         Raises:
             CommitUnknown: The store is not responding.

@@ -1,11 +1,12 @@
 """Replaces a dead partition: first commits the approval, then changes the etcd cluster's membership.
 
-1. The core (:mod:`hsm_pool.partition.core.cluster.membership`) checks that the dead partition holds no lease
-   and that two others are serving. The admission record names the etcd member to remove.
+1. The pool commits an approval of the replacement, called an admission, which names the etcd member to
+   remove. :mod:`hsm_pool.partition.core.cluster.membership` allows this only if the dead partition holds no
+   lease (permission to serve requests) and two other partitions are serving.
 2. That member is removed from the cluster, and a new one is added at the same address.
-3. A second mutation marks the admission as complete. Only then does the dead partition's node agent move
-   its data directories aside and start empty. A member that returned with its old ID but without its data
-   would break etcd's guarantees.
+3. A second commit marks the admission as complete. Only then does the dead partition's node agent move its
+   data directories aside and start with empty ones. If the agent did so earlier, its etcd member would rejoin
+   with its old ID but without its data, which would break etcd's guarantees.
 
 Every step is idempotent, so any partition can retry it after a crash.
 """
@@ -59,7 +60,10 @@ def admit(
         if peer_url:
             store.replace_member(admission.member_id, peer_url)
     except Ambiguous:
-        raise CommitUnknown("the store's membership may or may not have changed; retry the request") from None
+        raise CommitUnknown(
+            "etcd did not confirm the replacement, so "
+            "the store's membership may or may not have changed; retry the request"
+        ) from None
     _commit(serving, CompleteAdmission(index, admission.number), operation, deadline)
 
 

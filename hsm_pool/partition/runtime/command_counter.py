@@ -4,8 +4,8 @@ Each command carries a counter and an expiry time. The partition writes the coun
 *before* it runs the command. It rejects any command whose counter is not higher than the stored one, even
 after a restart. This supports guarantee G5, which limits what an untrusted controller can do.
 
-A new data directory has no stored counter. In that case, old commands are blocked only by their expiry time,
-which may be at most a minute in the future.
+A partition with a new data directory has no stored counter, so it accepts a replayed command that has not
+expired yet. To keep that window short, a command's expiry time may be at most a minute in the future.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class CommandCounter:
         """
         latest_ms = now_ms + limits.COMMAND_SECONDS_MAX * 1000
         if not now_ms < expires_ms <= latest_ms:
-            raise CommandStale("the command has expired, or its expiry is too far in the future")
+            raise CommandStale("the command has expired, or its expiry time is too far in the future")
         # Counters cannot run ahead of the clock, so nobody can exhaust them.
         if counter > expires_ms:
             raise CommandStale(
@@ -55,6 +55,9 @@ class CommandCounter:
         with self._lock:
             # Ignore a counter stored while the clock was ahead: it would block all commands until then.
             if counter <= self._last <= latest_ms:
-                raise CommandStale("a command with this counter or a higher one was already accepted")
+                raise CommandStale(
+                    "the command is a replay or is out of order: "
+                    "a command with this counter or a higher one was already accepted"
+                )
             write_atomically(self._path, str(counter).encode())
             self._last = counter

@@ -189,9 +189,11 @@ class PartitionFirmware:
         self._reads.close()
 
     def note_waiting(self) -> None:
-        """Record that the partition is waiting for an unlock, a resume command or etcd, and is not hung.
+        """Record that the partition is not serving because it is waiting, rather than because it has hung.
 
-        This matters only for a new firmware image, which the node agent would otherwise terminate as hung.
+        It may be waiting for officers to unlock the pool, for a resume command, or for etcd. The record
+        matters only after a firmware update: without it, the node agent would conclude that the new image has
+        hung, and terminate the partition.
         """
         if self._slots and not self._confirmed:
             with self._retried_later("waiting marker"):
@@ -216,9 +218,10 @@ class PartitionFirmware:
 
     @contextmanager
     def _retried_later(self, what: str) -> Iterator[None]:
-        """Catch a failed write of the firmware state, and log only the first of consecutive failures.
+        """Suppress an OSError from writing the firmware state in the ``with`` block.
 
-        The calling background thread keeps running and retries the write later.
+        This lets the calling background thread keep running and retry the write later. If the same write
+        fails repeatedly, only the first failure is logged.
         """
         try:
             yield
@@ -269,8 +272,9 @@ class PartitionFirmware:
 
         This also adopts the pool's minimum security version, as :meth:`take_floor` does.
 
-        Nothing is reported while a new image can still be rolled back. Reporting it could raise the pool's
-        minimum above the security version of the previous image, which a rollback needs.
+        The result is also None while a newly installed image can still be rolled back. Recording that image's
+        security version could raise the pool's minimum. The previous image would then no longer be allowed to
+        run, so a rollback would be impossible.
 
         Raises:
             FirmwareRefused: The running image is below the pool's minimum security version.

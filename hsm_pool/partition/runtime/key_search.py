@@ -35,17 +35,18 @@ _HEALING_SECONDS = 2.0
 
 
 class KeySearch:
-    """Runs a thread that looks for the pool's keys until the partition has them or its lifecycle closes.
+    """Runs a thread that looks for the pool's keys until the partition has them or shuts down.
 
     Args:
         pool_id: The pool's ID.
-        lifecycle: Receives the results.
+        lifecycle: The manager of the partition's status, which receives the results of the search.
         store: The store client.
-        state_directory: The partition's local state. It shows whether the partition has ever applied a
-            transaction, in which case etcd must contain a pool header.
-        seal: The sealed copy of the keys on local disk; None if the pool does not keep one.
-        fetch_from_peers: Returns keys that include a given version of the key-encryption key (0 for any), or
-            None if no peer has them. It raises EvidenceRefused or PeerSilent if a peer may have them.
+        state_directory: The partition's local state. If it shows that the partition has ever applied a
+            transaction, then the pool was activated, and a missing pool header in etcd is an error.
+        seal: The encrypted (sealed) copy of the keys on local disk; None if the pool does not keep one.
+        fetch_from_peers: A function that asks the other partitions for the keys. Its argument is the version
+            of the key-encryption key that they must include, or 0 for any. It returns None if no peer has the
+            keys. It raises EvidenceRefused if attestation fails, or PeerSilent if a peer does not respond.
         on_waiting: Called when the search cannot continue until etcd responds or the officers submit their
             shares.
     """
@@ -74,7 +75,7 @@ class KeySearch:
         self._thread.start()
 
     def join(self) -> None:
-        """Wait for the thread to exit. Close the lifecycle first."""
+        """Wait for the key search thread to exit. The caller must first close the partition's Lifecycle."""
         if self._thread.is_alive():
             self._thread.join()
 
@@ -84,8 +85,9 @@ class KeySearch:
         Return whether this partition now has the new key.
 
         The fetch runs on the calling thread. If the partition keeps an encrypted (sealed) copy of the pool's
-        keys on disk, the result is true only once the new key is saved there. Otherwise the pool could
-        activate a key that would be lost in a restart, which would violate guarantee G1 (durability).
+        keys on disk, the result is true only once the new key is saved in that copy. Without this rule, the
+        pool could start encrypting records with a key that exists only in memory. A restart would then lose
+        those records, which would violate guarantee G1 (durability).
         """
         runtime = self._lifecycle.status.runtime
         if runtime is None:

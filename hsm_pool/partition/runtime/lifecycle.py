@@ -171,15 +171,19 @@ class Lifecycle:
         The partition must already have the pool's keys.
 
         Raises:
-            CeremonyState: The keys could not be saved to disk, so they must not be activated (guarantee G1,
-                durability).
+            CeremonyState: The keys could not be saved to disk. The caller must not start using them, because
+                they would be lost in a restart (guarantee G1, durability).
         """
         if not self.send(_AddKeys(keys)):
-            raise CeremonyState(f"partition {self._index} did not store the new key in time; start again")
+            raise CeremonyState(
+                f"partition {self._index} did not store the new key in time; "
+                "start again from the beginning of the ceremony or key rotation"
+            )
         if failure := self._status.seal_failure:
             raise CeremonyState(
                 f"partition {self._index} cannot write its platform seal (the encrypted key file): "
-                f"{failure}; free disk space and start again"
+                f"{failure}; free disk space and start again "
+                "from the beginning of the ceremony or key rotation"
             )
 
     def flush_seal(self) -> bool:

@@ -36,7 +36,7 @@ from hsm_pool.partition.store.state_file import StateDirectory
 
 
 class PeerKeyFetcher(Protocol):
-    """Asks the peers for the pool's keys."""
+    """The interface of a callable that asks the other partitions for the pool's keys."""
 
     def __call__(self, attester: Attester, verifier: Verifier, epoch: int = 0) -> PoolKeys | None:
         """Return the keys from the first peer that provides them, or None if no peer does.
@@ -141,8 +141,8 @@ class Partition:
     def serving_or_unconfirmed(self) -> Serving:
         """Return the components that serve requests, even if the pool's activation is not complete.
 
-        Unlike :meth:`serving`, this also succeeds if the security domain has been downloaded but the client
-        has not yet confirmed the download.
+        Unlike :meth:`serving`, this also succeeds if a client has downloaded the security domain but has not
+        yet confirmed the download by polling its status.
         """
         return self.lifecycle.status.serving_or_unconfirmed()
 
@@ -195,7 +195,10 @@ class Partition:
         )
 
     def _publish_header(self, value: bytes) -> None:
-        """Pass a newly committed pool header to the lifecycle thread. The replica has verified its digest."""
+        """Pass a newly committed pool header to the lifecycle thread, which updates the partition's status.
+
+        The replica has already verified the header's digest.
+        """
         self.lifecycle.send(HeaderApplied(pool_header.parse(value, self.settings.pool_id)))
 
     def _check_firmware_floor(self, pool: PoolRecord) -> None:

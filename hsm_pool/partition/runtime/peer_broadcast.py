@@ -20,7 +20,10 @@ _OPTIONS = (
 
 
 class PeerBroadcast:
-    """Calls a method of PeerService on every peer. It connects at the first call. Thread-safe."""
+    """Calls a PeerService method on all other partitions. Thread-safe.
+
+    The connections are opened when the first call is made.
+    """
 
     def __init__(self, settings: PartitionSettings) -> None:
         credentials = inner_channels.credentials(settings.peer_plane)

@@ -80,10 +80,11 @@ class Serving:
         self._loaded.clear()
 
     def keyring(self) -> PoolKeys:
-        """Return the current keyring, which is immutable.
+        """Return an immutable snapshot of the pool's encryption keys.
 
-        Call this after reading the records to decrypt, and again each time the operation is retried. A
-        keyring obtained before the read may lack the key-encryption key that protects those records.
+        Call this only after reading the records that are to be decrypted, and call it again on every retry.
+        The key-encryption key can be rotated at any time, so an earlier snapshot may lack the key that
+        protects those records.
         """
         return self.replica.snapshot.keys
 
@@ -97,9 +98,9 @@ class Serving:
     def real_time_ms(self) -> int:
         """Return the current time in Unix milliseconds, without any offset that a test has added.
 
-        The result is the local clock, with two corrections. It is capped at CLOCK_SKEW_SECONDS_MAX ahead of
-        the time that a majority of the partitions agrees on. It is also never earlier than the pool's shared
-        clock, which only moves forward.
+        The result is the local clock's time, limited in both directions. It is at most CLOCK_SKEW_SECONDS_MAX
+        later than the time that a majority of the partitions agrees on. It is never earlier than the pool's
+        shared clock, which only moves forward.
         """
         now_ms, agreed_ms = self.replica.wall_time_ms(), self.replica.agreed_time_ms()
         if agreed_ms is not None:
@@ -107,7 +108,7 @@ class Serving:
         return max(now_ms, self.replica.pool_time_ms)
 
     def _evict(self, name: RecordName) -> None:
-        """Evict the parsed private key of a purged version from the cache."""
+        """Remove a private key from the cache of parsed keys, after its key version has been purged."""
         if name[0] == "version":
             self._loaded.discard((ObjectId.parse(name[1]), name[2]))
 

@@ -74,8 +74,9 @@ class Status:
     def state(self) -> PartitionState:
         """The partition's state as clients see it.
 
-        This is ``phase``, with two exceptions for a partition in the SERVING phase. It appears as PROVISIONED
-        until the security domain download is confirmed, and as DRAINED while it is drained.
+        This equals the internal ``phase``, except in two cases when ``phase`` is SERVING. The state is
+        PROVISIONED until a client has confirmed the security domain download. It is DRAINED while the
+        partition is taken out of service.
         """
         if self.phase is PartitionState.SERVING and self.unconfirmed:
             return PartitionState.PROVISIONED
@@ -115,7 +116,8 @@ class Status:
     def holding_keys(self) -> Serving | None:
         """Return the components that serve requests, or None if the partition lacks the pool's keys.
 
-        The result is also None if the partition is quarantined, but not if it is only drained.
+        A quarantined partition also returns None. A partition that is merely drained (taken out of service)
+        still returns its components.
         """
         return self.runtime if self.phase is PartitionState.SERVING else None
 

@@ -4,10 +4,10 @@ The agent starts its partition and etcd member as child processes, and the parti
 handles security domain ceremonies. Children inherit their parent's sandbox. The agent's sandbox must
 therefore allow everything that any of these processes needs, and each child then restricts itself further.
 
-A Landlock rule applies to the file that is at its path when the sandbox is created, not to a later
-replacement. Some files may be replaced by an upgrade or a new virtual environment. For those, the rule covers
-the whole directory, provided that it contains no secrets. :class:`HeldFiles` detects when any other file is
-replaced.
+A Landlock rule applies to the file that is at its path when the sandbox is created. If that file is later
+replaced, the sandboxed process cannot access the new one. An upgrade or a new virtual environment may replace
+some files, so access is granted to their whole directory, provided that it contains no secrets. For all other
+files, :class:`HeldFiles` detects a replacement.
 """
 
 from __future__ import annotations
@@ -222,7 +222,7 @@ def _partition_connects_to(settings: PartitionSettings) -> list[int]:
 
 
 def _package_parents() -> Iterator[Path]:
-    """Yield the parent directories of the packages, which Python lists when it imports them."""
+    """Yield the directories that contain this project's packages, which Python lists during an import."""
     for package in PACKAGES:
         spec = importlib.util.find_spec(package)
         yield from (Path(location).parent for location in (spec and spec.submodule_search_locations) or ())

@@ -86,7 +86,7 @@ def drop_all_access() -> tuple[Measure, ...]:
     """Use Landlock to block TCP, signals to other processes, and all file access except for Python imports.
 
     Call this while the process has only one thread. It returns the hardening measures that are now active.
-    They cannot be queried later, because /proc becomes inaccessible too.
+    The caller must keep that result: :func:`in_force` reads /proc, which is no longer accessible afterwards.
     """
     before = in_force()
     try:

@@ -144,8 +144,8 @@ def _attributes(values: Values) -> Attributes:
 def _attributes_for_type(key: Key, attributes: Attributes) -> Attributes:
     """Check that the TR-31 usage in ``attributes`` matches the key's type code, and return ``attributes``.
 
-    ``key`` is in the payShield's variant format, where a three-digit type code states the key's purpose. Such
-    a key has no TR-31 attributes of its own.
+    ``key`` is in the payShield's variant format. That format has no TR-31 attributes, and states the key's
+    purpose with a three-digit type code instead.
     """
     if not any(attributes.usage in kind.usages for kind in key.kinds):
         raise Rejected(Code.KEY_USAGE)
@@ -155,7 +155,8 @@ def _attributes_for_type(key: Key, attributes: Attributes) -> Attributes:
 def _typed(values: Values, algorithm: Algorithm, material: bytes) -> Key:
     """Build a key from raw material, with the usage restrictions that the request specifies.
 
-    For key scheme S (key block), these are TR-31 attributes. For other schemes, they are a key type code.
+    If the request asks for a key block (key scheme S), the restrictions are TR-31 attributes. For any other
+    key format, they are given by a three-digit key type code.
     """
     if values["scheme"] == "S":
         return Key(algorithm, material, _attributes(values))
@@ -182,8 +183,9 @@ def _check_new(key: Key, scheme: str) -> None:
 def _from_key_block(values: Values, key: Key) -> Key:
     """Validate a key that was imported from a TR-31 key block, and convert it to the requested format.
 
-    If the request asks for a key block (key scheme S), the key keeps its attributes, except that the request
-    may specify an equivalent usage. For other schemes, the request's key type code replaces the attributes.
+    If the request asks for a key block (key scheme S), the key keeps its TR-31 attributes. The request may
+    only replace the key usage with an equivalent one. For any other format, the attributes are dropped and
+    the key gets the type code from the request, which must match the key's usage.
     """
     attributes = key.attributes
     assert attributes

@@ -76,11 +76,13 @@ class Session:
     def use_scheme(self, scheme: str, lmk_id: str = "") -> Lmk:
         """Select the local master key (LMK) for this request, and check that it supports a key format.
 
-        ``scheme`` is the payShield's letter for the key format, such as S for a key block.
+        The LMK is the one in the request's LMK ID field. If that field is absent, it is the LMK ``lmk_id``.
+        If ``lmk_id`` is empty too, it is the first LMK that supports ``scheme``. A real payShield can also
+        select the LMK by the connection's TCP port, but this simulator does not.
 
-        The LMK ID field of the request takes precedence. If there is none, the LMK named in the header of the
-        request's first key block (``lmk_id``) is used, or else the first LMK that supports ``scheme``. Unlike
-        on a payShield, the TCP port of the connection never selects the LMK.
+        Args:
+            scheme: The payShield's letter for the key format, such as S for a key block.
+            lmk_id: The ID of the expected LMK, usually from the header of a key block in the request, or "".
 
         Raises:
             Rejected: There is no such LMK, or the request's keys are encrypted under different LMKs, or the
@@ -143,7 +145,7 @@ class Session:
         return key
 
     def created(self, key: Key) -> str:
-        """Return the check value of a new key, and add it to the audit record."""
+        """Add a newly created key's check value to the command's audit record, and return that value."""
         self.check_values.append(key.check_value())
         return self.check_values[-1]
 

@@ -193,8 +193,9 @@ def _block(name: str, key_name: str, meaning: str = "") -> Field:
 def _pin_under_lmk(following: str = "") -> Field:
     """Define the message field for a PIN that is encrypted under the local master key (LMK).
 
-    Under a variant LMK, the field has a variable length and no delimiter. ``following`` is a regular
-    expression for the fields after it, which is used to find where it ends.
+    If the LMK uses the variant format instead of key blocks, this field has a variable length and no
+    delimiter. To find its end, the parser looks for the subsequent fields, which must match the regular
+    expression ``following``.
     """
     expression = f"M{HEX}{{32}}|[0-9]{{5,13}}(?={following}(?:%|\x19|\\Z))"
     return pattern(

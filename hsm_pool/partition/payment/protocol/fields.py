@@ -34,7 +34,7 @@ class Malformed(Rejected):
 
 @dataclass(frozen=True)
 class Field:
-    """A named part of a message."""
+    """The definition of one named field in a host command or response."""
 
     name: str
     notation: str
@@ -62,7 +62,7 @@ class Field:
 
 @dataclass(frozen=True)
 class Group:
-    """Fields that are present only under a condition."""
+    """A sequence of message fields that is present only if a condition holds."""
 
     condition: str
     is_present: Callable[[str, int, Values], bool]
@@ -150,7 +150,10 @@ def choice(name: str, options: Mapping[str, str], unknown: Code = Code.MALFORMED
 
 
 def sized(name: str, notation: str, size: Callable[[Values], int], meaning: str = "") -> Field:
-    """Define a hexadecimal message field whose length ``size`` computes from the fields before it."""
+    """Define a hexadecimal message field of variable length.
+
+    ``size`` receives the values of the preceding fields, and returns the number of digits.
+    """
     match = re.compile(f"{HEX}*").fullmatch
 
     def find_end(message: str, offset: int, values: Values) -> int:
@@ -213,7 +216,10 @@ def is_bdk(encrypted_key: str) -> bool:
 
 
 def when(condition: str, holds: Callable[[Values], bool], *elements: Field | Group) -> Group:
-    """Return a group of fields that is read only if ``holds`` returns true for the fields read so far."""
+    """Define a group of message fields that is present only under a condition.
+
+    ``holds`` tests the condition on the fields parsed so far. ``condition`` describes it in words.
+    """
     return Group(condition, lambda _message, _offset, values: holds(values), elements)
 
 
@@ -224,5 +230,5 @@ def when_in(name: str, options: Sequence[str], *elements: Field | Group) -> Grou
 
 
 def optional(first: Field, *others: Field | Group) -> Group:
-    """Return a group of optional fields, which is read only if the message continues with ``first``."""
+    """Define an optional group of message fields, which is present if the next field matches ``first``."""
     return Group("optional", lambda *arguments: first.find_end(*arguments) >= 0, (first, *others))

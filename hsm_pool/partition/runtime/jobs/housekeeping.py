@@ -1,9 +1,10 @@
 """The background tasks that every partition runs.
 
-The tasks are: continuing a backup restore that has been committed or cancelled; fetching a newly proposed
-key-encryption key from a peer; and recording the firmware's security version in the store.
+One task continues a restore from backup: it applies a committed restore, or cleans up after a cancelled one.
+Another fetches the new key from a peer while the key-encryption key is being rotated. A third records the
+firmware's security version in the store.
 
-Another task saves the audit log's latest checkpoint, and the position of its oldest retained record, in the
+The last task saves the audit log's latest checkpoint, and the position of its oldest retained record, in the
 store. This makes later tampering with the log detectable (guarantee G7, audit).
 """
 
@@ -53,7 +54,7 @@ class ReportFirmware(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _RecordedLog:
-    """The size of one audit log and its oldest retained record, as committed to the store."""
+    """An audit log's size and the position of its oldest retained record, as recorded in the store."""
 
     size: int
     boundary: RetentionBoundary
@@ -62,7 +63,8 @@ class _RecordedLog:
 class Housekeeper(PeriodicJob):
     """Runs a partition's periodic background tasks.
 
-    Every partition runs this job, but only one designated partition applies the batches of a restore.
+    Every partition runs this job. However, the task that processes a restore from backup runs on only one
+    designated partition at a time.
     """
 
     def __init__(
@@ -135,7 +137,7 @@ class Housekeeper(PeriodicJob):
 
     @staticmethod
     def _recorded_logs(state: State) -> dict[str, _RecordedLog]:
-        """Return the audit log states that have been committed to the store, keyed by log ID."""
+        """Return each audit log's size and oldest retained record as recorded in the store, by log ID."""
         found = {}
         for index in range(limits.PARTITIONS):
             record = state.get(checkpoint_name(index))
@@ -147,9 +149,10 @@ class Housekeeper(PeriodicJob):
         return found
 
     def _advance(self) -> bool:
-        """Process the next batch of records of a backup restore that has been committed or cancelled.
+        """Continue a restore from backup by processing its next batch of records.
 
-        Return True if a batch was processed, in which case more may remain.
+        A committed restore is applied, and a cancelled restore is cleaned up. Return True if a batch was
+        processed, in which case more may remain.
         """
         record = self._replica.snapshot.state.get(RESTORE)
         if not isinstance(record, RestoreRecord) or record.phase not in _DECIDED:

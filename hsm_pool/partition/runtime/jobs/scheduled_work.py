@@ -258,7 +258,7 @@ class DueWork(PeriodicJob):
         transactions.transact(self._replica, self._committer, read_unless_reset, prepare, deadline)
 
     def _mutation(self, command: Command, name: str, object_id: ObjectId, version_id: str = "") -> Mutation:
-        """Wrap a command for commit, with an audit record that names this partition as the caller.
+        """Return a mutation that holds ``command`` and an audit record with this partition as the caller.
 
         ``name`` is the operation name in that audit record.
         """

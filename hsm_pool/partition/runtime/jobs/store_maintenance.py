@@ -169,12 +169,14 @@ class StoreMaintenance(PeriodicJob):
         return True
 
     def _allows_defragmentation(self, other: int, status: MemberStatus) -> bool:
-        """Return whether an etcd member may be defragmented, given the state of another member, ``other``.
+        """Return whether the state of the etcd member ``other`` allows defragmenting a different member.
 
-        A member is unavailable while it is defragmented, and two unavailable members would block the store.
-        The result is therefore false while ``other`` is being defragmented, which can continue after the
-        defragmentation request has timed out. If ``other`` is down, the result is true only if etcd's NOSPACE
-        alarm is active, because writes are then blocked anyway.
+        A member is unavailable while it is being defragmented, and etcd loses its quorum if two members are
+        unavailable. The result is therefore false while ``other`` is being defragmented. That can still be
+        the case after the request to defragment it has timed out.
+
+        If ``other`` is down, the result is true only if etcd's NOSPACE alarm is active, because writes are
+        then blocked anyway.
         """
         if self._store.reads(other):
             return True

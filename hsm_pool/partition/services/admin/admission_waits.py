@@ -21,12 +21,12 @@ class AdmissionWaits:
 
     Thread-safe. :meth:`close` ends all waits.
 
-    Only one request per agent may wait, so that agents cannot occupy all threads of their listener. Further
+    Each waiting request occupies a server thread, so only one request per agent may wait at a time. Further
     requests from that agent return immediately.
 
     Args:
-        latest: Takes a partition's index. Returns the latest approval to replace that partition that its
-            agent may act on, or None.
+        latest: A function that takes a partition's index. It returns the latest admission for that partition
+            that is ready for the node agent to act on, or None if there is none.
     """
 
     def __init__(self, latest: Callable[[int], Admission | None]) -> None:

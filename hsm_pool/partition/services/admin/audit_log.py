@@ -37,7 +37,7 @@ class NewestCheckpoint:
 
 @dataclass(frozen=True, slots=True)
 class InclusionProof:
-    """A Merkle proof that a record is included in the tree of the given size."""
+    """A proof that an audit record is included in the log's Merkle tree of ``size`` records."""
 
     leaf_hash: bytes
     size: int
@@ -47,7 +47,7 @@ class InclusionProof:
 
 @dataclass(frozen=True, slots=True)
 class ConsistencyProof:
-    """A Merkle proof that the tree of the given size extends an older tree."""
+    """A proof that the audit log's Merkle tree of ``size`` records extends an older, smaller tree."""
 
     size: int
     root: bytes

@@ -1,9 +1,10 @@
 """Full backup and restore jobs that use Azure Blob Storage, as Azure's clients request them.
 
-A partition has no outbound network access, so a separate service, the backup courier, transfers backups
-between the pool and Blob Storage using the caller's token. The courier runs in the development token issuer's
-process. It need not be trusted with keys, because backups are encrypted to the security domain. The courier
-tracks all of the pool's jobs, so any partition can report on any job.
+A partition has no outbound network access. A separate service, the backup courier, therefore transfers
+backups between the pool and Blob Storage, and calls the pool with the requesting client's token. The courier
+runs in the same process as the pool's built-in (development) token issuer. It never sees plaintext keys,
+because backups are encrypted to the security domain. The courier tracks all of the pool's jobs, so any
+partition can report on any job.
 """
 
 from __future__ import annotations
