@@ -1,4 +1,4 @@
-"""Verifies a transcript offline, using only the file and the CA certificate.
+"""Verifies the signed transcript of a ceremony offline, using only the file and the CA certificate.
 
 A transcript is untrusted input. Its contents are trusted only after the signature is verified, and malformed
 contents raise TranscriptRefused instead of causing a traceback.
@@ -178,11 +178,11 @@ def verify(data: bytes, ca_pem: bytes | None = None) -> Verified:
         certificate = x509.load_pem_x509_certificate(document["certificate"].encode())
         key, signer = certificate.public_key(), uri_of(certificate)
     except Exception:  # noqa: BLE001 - parsers raise many kinds
-        raise TranscriptRefused("the embedded certificate is not readable") from None
+        raise TranscriptRefused("the transcript's embedded certificate is not readable") from None
     if document["format"] != FORMAT:
         raise TranscriptRefused("the transcript has an unsupported format")
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise TranscriptRefused("the embedded certificate must have a P-256 key")
+        raise TranscriptRefused("the transcript's embedded certificate must have a P-256 key")
     body = {name: value for name, value in document.items() if name != "signature"}
     try:
         key.verify(signature, canonical(body), SIGNATURE_ALGORITHM)
@@ -209,11 +209,13 @@ def _check_certificate(certificate: x509.Certificate, ca_pem: bytes, times: Sequ
     except UnreadableFile as error:
         raise TranscriptRefused(f"cannot read the CA certificate: {error}") from None
     except (ValueError, TypeError, x509.ExtensionNotFound):
-        raise TranscriptRefused("the certificate was not issued by this CA or cannot be parsed") from None
+        raise TranscriptRefused(
+            "the signer's certificate was not issued by this CA or cannot be parsed"
+        ) from None
     except InvalidSignature:
-        raise TranscriptRefused("the certificate was not issued by this CA") from None
+        raise TranscriptRefused("the signer's certificate was not issued by this CA") from None
     if not authority_is_ca or is_ca:
-        raise TranscriptRefused("the certificate must be an end-entity certificate issued by a CA")
+        raise TranscriptRefused("the signer's certificate must be an end-entity certificate issued by a CA")
     if not authority_usage.key_cert_sign or not usage.digital_signature:
         raise TranscriptRefused(
             "the signer's or the CA's certificate is unsuitable: its key usage does not allow signing"
@@ -221,14 +223,18 @@ def _check_certificate(certificate: x509.Certificate, ca_pem: bytes, times: Sequ
     for text in times:  # check validity at ceremony time: transcripts are read years later
         for checked in (certificate, authority):
             if not checked.not_valid_before_utc <= _time(text) <= checked.not_valid_after_utc:
-                raise TranscriptRefused("a certificate was not valid at the time of the ceremony")
+                raise TranscriptRefused(
+                    "the signer's or the CA's certificate was not valid at the time of the ceremony"
+                )
 
 
 def _constraints(certificate: x509.Certificate) -> tuple[bool, x509.KeyUsage]:
-    """Return whether a certificate is a CA, and its key usage (RFC 5280, section 4.2.1).
+    """Return a pair: whether the certificate is a CA certificate, and its key usage extension.
+
+    The values come from the basic constraints and key usage extensions (RFC 5280, section 4.2.1).
 
     Raises:
-        x509.ExtensionNotFound: An extension is missing. Every certificate of a pool has both.
+        x509.ExtensionNotFound: Either extension is missing. A pool's certificates always have both.
     """
     extensions = certificate.extensions
     constraints = extensions.get_extension_for_class(x509.BasicConstraints).value
@@ -343,7 +349,7 @@ def _check_step(entry: Mapping[str, Any], number: int, step: Step) -> None:
 
 
 def _check_files(entry: Mapping[str, Any], seen: dict[str, str]) -> None:
-    """Check that a completed step's input files match what earlier steps recorded.
+    """Check that each input file of a completed step has the digest that earlier steps recorded for it.
 
     Args:
         entry: The step's entry.
@@ -358,18 +364,20 @@ def _check_files(entry: Mapping[str, Any], seen: dict[str, str]) -> None:
 
 
 def _is_evidence(item: Mapping[str, Any]) -> bool:
-    """Return whether the transcript's record of a file is consistent.
+    """Return whether the two forms of a file's digest in a transcript agree.
 
-    ``sha256`` must be a well-formed digest, and ``words`` must be the fingerprint words derived from it.
+    ``item["sha256"]`` must be a well-formed digest. ``item["words"]`` must be the fingerprint words derived
+    from that digest, which are easier for people to compare.
     """
     digest = item["sha256"]
     return bool(_DIGEST.fullmatch(digest)) and item["words"] == words_of_digest(bytes.fromhex(digest))
 
 
 def _fields(value: object, fields: Mapping[str, type], where: str) -> dict[str, Any]:
-    """Check that a JSON object has exactly these fields, with these types.
+    """Return ``value`` after checking that it is a JSON object with exactly the fields in ``fields``.
 
-    Unlike the parser of security domain files, this allows non-ASCII text.
+    ``fields`` maps each name to its required type. Strings may contain non-ASCII text, which the similar
+    check for security domain files does not allow.
     """
     if not isinstance(value, dict) or set(value) != set(fields):
         raise TranscriptRefused(f"{where}: fields are missing or unknown")

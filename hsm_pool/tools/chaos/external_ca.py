@@ -18,7 +18,7 @@ _VALIDITY: Final = datetime(2020, 1, 1, tzinfo=UTC), datetime(2120, 1, 1, tzinfo
 
 
 class ExternalCA:
-    """Issues certificates under a key that exists only in memory."""
+    """A test certificate authority whose signing key exists only in memory."""
 
     def __init__(self) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())

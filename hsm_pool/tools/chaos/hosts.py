@@ -74,7 +74,10 @@ class _Namespaces:
     """The PID of the namespace's init process, as seen from this process."""
 
     def command(self, arguments: Sequence[str]) -> list[str]:
-        """Return a command line that runs in these namespaces, in the current directory."""
+        """Return a command line that runs ``arguments`` inside these Linux namespaces.
+
+        The program starts in the caller's current directory.
+        """
         enter = ["nsenter", f"--target={self.process_id}", "--net", "--pid", "--mount", "--"]
         return [*enter, "env", f"--chdir={Path.cwd()}", *arguments]
 
@@ -142,7 +145,7 @@ class Hosts:
         self._route_through_relay(sender, receiver, seconds)
 
     def stall(self, sender: int, receiver: int) -> None:
-        """Hold back all traffic from sender to receiver until :meth:`heal` delivers it."""
+        """Queue all traffic from ``sender`` to ``receiver``, and deliver it when :meth:`heal` is called."""
         self._route_through_relay(sender, receiver, math.inf)
 
     def corrupt(self, sender: int, receiver: int, one_in: int = 1) -> None:
@@ -264,7 +267,10 @@ def _create_namespaces() -> _Namespaces:
 
 
 def _start(command: Sequence[str]) -> subprocess.Popen[bytes]:
-    """Start a program that prints a line when ready and exits when its standard input closes."""
+    """Start a helper program, and wait until it prints a line to signal that it is ready.
+
+    The program is expected to exit when its standard input is closed.
+    """
     started = subprocess.Popen(
         command,
         stdin=subprocess.PIPE,

@@ -1,6 +1,7 @@
 """Adds idle periods to a chaos run: the load pauses so that the pool enters its idle mode (sleep).
 
-One fault is injected per period: just before the pause, during the pause, or at its end.
+Each idle period is combined with one fault, which is injected just before the pause, during the pause, or at
+the end of the pause.
 """
 
 from __future__ import annotations

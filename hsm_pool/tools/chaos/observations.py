@@ -97,7 +97,7 @@ class Observations:
                 self._paused_at = None
 
     def observe(self, kind: Kind, operate: Callable[[], T], count: int = 1) -> T:
-        """Run an operation and record its latency, or record and re-raise its error.
+        """Call ``operate`` and record its latency. If it fails, record the failure and re-raise the error.
 
         Args:
             kind: The kind of operation.
@@ -172,5 +172,8 @@ _GAP_SECONDS: Final = 0.1
 
 
 def percentile(ordered: Sequence[float], share: float) -> float:
-    """Return a percentile of sorted values (``share`` is from 0 to 1), or 0.0 if there are none."""
+    """Return a percentile of the sorted values in ``ordered``, or 0.0 if there are no values.
+
+    ``share`` gives the percentile as a fraction, such as 0.99 for the 99th percentile.
+    """
     return ordered[min(len(ordered) - 1, int(share * len(ordered)))] if ordered else 0.0

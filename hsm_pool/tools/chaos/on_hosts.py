@@ -90,19 +90,19 @@ class PoolOnHosts(PoolUnderTest):
             self._signal(index, process_id, signal.SIGCONT)
 
     def fabric(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run the fabric controller's command on the first host."""
+        """Run the fabric controller's command-line tool with ``arguments`` on the first simulated host."""
         at = ("--data-dir", str(self._machine(0)))
         return self._run(0, [sys.executable, "-P", "-m", "fabric_controller", *arguments, *at])
 
     def all_processes_run(self) -> bool:
-        """Return whether every host's node agent reports a running partition."""
+        """Return whether a partition process is running on every simulated host, according to its agent."""
         return all(entry.process_ids.get("partition") for entry in self.connection.partitions)
 
     def is_asleep(self) -> None:
-        """Return None, which means that it is unknown whether the partitions sleep.
+        """Always return None, because this process cannot tell whether the partitions are in idle mode.
 
-        Each partition serves its metrics only on its own host's loopback address, which this process cannot
-        reach.
+        That information comes from a partition's metrics. Each partition serves its metrics only on its
+        simulated host's loopback address, which this process cannot reach.
         """
 
     def processes(self) -> list[int]:

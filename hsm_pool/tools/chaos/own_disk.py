@@ -51,11 +51,11 @@ class OwnDisk:
             os.close(descriptor)
 
     def mount_again(self) -> None:
-        """Remount the disk as after a reboot.
+        """Mount the disk again after a simulated power cut, as a reboot would.
 
-        A copy of the disk image is mounted, because the original may still be in use. Its file system has
-        been shut down, but the kernel keeps it as long as any process references it, for example from another
-        mount namespace.
+        This method mounts a copy of the disk image, because the original may still be in use: the kernel
+        keeps a file system that was shut down for as long as any process references it, for example from
+        another mount namespace.
         """
         self.unmount()
         (old,) = self._parent.glob(f"{_IMAGE}-*")

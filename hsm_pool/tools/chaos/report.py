@@ -121,7 +121,10 @@ def _card(title: str, content: str, note: str = "") -> str:
 
 
 def _figures(document: dict[str, Any]) -> str:
-    """Return HTML cards with the violation counts and, if a user's program ran, its success count."""
+    """Return the HTML cards that show the number of violations of each main kind.
+
+    If the run included a user's program, another card shows how many of the program's runs succeeded.
+    """
     figures = [
         (name.replace("_", " ").capitalize(), f"{document[name]:,}", document[name])
         for name in ("acknowledged_writes_lost", "stale_operations", "wrong_answers")

@@ -40,7 +40,10 @@ class IdleRecord:
 
     @property
     def summary(self) -> str:
-        """A one-line description that gives the period's length, whether the pool slept, and its fault."""
+        """A one-line description of this pause in the load.
+
+        It gives the length of the pause, whether the pool entered idle mode, and the injected fault, if any.
+        """
         sleep = {True: "the pool slept", False: "the pool did not sleep", None: "sleep is not observable"}
         text = f"idle for {self.ended - self.began:.1f} s, {sleep[self.asleep]}"
         if not self.fault:
@@ -99,7 +102,7 @@ class Result:
         return f"{self.operations:,} {what}, {len(self.faults)} faults{idle if self.idle_periods else ''}"
 
     def as_document(self) -> dict[str, Any]:
-        """Return the summary that ``--json`` prints as its last line."""
+        """Return the run's summary as a dict, which ``mhsm chaos --json`` prints as its last line."""
         seen = self.observations
         latencies = {kind: seen.latencies_ms(kind) for kind in seen.seconds}
         return {

@@ -171,7 +171,10 @@ class _Run:
         )
 
     def _write_histories(self, directory: Path) -> list[str]:
-        """Write each invalid history to a file for ``mhsm chaos --judge``, and return the file names."""
+        """Write each history of calls that failed the linearizability check to a file in ``directory``.
+
+        Return the file names. ``mhsm chaos --judge`` can check these files again.
+        """
         invalid = [history for workload in self._recorded for history in workload.invalid]
         names = [f"history-{number}.jsonl" for number in range(1, len(invalid) + 1)]
         for name, history in zip(names, invalid, strict=True):
@@ -295,8 +298,8 @@ class _Run:
     def _record_recovery_timeout(self, error: RecoveryTimeout) -> None:
         """Record that the pool did not recover from a fault in time.
 
-        This normally counts as a violation. If the machine is overloaded, the load may be the cause, so the
-        run is marked as inconclusive instead.
+        This normally counts as a violation. If the machine is overloaded, however, the overload may have
+        caused the delay, so the run is marked as inconclusive instead.
         """
         load = os.getloadavg()[0] / (os.cpu_count() or 1)
         if load > _LOAD_MAX:

@@ -63,9 +63,10 @@ def _idle_periods(result: Result, x: Scale, bottom: int) -> list[str]:
 
 
 def _faults(result: Result, x: Scale, seconds: float, bottom: int) -> list[str]:
-    """Draw a shaded band for each fault.
+    """Draw a shaded band on the timeline for each injected fault.
 
-    Its label is the fault's number in the report's table, followed by its name if there is room.
+    Each band is labeled with the fault's number in the report's table, and also with the fault's name if
+    there is room.
     """
     drawn, free = [], [0.0] * _LABEL_ROWS
     for number, fault in enumerate(result.faults, start=1):

@@ -61,7 +61,7 @@ class Demo:
             down(self._data)
             left = [process_id for process_id in set(process_ids) if is_running(process_id)]
             if left:
-                raise RuntimeError(f"processes are still running: {left}")
+                raise RuntimeError(f"the pool was stopped, but these processes are still running: {left}")
             self.say("the pool is stopped; no process is left")
 
     def _run_scenario(self) -> dict[str, Any]:
@@ -134,7 +134,7 @@ class Demo:
             raise RuntimeError("the decrypted file differs from the original")
 
     def _kill_one(self, workload: Workload) -> dict[str, int]:
-        """Kill a partition and its etcd member under load; measure the outage and the recovery time."""
+        """Kill a partition and its etcd member under load, and measure the outage and the recovery time."""
         time.sleep(self._seconds / 2)
         victim = random.Random(self._seed).randrange(3)  # noqa: S311 - not used for secrets
         before = self._incarnation(victim)
@@ -168,7 +168,7 @@ class Demo:
             )
 
     def _lose_all(self, officers: list[dict[str, str]], domain_file: Path) -> int:
-        """Kill all partitions, check that the pool is locked, and unlock it with two officers.
+        """Kill all partitions, check that the pool is locked, and unlock it with two officers' key shares.
 
         Return how long unlocking took, in milliseconds.
         """

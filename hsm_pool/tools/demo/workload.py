@@ -41,7 +41,7 @@ class Ledger:
     lock: threading.Lock = field(default_factory=threading.Lock)
 
     def note(self, key_id: str, state: KeyState, public_key_der: bytes = b"") -> None:
-        """Record a key's latest acknowledged state and, after a create, its public key."""
+        """Record a key's latest acknowledged state. For a new key, also record its public key."""
         with self.lock:
             self.states[key_id] = (state, public_key_der or self.states.get(key_id, (state, b""))[1])
 

@@ -28,7 +28,7 @@ class Expected:
 
 
 def as_expected(key: keys_pb2.Key) -> Expected:
-    """Extract a key's actual state as an :class:`Expected`, to compare it with the expected state."""
+    """Convert a key read from the pool to an :class:`Expected`, to compare it with its expected state."""
     return Expected(key.public_key_der, key.attributes.enabled, key.tags["mark"])
 
 

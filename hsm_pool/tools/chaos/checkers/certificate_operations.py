@@ -89,9 +89,10 @@ def validate(operation: tuple[Any, ...], result: tuple[Any, ...] | None) -> None
 def step(
     state: CertificateState, operation: tuple[Any, ...], result: tuple[Any, ...] | None
 ) -> list[CertificateState]:
-    """Return the model's possible next states, given that ``operation`` returned ``result``.
+    """Return the states that the reference model can be in after ``operation`` returned ``result``.
 
-    A ``result`` of None means that the outcome is unknown, so any outcome is allowed.
+    The list is empty if that result is impossible in ``state``. A ``result`` of None means that the client
+    did not learn the outcome, so it matches any outcome.
     """
     succeeded = result if result and result[0] == "ok" else None
     if operation[0] == "create":

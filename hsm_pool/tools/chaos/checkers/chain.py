@@ -23,10 +23,10 @@ class ChainWatch:
         self._newest: dict[tuple[int, int], int] = {}
 
     def look(self, status: pool_pb2.GetPartitionStatusResponse) -> list[str]:
-        """Record the latest transaction in a partition's status, and return a message for each violation.
+        """Record the latest transaction that a partition reports, and check it against earlier reports.
 
-        It is a violation if another digest was reported earlier for the same sequence number, or if the
-        partition's sequence number has decreased without a restart.
+        Return a message for each violation. It is a violation if a different digest was reported earlier for
+        the same sequence number, or if the partition's sequence number has decreased without a restart.
         """
         found = []
         index, sequence, digest = status.partition_index, status.applied_sequence, status.head_digest_prefix

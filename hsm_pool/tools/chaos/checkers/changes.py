@@ -28,7 +28,7 @@ No single request overlaps more changes than this, because the writer waits for 
 
 @dataclass(slots=True)
 class _Change:
-    """A change to whether the resource is usable, with its request and response times."""
+    """A request that made the resource usable or unusable, and when it was sent and acknowledged."""
 
     usable: bool
     invoked_at: float

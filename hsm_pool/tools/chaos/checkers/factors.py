@@ -38,7 +38,7 @@ ORDERS: Final[tuple[Literal["little", "big"], ...]] = ("little", "big")
 
 
 def form(order: Literal["little", "big"]) -> str:
-    """Return the text with which a scan result describes a leaked RSA factor found in this byte order."""
+    """Return the label for a leaked RSA factor in scan results, such as "divides n, big endian"."""
     return f"divides n, {order} endian"
 
 
@@ -100,9 +100,10 @@ class Factors:
 
 
 def _regions(data: bytes) -> Iterator[tuple[int, int]]:
-    """Yield the (start, end) offsets of each sequence of random-looking blocks in ``data``.
+    """Yield the (start, end) offsets of the parts of ``data`` that could contain an RSA prime factor.
 
-    Each range is extended by almost one block on both sides, since a factor need not be block-aligned.
+    Each part is a sequence of blocks that look random. It is extended by almost one block on both sides,
+    because a factor need not start or end at a block boundary.
     """
     overhang, start = _BLOCK_BYTES - 1, -1
     for position in range(0, len(data) + 1, _BLOCK_BYTES):

@@ -41,7 +41,7 @@ _FIELD_TYPES: Final[dict[str, tuple[type, ...]]] = {
 
 
 class InvalidHistory(ValueError):
-    """A file is not a recorded history."""
+    """The file is not a valid history file (the record of a chaos run's calls and their results)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +138,7 @@ class History:
 
 @dataclass(frozen=True, slots=True)
 class RecordedHistory:
-    """A history read from a file."""
+    """The calls and results that a chaos run recorded, as read back from a history file."""
 
     seed: int
     replay_command: str
@@ -171,7 +171,7 @@ def read(stream: BinaryIO) -> RecordedHistory:
     """Parse a history from a stream, stopping at the first invalid line.
 
     Raises:
-        InvalidHistory: It is malformed or exceeds a limit; the message names the line.
+        InvalidHistory: The history is malformed or exceeds a limit. The message gives the line number.
     """
     header = _object(stream.readline(HEADER_BYTES_MAX + 1), 1, HEADER_BYTES_MAX)
     if header.get("format_version") != FORMAT_VERSION:

@@ -134,9 +134,9 @@ def step(state: KeyState, operation: tuple[Any, ...], result: tuple[Hashable, ..
 
 
 def _listed(state: KeyState, result: tuple[Any, ...] | None) -> list[KeyState]:
-    """Return the model's possible states of a key, given whether a list response included that key.
+    """Return the states that a key can be in after a list request returned ``result`` for that key.
 
-    The result is empty if the response contradicts ``state``.
+    ``result`` says whether the key was in the list. Return no states if it contradicts ``state``.
     """
     if result is None:
         return [state]

@@ -75,13 +75,13 @@ class Model(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Witness:
-    """A counterexample that shows why one key's history is not linearizable.
+    """A counterexample that shows why the recorded operations on one key are not linearizable.
 
-    It holds the longest valid order of operations that was found, and the operations that could not come
-    next.
+    It holds the longest valid order of operations that the search found, and the operations that could not
+    come next in that order.
 
-    The history is first truncated at the earliest response that makes it invalid. Operations that had not
-    returned by then count as having an unknown outcome.
+    To keep the counterexample small, it covers the history only up to the earliest response that makes the
+    history invalid. Operations that had not returned by then are treated as having an unknown outcome.
     """
 
     key: str
@@ -170,10 +170,10 @@ def _order(path: Any) -> tuple[Operation, ...]:
 
 
 def _candidates(operations: Sequence[Operation], done: int, twins: Sequence[int]) -> list[int]:
-    """Return the indexes of the operations that may be linearized next.
+    """Return the indexes of the operations that may come next in the sequential order being built.
 
-    The search tries the last candidate first, so the list is sorted to end with the operation that returned
-    earliest.
+    ``done`` is a bit mask of the operations that are already in that order. The caller tries the candidates
+    from the end of the list, so the operation that returned earliest is placed last.
     """
     earliest_return = math.inf
     found = []

@@ -10,7 +10,7 @@ from hsm_pool.tools.chaos.checkers.linearizability import Model
 
 
 class Specification(NamedTuple):
-    """A reference model, and the operations and results that a history checked against it may contain."""
+    """A reference model for the linearizability check, and the operations and results that it supports."""
 
     model: Model
     validate: Callable[[tuple[Any, ...], tuple[Any, ...] | None], None]

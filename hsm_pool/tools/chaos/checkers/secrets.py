@@ -35,7 +35,8 @@ _SEPARATORS = (" ", "\n", ",", '","', '", "', "', '")
 class Needle:
     """One encoding of one secret, such as its hexadecimal form, that the scanner searches for.
 
-    Data matches if it contains at least ``run`` consecutive bytes of the pattern.
+    ``pattern`` holds the encoded secret. A partial match is enough: the scanned data must contain at least
+    ``run`` consecutive bytes of ``pattern``.
     """
 
     secret: str
@@ -120,7 +121,10 @@ class Scanner:
         return {needle.secret for needle in self.needles} | set(self.factors.moduli)
 
     def scan(self, data: bytes) -> Counter[str]:
-        """Count the occurrences of the secrets in ``data``. The keys have the form "name (encoding)"."""
+        """Count the occurrences of the secrets in ``data``.
+
+        Return the counts keyed by the secret's name and the encoding that was found, as "name (encoding)".
+        """
         found = Counter(f"{needle.secret} ({needle.encoding})" for needle, _ in self._occurrences(data))
         return found + self.factors.scan(data)
 
@@ -148,10 +152,10 @@ class Scanner:
 
 
 def _run_start(data: bytes, position: int, needle: Needle, offset: int) -> int | None:
-    """Extend an 8-byte match at ``position`` in both directions, and return where it starts in ``data``.
+    """Extend a partial match of a secret in both directions, and return the offset where it starts.
 
-    ``offset`` is the position of those bytes in the needle's pattern. Return None if the extended match is
-    shorter than the needle requires.
+    The 8 bytes at ``position`` in ``data`` equal those at ``offset`` in ``needle.pattern``, the encoded
+    secret. Return None if the extended match is shorter than ``needle.run`` bytes.
     """
     pattern = needle.pattern
     left, right = 0, 8

@@ -78,7 +78,10 @@ def _needs_strace(pool: PoolUnderTest) -> str:
 
 
 def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
-    """Delete the data of a partition and its etcd member. Reverting the fault replaces the partition."""
+    """Simulate a lost disk by deleting the data of a partition and its etcd member.
+
+    When the fault ends, the partition is replaced with a new one.
+    """
     index = rng.choice(_replaceable(pool) or PARTITIONS)
     node = Path(pool.connection.partitions[index].data_directory)
     pool.send_signal(index, "node_agent", signal.SIGKILL)
@@ -88,10 +91,12 @@ def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
 
 
 def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
-    """Kill an etcd member and corrupt its database file. Reverting the fault replaces its partition.
+    """Kill an etcd member and corrupt its database file.
 
-    The first pages are corrupted because the member reads them at startup. Damage elsewhere could go
-    unnoticed for a long time.
+    When the fault ends, the member's partition is replaced with a new one.
+
+    This function corrupts the first pages of the file, because etcd reads them at startup. Damage elsewhere
+    could go unnoticed for a long time.
     """
     index = rng.choice(_replaceable(pool) or PARTITIONS)
     table = Path(pool.connection.partitions[index].data_directory) / "store" / "member" / "snap" / "db"
@@ -158,7 +163,10 @@ def _full_disk(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
 
 
 def _power_cut(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
-    """Discard unsynced writes and kill every process. The pool is restarted when the fault ends."""
+    """Simulate a power cut: discard unsynced disk writes and kill all of the pool's processes.
+
+    The pool is restarted when the fault ends.
+    """
     disk = own_disk_of(pool.directory)
     assert disk
     connection = pool.connection  # nothing can be read afterwards

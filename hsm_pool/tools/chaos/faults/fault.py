@@ -1,4 +1,4 @@
-"""Types that describe a kind of fault and one injection of it."""
+"""Types that describe a kind of fault that a chaos run can inject, and a fault that is currently active."""
 
 from __future__ import annotations
 

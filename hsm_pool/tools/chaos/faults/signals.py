@@ -81,9 +81,11 @@ def _kill_pool(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
 
 
 def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
-    """Kill all partitions at once. This locks the pool, because its keys are then in no partition's memory.
+    """Kill all partitions at once.
 
-    If the pool does not unlock itself, reverting the fault unlocks it with the development officers' shares.
+    The pool becomes locked, because no running partition holds the keys that decrypt its data. If the pool
+    does not unlock itself, it is unlocked at the end of the fault with the key shares of its development
+    officers.
     """
     for index in PARTITIONS:
         pool.send_signal(index, "partition", signal.SIGKILL)

@@ -37,7 +37,7 @@ _CANARIES_MAX: Final = 8
 
 
 def new_policy(*, external: bool, subject: str, months: str) -> dict[str, Any]:
-    """Return the policy of a certificate with an exportable P-256 key and a PEM secret."""
+    """Return a certificate policy for an exportable P-256 key and a backing secret in PEM format."""
     return {
         "issuer": {"name": "Unknown" if external else "Self"},
         "key_props": {"kty": "EC", "crv": "P-256", "exportable": True},
@@ -47,7 +47,10 @@ def new_policy(*, external: bool, subject: str, months: str) -> dict[str, Any]:
 
 
 def policy_update(index: int, value: str) -> dict[str, Any]:
-    """Return a partial policy that sets the subject (``index`` 0) or the validity in months (``index`` 1)."""
+    """Return a partial certificate policy that sets one field to ``value``.
+
+    The field is the subject if ``index`` is 0, or the validity period in months if ``index`` is 1.
+    """
     return {"x509_props": {"validity_months": int(value)} if index else {"subject": value}}
 
 

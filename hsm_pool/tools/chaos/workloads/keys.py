@@ -56,7 +56,10 @@ class Keys(RecordedWorkload):
 def _perform(
     client: Pool, key_id: str, operation: tuple[Any, ...], request_id: str, key_ids: list[str]
 ) -> dict[str, Response]:
-    """Perform an operation and return its result for each affected key."""
+    """Send ``operation`` to the pool, and return its result in the reference model's format, by key ID.
+
+    A list operation has a result for every key in ``key_ids``. Other operations have one for ``key_id``.
+    """
     name = f"keys/{key_id}"
     result: Response = ("ok",)
     match operation:

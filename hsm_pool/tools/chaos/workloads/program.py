@@ -18,7 +18,10 @@ _LINES: Final = 40
 
 
 class Program(Workload):
-    """Runs the program with MHSM_DATA_DIR and the variables that ``mhsm env`` prints."""
+    """Workload that repeatedly runs a user's command, which must exit with code 0.
+
+    The command's environment includes MHSM_DATA_DIR and the variables that ``mhsm env`` prints.
+    """
 
     name = "program"
     description = "run the --program command repeatedly; it must exit with code 0"

@@ -152,7 +152,7 @@ class RecordedWorkload(Workload):
         operation: tuple[Any, ...],
         perform: Callable[[], Mapping[str, Response]],
     ) -> None:
-        """Perform an operation and add it to the history of each object that it addresses.
+        """Perform an operation, and record it in ``history`` once for each object in ``names``.
 
         Args:
             worker: The number of the calling worker.
@@ -190,9 +190,10 @@ class RecordedWorkload(Workload):
         return not is_rejection(error)
 
     def _end(self, ended: Round) -> None:
-        """Submit a finished history to the linearizability checker, and delete its objects.
+        """Submit the calls recorded in ``ended`` to the linearizability checker, and delete the test objects.
 
-        Deleting them keeps list responses short.
+        The keys, secrets or certificates that those calls used are deleted to keep later list responses
+        short.
         """
         self._waiting.acquire()
         verdict = self._checker.submit(_check_history, ended.history.operations(), self.name)
@@ -234,7 +235,7 @@ class RecordedWorkload(Workload):
 
 
 def explain(report: Report) -> str:
-    """Explain why a history is not linearizable."""
+    """Describe the counterexample in ``report``, which shows why the recorded calls are not linearizable."""
     witness = report.witness
     assert witness is not None
     lines = [f"the responses for {witness.key} are not linearizable; the longest valid order ends with:"]

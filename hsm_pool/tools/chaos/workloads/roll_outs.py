@@ -11,9 +11,9 @@ from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 
 class RollOuts(Workload):
-    """Workload that runs one rolling restart of the partitions after another.
+    """Workload that repeatedly performs a rolling restart of the partitions.
 
-    A fault may delay a rolling restart, but the fabric controller then continues it.
+    If a fault delays a rolling restart, the fabric controller continues the restart afterwards.
     """
 
     name = "roll-outs"

@@ -77,7 +77,10 @@ class Writer:
     created: int = 0
 
     def next(self, rng: random.Random, prefix: str) -> Write:
-        """Return a random next write: either create a key, or change an existing key as its state allows."""
+        """Choose this worker's next write at random.
+
+        The write either creates a key, or makes a change that is valid in an existing key's current state.
+        """
         verb: Verb = "create"
         open_ids = {write.key_id for write in self.unresolved}
         known = sorted(self.keys.keys() - open_ids)
@@ -235,7 +238,10 @@ class Writes(Workload):
             )
 
     def _get_missing_key(self, rng: random.Random) -> None:
-        """Request a key that never existed, to check later that the denial is in the audit log."""
+        """Request a key that never existed, and remember the failed request.
+
+        The final checks verify that this request appears in the partition's audit log.
+        """
         index, name = rng.choice(PARTITIONS), f"{self._prefix}-never-{rng.getrandbits(64):x}"
         asked_at = time.monotonic()  # the response may be read only after a power cut
         try:
