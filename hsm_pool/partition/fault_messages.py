@@ -1,4 +1,4 @@
-"""Converts faults to and from the protobuf messages that the store and the gRPC API share."""
+"""Converts injected test faults to and from protobuf messages, for both storage and the gRPC API."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from mhsm.testing.v1 import testing_pb2
 
 
 def encode_fault(fault: Fault) -> testing_pb2.Fault:
-    """Return the message for a fault."""
+    """Convert an injected test fault to its protobuf message."""
     return testing_pb2.Fault(
         id=fault.fault_id,
         status=fault.status,
@@ -26,7 +26,7 @@ def encode_fault(fault: Fault) -> testing_pb2.Fault:
 
 
 def decode_fault(message: testing_pb2.Fault) -> Fault:
-    """Return the fault in a message.
+    """Convert a protobuf message to the injected test fault that it describes.
 
     Raises:
         ValueError: ``connection_reset`` has an unknown value.
@@ -48,7 +48,7 @@ def decode_fault(message: testing_pb2.Fault) -> Fault:
 
 
 def encode_faults(record: FaultsRecord) -> record_pb2.FaultsRecord:
-    """Return the stored form of a pool's faults."""
+    """Convert a pool's list of injected test faults to the protobuf message in which it is stored."""
     return record_pb2.FaultsRecord(faults=map(encode_fault, record.faults), last_id=record.last_id)
 
 

@@ -15,7 +15,11 @@ ReadSet = Mapping[RecordName, Record | None]
 
 
 def capture(view: View, read: Callable[[View], T]) -> tuple[T, ReadSet]:
-    """Run a read, and return its result with the records that it looked up by name."""
+    """Call ``read`` on the pool's records, and return its result together with its read set.
+
+    The read set holds every record that ``read`` looked up by name. :func:`validate` uses it later to detect
+    concurrent changes.
+    """
     tracked = Overlay(view)
     value = read(tracked)
     return value, {name: view.get(name) for name in tracked.reads}

@@ -39,9 +39,10 @@ class View(Protocol):
         """Return a record, or None when it does not exist."""
 
     def key_count(self, vault: str | None = None) -> int:
-        """Count objects, including soft-deleted ones.
+        """Return the number of keys, secrets and certificates, including soft-deleted ones.
 
-        ``vault`` is the name of a vault, "" for the Managed HSM, or None for the whole pool.
+        ``vault`` selects what to count: the vault with that name, the Managed HSM if it is "", or the whole
+        pool if it is None.
         """
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
@@ -57,16 +58,16 @@ class View(Protocol):
         """
 
     def object_ids(self, count: int) -> list[ObjectId]:
-        """Return up to count object ids in order: Managed HSM keys first, then vault objects."""
+        """Return the first ``count`` object IDs in sort order. Managed HSM keys precede vault objects."""
 
     def object_ids_of_vault(self, vault: str, count: int) -> list[ObjectId]:
-        """Return up to count ids of a vault's objects."""
+        """Return the IDs of at most ``count`` objects in the vault."""
 
     def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
         """Return the sorted IDs of the objects that match ``object_id`` when letter case is ignored.
 
-        The result may include objects that no longer exist, so the caller must read the record of each id.
-        That also adds those records to the transaction's read set.
+        The result may include objects that no longer exist, so the caller must read each object's record to
+        check. Reading a record also makes the transaction fail if that record changes before the commit.
         """
 
     def staged(self, count: int) -> list[StagedRecord]:
@@ -137,23 +138,30 @@ class State:
         return self._lazy.get(name) if record is None and self._lazy else record
 
     def pool(self) -> PoolRecord:
-        """Return the record of pool-wide state, or its defaults if none is stored."""
+        """Return the record that holds pool-wide state, or a record with default values if none is stored."""
         record = self._records.get(POOL)
         return record if isinstance(record, PoolRecord) else PoolRecord()
 
     def key_count(self, vault: str | None = None) -> int:
-        """Count objects, including soft-deleted ones.
+        """Return the number of keys, secrets and certificates, including soft-deleted ones.
 
-        ``vault`` is the name of a vault, "" for the Managed HSM, or None for the whole pool.
+        ``vault`` selects what to count: the vault with that name, the Managed HSM if it is "", or the whole
+        pool if it is None.
         """
         return self._counts[vault]
 
     def object_ids_after(self, after: ObjectId | None, count: int) -> list[ObjectId]:
-        """Return up to count object ids that follow ``after``, in order; None starts at the first."""
+        """Return at most ``count`` object IDs that sort after the ID ``after``, in order.
+
+        If ``after`` is None, start with the first ID.
+        """
         return list(itertools.islice(self._object_ids.after(after or ()), count))
 
     def object_ids_in(self, vault: str, kind: ObjectKind, after: str, count: int) -> list[ObjectId]:
-        """Return up to count ids of one vault and kind whose names follow ``after`` ("" for the start)."""
+        """Return the IDs of at most ``count`` objects of one ``kind`` in the vault, sorted by name.
+
+        Only names that sort after ``after`` are included. Pass "" to start with the first name.
+        """
         following = self.object_ids_after(ObjectId(vault, kind, after), count)
         return [found for found in following if found.vault == vault and found.kind is kind]
 
@@ -172,11 +180,11 @@ class State:
         return lazy + sum(self._bytes[kind] for kind in kinds)
 
     def object_ids(self, count: int) -> list[ObjectId]:
-        """Return up to count object ids in order: Managed HSM keys first, then vault objects."""
+        """Return the first ``count`` object IDs in sort order. Managed HSM keys precede vault objects."""
         return self.object_ids_after(None, count)
 
     def object_ids_of_vault(self, vault: str, count: int) -> list[ObjectId]:
-        """Return up to count ids of a vault's objects."""
+        """Return the IDs of at most ``count`` objects in the vault."""
         following = itertools.islice(self._object_ids.after((vault,)), count)
         return [found for found in following if found.vault == vault]
 
@@ -282,7 +290,11 @@ class Overlay:
         return self._base.get(name)
 
     def key_count(self, vault: str | None = None) -> int:
-        """Return the number of objects, including the effect of the uncommitted changes."""
+        """Return how many keys, secrets and certificates there will be once the changes are committed.
+
+        ``vault`` selects what to count: the vault with that name, the Managed HSM if it is "", or the whole
+        pool if it is None.
+        """
         added = self._counts["key"] if vault is None else self._key_counts[vault]
         return self._base.key_count(vault) + added
 
@@ -296,7 +308,10 @@ class Overlay:
         return [record for record in known if record.request_key.hex() not in changed][:count]
 
     def request_count(self) -> int:
-        """Return the number of responses stored for idempotent retries, after the uncommitted changes."""
+        """Return the number of responses stored for idempotent retries.
+
+        The count includes the effect of this overlay's uncommitted changes.
+        """
         return self._base.request_count() + self._counts["request"]
 
     def bytes_held(self, *kinds: str) -> int:
@@ -304,12 +319,12 @@ class Overlay:
         return self._base.bytes_held(*kinds) + sum(self._bytes[kind] for kind in kinds)
 
     def object_ids(self, count: int) -> list[ObjectId]:
-        """Return up to ``count`` object ids in order, omitting objects that have uncommitted changes."""
+        """Return at most ``count`` object IDs in sort order. Skip objects that have uncommitted changes."""
         known = self._base.object_ids(count + len(self._changes))
         return [object_id for object_id in known if object_id not in self._objects][:count]
 
     def object_ids_of_vault(self, vault: str, count: int) -> list[ObjectId]:
-        """Return up to ``count`` ids of a vault's objects, omitting those that have uncommitted changes."""
+        """Return the IDs of at most ``count`` objects in the vault. Skip those with uncommitted changes."""
         known = self._base.object_ids_of_vault(vault, count + len(self._changes))
         return [object_id for object_id in known if object_id not in self._objects][:count]
 
@@ -354,6 +369,6 @@ class Overlay:
 
 
 def pool_record(view: View) -> PoolRecord:
-    """Return the record of pool-wide state, or its defaults if none is stored."""
+    """Return the record that holds pool-wide state, or a record with default values if none is stored."""
     record = view.get(POOL)
     return record if isinstance(record, PoolRecord) else PoolRecord()

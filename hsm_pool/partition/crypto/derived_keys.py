@@ -16,6 +16,7 @@ _P256_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2F
 def p256_key(seed: bytes) -> ec.EllipticCurvePrivateKey:
     """Derive a P-256 private key from 64 bytes of KDF output.
 
-    The input is twice as long as the group order, which makes the modulo bias negligible (FIPS 186-5, A.2.1).
+    ``seed`` is reduced to the range of valid private keys with a modulo operation. It is twice as long as the
+    curve's group order, so the resulting bias is negligible (FIPS 186-5, A.2.1).
     """
     return ec.derive_private_key(int.from_bytes(seed) % (_P256_ORDER - 1) + 1, ec.SECP256R1())

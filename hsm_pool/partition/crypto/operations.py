@@ -284,10 +284,12 @@ def wrap_key(key: LoadedKey, algorithm: Algorithm, target: bytes) -> bytes:
 
 
 def unwrap_key(key: LoadedKey, algorithm: Algorithm, wrapped: bytes) -> bytes:
-    """Unwrap a key. RSA1_5 uses implicit rejection, as in :func:`decrypt`.
+    """Decrypt the wrapped key ``wrapped`` with ``key``, and return its key material.
 
-    ML-KEM decapsulates any input of the right length (implicit rejection), so only the key wrap's integrity
-    check detects a bad input.
+    RSA1_5 does not fail on invalid padding, but returns pseudorandom bytes; see :func:`decrypt`.
+
+    ML-KEM decapsulation also never fails for an input of the right length: an invalid input gives a wrong
+    shared secret. The error is detected in the next step, when AES key unwrap fails its integrity check.
 
     Raises:
         DecryptionFailed: Unwrapping failed. The cause is deliberately not reported.

@@ -96,7 +96,7 @@ def parse_manifest(data: bytes) -> Manifest:
 
 
 def installed_roots() -> dict[str, Path]:
-    """Return the installed location of each Python package that goes into a firmware image, by name."""
+    """Return a mapping from package name to installed directory, for the packages in a firmware image."""
     roots: dict[str, Path] = {}
     for package in PACKAGES:
         spec = importlib.util.find_spec(package)
@@ -132,10 +132,10 @@ def _add(archive: zipfile.ZipFile, name: str, content: bytes) -> None:
 
 
 def unpack(content: bytes, directory: Path) -> tuple[Manifest, bytes]:
-    """Unpack an image atomically into a directory that must not exist yet.
+    """Unpack a firmware image atomically into a directory that must not exist yet.
 
     Returns:
-        (manifest, measurement of what was unpacked).
+        The image's manifest, and the digest (measurement) of the unpacked code.
 
     Raises:
         FirmwareRefused: The content is not a valid image or exceeds a size limit.

@@ -37,8 +37,8 @@ def images_of(targets: Targets) -> dict[int, Published]:
             manifest = Manifest(custom["version"], custom["security_version"], custom["product_id"])
             measurement = bytes.fromhex(custom["measurement"])
         except (KeyError, TypeError, ValueError):
-            raise FirmwareRefused("the metadata of an image is malformed") from None
+            raise FirmwareRefused("the repository's metadata for a firmware image is malformed") from None
         if name != target_path(manifest.version) or len(measurement) != 48:
-            raise FirmwareRefused("the metadata of an image is malformed")
+            raise FirmwareRefused("the repository's metadata for a firmware image is malformed")
         found[manifest.version] = Published(manifest, measurement, target.length)
     return found

@@ -27,9 +27,10 @@ INSTALLED = 0
 
 @dataclass(frozen=True, slots=True)
 class Active:
-    """The content of active.json: the active and previous firmware versions, and a count of starts.
+    """The content of active.json, which records a node's active and previous firmware versions.
 
-    Starts are counted only until the active version is confirmed to work by serving requests.
+    It also counts the attempts to start the active version, so that a version that keeps failing can be
+    rolled back. Counting stops once the partition has served requests with that version.
     """
 
     version: int = INSTALLED
@@ -62,7 +63,7 @@ class Slots:
         self._waiting = directory / "waiting"
 
     def active(self) -> Active:
-        """Read the state of the active image.
+        """Read active.json, which records the active firmware version and the version to roll back to.
 
         Raises:
             FirmwareRefused: The state file is malformed.
@@ -104,7 +105,8 @@ class Slots:
 
         Args:
             version: The version of the image.
-            measurement: The digest of the code that is running now. It is recorded for the rollback target.
+            measurement: The digest of the code that is running now. It is saved as the digest of the previous
+                version, to which the node rolls back if the new image fails.
 
         Raises:
             FirmwareRefused: The image has not been unpacked on this node.
@@ -133,7 +135,7 @@ class Slots:
             self._write(replace(state, confirmed=True, starts=0))
 
     def mark_unconfirmed(self) -> None:
-        """Mark the active image as not yet proven to work, so that failed starts can roll it back again.
+        """Mark the active firmware image as untested, so that it is rolled back if it keeps failing to start.
 
         This is called when the node's partition is replaced, because the new partition has not served
         requests with the image yet.
@@ -151,8 +153,9 @@ class Slots:
             self._replace(self._waiting, b"")
 
     def hangs(self) -> bool:
-        """Return whether a newly activated image seems hung: it has neither served nor reported waiting.
+        """Return whether the partition seems to have hung while starting a newly activated firmware image.
 
+        It counts as hung if it has neither served requests nor reported that it is waiting for something.
         Call this after the startup timeout has passed.
         """
         return not self.active().confirmed and not self._waiting.exists()
@@ -201,8 +204,8 @@ class Slots:
     def raise_floor(self, floor: int) -> None:
         """Increase this node's minimum firmware security version, and prevent rollbacks to images below it.
 
-        The partition calls this instead of the node agent, because only the partition's Unix user can read
-        the images to find their security versions.
+        This method must run in the partition, not in the node agent. It reads an image to find its security
+        version, and only the partition's Unix user can read the images.
         """
         if floor <= self.floor():
             return

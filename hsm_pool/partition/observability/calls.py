@@ -42,19 +42,20 @@ class Observation:
 
 
 class CallObserver:
-    """Observes the calls of all listeners of a partition. Thread-safe."""
+    """Records a duration metric and an optional trace span for each API call to a partition. Thread-safe."""
 
     def __init__(self, durations: Durations, spans: Spans | None) -> None:
         self._durations = durations
         self._spans = spans
 
     def begin(self, method: str, metadata: Callable[[], Any], system: str = GRPC) -> Observation:
-        """Start timing and tracing a call.
+        """Start timing and tracing an API call.
 
         Args:
-            method: The method's key in the operations table.
-            metadata: Returns the call's metadata or headers as pairs. Called only if tracing is enabled.
-            system: GRPC or HTTP.
+            method: The name of the API method, as the table of API operations lists it.
+            metadata: A function that returns the call's gRPC metadata or HTTP headers as (name, value) pairs.
+                It is called only if tracing is enabled.
+            system: The API that received the call: ``GRPC`` or ``HTTP``.
         """
         span = self._spans.begin(method, metadata(), system) if self._spans else None
         return Observation(method, span, system)

@@ -116,9 +116,9 @@ class _Availability:
     def percent(self, calls: float, failures: float) -> float:
         """Return the percentage of recent calls that did not fail with a server error.
 
-        ``calls`` and ``failures`` are totals since startup. They are compared with the totals saved at an
-        earlier scrape. Totals are saved at most once a minute, so frequent scrapes do not shorten the period
-        that the result covers.
+        ``calls`` and ``failures`` are totals since startup. To get the recent counts, this method subtracts
+        the totals that it saved at an earlier Prometheus scrape. It saves new totals at most once a minute,
+        so frequent scrapes do not shorten the period that the result covers.
         """
         now = time.monotonic()
         with self._lock:

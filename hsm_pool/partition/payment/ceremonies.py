@@ -161,10 +161,12 @@ class Ceremonies:
         return ceremony
 
     def _describe(self, proposal: Proposal) -> tuple[str, int]:
-        """Validate a proposal. Return the text that officers sign and the number of signatures required."""
+        """Validate a proposed change. Return the text that officers sign, and how many must sign it."""
         change, required = proposal.WhichOneof("change"), limits.OFFICERS_REQUIRED
         if change is None:
-            raise InvalidField("proposal must contain a change", field="proposal")
+            raise InvalidField(
+                "the proposal must contain a change for the ceremony to make", field="proposal"
+            )
         if proposal.lmk_id >= limits.LMKS_MAX:
             raise InvalidField(f"lmk_id must be 0 to {limits.LMKS_MAX - 1}", field="lmk_id")
         if change == "reset_fraud_detection":
@@ -286,7 +288,7 @@ class Ceremonies:
         for ceremony in self.activity.ceremonies:
             if ceremony.ceremony_id == ceremony_id:
                 return ceremony
-        raise CeremonyState("no recent payment ceremony has this id")
+        raise CeremonyState("unknown ceremony: no recent payment ceremony has this id")
 
     def _end(self, ceremony: Ceremony, state: payment_pb2.CeremonyState.ValueType) -> None:
         ceremony.state, self.activity.partial_key = state, b""

@@ -55,7 +55,9 @@ def check_versions(view: View, object_id: ObjectId, versions: int) -> None:
 
 
 def check_bytes(view: View, changes: Changes) -> None:
-    """Check changes against the pool's storage limit. Changes that do not add bytes always pass.
+    """Check that ``changes`` would not take the pool's stored objects over the storage limit.
+
+    Changes that do not increase the stored size always pass.
 
     Raises:
         LimitExceeded: The storage limit would be exceeded.
@@ -68,7 +70,9 @@ def check_bytes(view: View, changes: Changes) -> None:
 
 
 def check_staged_bytes(view: View, changes: Changes) -> None:
-    """Check the total size of the backup records that a full restore has copied to its staging area.
+    """Check that the records copied so far by a full restore, including ``changes``, fit the size limit.
+
+    A full restore first copies the backup's records to a staging area, and applies them afterwards.
 
     Raises:
         LimitExceeded: The staged records would exceed STAGED_BYTES_MAX.
@@ -101,7 +105,10 @@ def check_backup(object_id: ObjectId, records: Iterable[Record]) -> None:
 
 
 def _exceeds_limit(view: View, changes: Changes, bytes_max: int, *kinds: str) -> bool:
-    """Return whether the changes increase the total size of these kinds of record beyond ``bytes_max``."""
+    """Return whether ``changes`` would increase the total size of certain records to above ``bytes_max``.
+
+    Only records of the given ``kinds`` are counted.
+    """
     growth = 0
     for name, record in changes.items():
         before = view.get(name)

@@ -116,7 +116,10 @@ def checked(policy: RotationPolicy, *, in_vault: bool) -> RotationPolicy | None:
 
 
 def expires_ms(policy: RotationPolicy | None, created_ms: int) -> int:
-    """Return the expiry time of a new version under a rotation policy, in Unix milliseconds; 0 for none."""
+    """Return when a key version created at ``created_ms`` expires under the rotation policy ``policy``.
+
+    The result is in Unix milliseconds. It is 0 if the policy sets no expiry time.
+    """
     if policy is None or not policy.expiry_time:
         return 0
     return created_ms + duration_days(policy.expiry_time, "policy.expiry_time") * DAY_MS
@@ -187,10 +190,13 @@ def _due_version(view: View, key: ObjectRecord, now_ms: int) -> ObjectVersion | 
 
 
 def still_due(view: View, object_id: ObjectId, now_ms: int) -> tuple[ObjectRecord, ObjectVersion]:
-    """Check that a key or certificate is still due for a new version; return it and its latest version.
+    """Check that a key is still due for rotation, or a certificate for renewal.
+
+    Returns:
+        The object's record and its latest version.
 
     Raises:
-        KeyChanged: It is no longer due for rotation or renewal.
+        KeyChanged: The object is no longer due for rotation or renewal.
     """
     key = view.get(object_name(object_id))
     if isinstance(key, ObjectRecord) and (newest := _due_version(view, key, now_ms)):
@@ -201,16 +207,17 @@ def still_due(view: View, object_id: ObjectId, now_ms: int) -> tuple[ObjectRecor
 def due_work(
     state: State, now_ms: int, after: ObjectId | None = None
 ) -> tuple[list[DueAction], ObjectId | None]:
-    """Scan the next batch of keys for purges, rotations and renewals that are due.
+    """Scan the next batch of objects for purges, key rotations and certificate renewals that are due.
 
     Args:
-        state: The applied state.
-        now_ms: A time that a majority of the partitions agrees on, Unix milliseconds.
-        after: The id at which the previous pass stopped; None starts from the beginning.
+        state: The pool's committed records.
+        now_ms: The current time as agreed by a majority of the partitions, in Unix milliseconds.
+        after: The object ID at which the previous call stopped, or None to start from the beginning.
 
     Returns:
-        At most DUE_ACTIONS_PER_PASS actions from at most DUE_KEYS_PER_PASS keys, and the id to continue
-        after, which is None when there are no more keys.
+        The actions that are due, and the ID to pass as ``after`` in the next call. The ID is None when the
+        scan is complete. One call examines at most ``DUE_KEYS_PER_PASS`` objects and returns at most
+        ``DUE_ACTIONS_PER_PASS`` actions.
     """
     actions: list[DueAction] = []
     restore = state.get(RESTORE)

@@ -48,7 +48,7 @@ VaultCommand = (
 
 
 def apply(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
-    """Validate a vault command and return its reply and record changes.
+    """Validate a command that changes a vault. Return the response and the record changes to commit.
 
     Raises:
         MHSMError: The command is rejected.
@@ -85,7 +85,7 @@ def _dispatch(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
 
 
 def vault(view: View, name: str) -> VaultRecord:
-    """Return a vault that is not deleted.
+    """Return the record of the vault ``name``, which must exist and must not be soft-deleted.
 
     Raises:
         VaultNotFound: The vault does not exist or is soft-deleted.
@@ -127,10 +127,9 @@ def purge_due(found: VaultRecord, now_ms: int) -> bool:
 
 
 def due(view: View, now_ms: int) -> list[PurgeDeletedVault | AdvanceVaultPurge]:
-    """Return the commands for the vault purges that are due.
+    """Return the commands that purge the soft-deleted vaults whose retention period has ended.
 
-    They start purging each soft-deleted vault whose retention period has ended, and continue each purge that
-    is in progress.
+    A purge takes several transactions, so the result also has commands that continue unfinished purges.
     """
     found: list[PurgeDeletedVault | AdvanceVaultPurge] = []
     for record in all_vaults(view):
@@ -142,10 +141,10 @@ def due(view: View, now_ms: int) -> list[PurgeDeletedVault | AdvanceVaultPurge]:
 
 
 def check_policies(policies: Sequence[AccessPolicy]) -> None:
-    """Check the number of a vault's access policies.
+    """Check that ``policies`` does not have more access policies than one vault may have.
 
     Raises:
-        InvalidField: There are more than ACCESS_POLICIES_MAX.
+        InvalidField: There are more than ``ACCESS_POLICIES_MAX`` policies.
     """
     if len(policies) > limits.ACCESS_POLICIES_MAX:
         raise InvalidField(

@@ -76,8 +76,8 @@ def plan(
 
     Vaults come first, then objects, then role assignments.
 
-    If ``replace_all`` is true, also yield a removal for everything that is in the baseline but not in the
-    arguments.
+    If ``replace_all`` is true, the arguments replace the whole baseline. In that case, further items follow
+    that remove every previously saved entry that the arguments do not include.
     """
     grants: dict[str, set[Grant]] = {}
     for principal_id, grant in assignments:
@@ -97,10 +97,11 @@ def plan(
 
 
 def check_restorable(state: State, items: Sequence[Seeded]) -> None:
-    """Check that a reset could restore everything that a :func:`plan` saves.
+    """Check that ``items`` can be saved in the baseline, the state that a reset of a testing pool restores.
 
     Raises:
-        InvalidField: An object's vault would not be in the baseline, or an assignment has a custom role.
+        InvalidField: A reset could not restore one of the items. Either the item is an object whose vault
+            would not be saved, or it is an assignment of a custom role, and a reset deletes custom roles.
     """
     planned = {item.part: not item.drop for item in items}
     for item in items:

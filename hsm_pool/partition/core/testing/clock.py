@@ -13,10 +13,10 @@ from hsm_pool.partition.core.state import Changes, View, pool_record
 
 
 def advance(command: AdvanceClock, view: View) -> Changes:
-    """Add to the clock's offset.
+    """Move a testing pool's simulated clock forward, by increasing its offset from real time.
 
     Raises:
-        InvalidField: The offset would exceed its limit.
+        InvalidField: The clock would be more than ``CLOCK_OFFSET_DAYS_MAX`` days ahead of real time.
     """
     pool = pool_record(view)
     offset_ms = pool.clock_offset_ms + command.duration_ms

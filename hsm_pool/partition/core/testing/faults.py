@@ -19,7 +19,7 @@ FaultCommand = AddFault | ClearFaults | DrawFault
 
 
 def stored(view: View) -> FaultsRecord:
-    """Return the pool's faults."""
+    """Return the record that lists the faults that tests have injected into the pool."""
     record = view.get(FAULTS)
     return record if isinstance(record, FaultsRecord) else FaultsRecord()
 
@@ -31,10 +31,12 @@ def matches(fault: Fault, command: DrawFault) -> bool:
 
 
 def apply(command: FaultCommand, view: View) -> tuple[FaultsReply, Changes]:
-    """Add or remove injected faults, or choose one for a request. The reply lists the affected faults.
+    """Execute a command that adds or removes injected faults, or that chooses the fault for a request.
+
+    Return a response that lists the affected faults, and the record changes to commit.
 
     Raises:
-        LimitExceeded: The list is full of active faults.
+        LimitExceeded: A fault cannot be added, because the pool has the maximum number of active faults.
     """
     record = stored(view)
     match command:

@@ -60,12 +60,10 @@ def first_parts(seeded: Sequence[RecordName]) -> list[RecordName]:
 
 
 def other_parts(state: State, seeded: Sequence[RecordName], command: ResetParts) -> Iterator[RecordName]:
-    """Yield the steps of a reset that follow those from :func:`first_parts`.
+    """Yield the remaining steps of a testing pool's reset, after those from :func:`first_parts`.
 
     The steps reset objects, principals, custom roles, vaults and the external key manager settings, in that
-    order.
-
-    A vault that is not in the baseline (the saved state) is therefore removed only after its contents.
+    order. Vaults come after objects so that a vault is already empty if the reset has to delete it.
     """
     access = [name_of(record) for record in state.access_records()]
     names = dict.fromkeys(
@@ -175,11 +173,11 @@ def _vault(view: View, name: str) -> Record | None:
 
 
 def _principal(view: View, principal_id: str, command: ResetParts) -> Record | None:
-    """Return the record of a principal's role assignments after a reset, or None if it has none.
+    """Return the record of the role assignments that a principal has after a reset, or None if it has none.
 
-    The principal gets the assignments that were created at pool activation and those saved in the baseline.
-    It also keeps its Payment HSM Host assignments and, if it requested the reset, the assignments that
-    authorize it to do so.
+    The principal gets the assignments that it was given when the pool was activated, and those that were
+    saved for resets. It also keeps its assignments of the Payment HSM Host role. If this principal requested
+    the reset, it also keeps the assignments that permit it to reset the pool.
     """
     stored = view.get(principal_name(principal_id))
     current = baseline.assignments_in([stored])
@@ -205,9 +203,11 @@ def _principal(view: View, principal_id: str, command: ResetParts) -> Record | N
 
 
 def _authorizing(view: View, principal_id: str, command: ResetParts) -> list[RoleAssignment]:
-    """Return the role assignments that a principal must keep in order to finish a reset.
+    """Return the role assignments that permit a principal to reset the pool.
 
-    The list is empty for an initial administrator, whose role the reset restores anyway.
+    The reset must not remove these assignments from its own caller, who could then not finish it. The list is
+    empty for an administrator who was appointed at pool activation, because a reset always restores that
+    role.
     """
     administrator = roles.ADMINISTRATOR.role_definition_id
     if any(

@@ -94,5 +94,8 @@ def to_hex(data: bytes) -> str:
 
 
 def with_odd_parity(material: bytes) -> bytes:
-    """Return a DES key with the lowest bit of each byte set for odd parity. DES ignores that bit."""
+    """Return the DES key with each byte's lowest bit adjusted so that the byte has odd parity.
+
+    DES ignores that bit, so the result is an equivalent key.
+    """
     return material.translate(_ODD_PARITY)

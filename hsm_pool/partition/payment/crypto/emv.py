@@ -20,9 +20,10 @@ def card_key(issuer_key: CipherKey, card_data: bytes) -> CipherKey:
 
 
 def option_a(pan: str, sequence_number: str) -> bytes:
-    """Return the input for deriving a card's master key with EMV option A.
+    """Return the 8 bytes from which a card's master key is derived with EMV option A.
 
-    It is the last 16 digits of the account number (PAN) followed by the card's sequence number, as 8 bytes.
+    The card's sequence number is appended to the account number (PAN). The last 16 digits of that string are
+    then packed two to a byte.
     """
     return bytes.fromhex((pan + sequence_number)[-16:].zfill(16))
 

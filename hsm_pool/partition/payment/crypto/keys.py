@@ -119,11 +119,11 @@ class Key(CipherKey):
         return [kind for kind in KINDS if self.attributes.usage in kind.usages]
 
     def require(self, kind: Kind, use: Use) -> None:
-        """Check that the key's attributes allow an operation.
+        """Check that this key may be used as a key of type ``kind`` for the operation ``use``.
 
         Raises:
-            Rejected: The key's usage or mode of use does not allow the operation, or the key is only a
-                component of a key that has yet to be combined.
+            Rejected: The key's usage or mode of use does not allow the operation. Also raised if this is not
+                a complete key, but only one of the components from which a key is formed.
         """
         attributes = self.attributes
         if attributes is None:

@@ -58,13 +58,21 @@ def check_table(table: str) -> None:
 
 
 def ibm3624_pin(pvk: CipherKey, table: str, validation_data: bytes, offset: str) -> str:
-    """Compute the PIN from its IBM 3624 offset. The PIN has as many digits as the offset."""
+    """Compute a PIN by adding its IBM 3624 offset, digit by digit, to the card's natural PIN.
+
+    The natural PIN is derived from ``validation_data`` with the PIN verification key ``pvk`` and the
+    decimalization table ``table``. The result has as many digits as ``offset``.
+    """
     natural = _natural_pin(pvk, table, validation_data)
     return "".join(str((int(left) + int(right)) % 10) for left, right in zip(offset, natural, strict=False))
 
 
 def ibm3624_offset(pvk: CipherKey, table: str, validation_data: bytes, pin: str) -> str:
-    """Return the IBM 3624 offset of a PIN."""
+    """Return the IBM 3624 offset of a PIN: its digit-by-digit difference from the card's natural PIN.
+
+    The natural PIN is derived from ``validation_data`` with the PIN verification key ``pvk`` and the
+    decimalization table ``table``.
+    """
     natural = _natural_pin(pvk, table, validation_data)
     return "".join(str((int(left) - int(right)) % 10) for left, right in zip(pin, natural, strict=False))
 

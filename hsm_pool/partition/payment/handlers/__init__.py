@@ -1,4 +1,4 @@
-"""What each host command does. ``dispatch.py`` maps command codes to the functions of the other modules.
+"""Handlers that implement the payShield host commands. ``dispatch.py`` maps command codes to handlers.
 
 A handler gets a :class:`.session.Session` with the parsed request, and returns the fields of its response.
 """

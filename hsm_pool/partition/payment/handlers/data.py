@@ -90,9 +90,10 @@ def _output(session: Session, data: bytes) -> str:
 
 
 def _apply(session: Session, use: Use, data: bytes, prefix: str = "") -> tuple[bytes, str]:
-    """Encrypt or decrypt data with the key, mode and IV in the request fields that start with ``prefix``.
+    """Encrypt or decrypt ``data`` with the key, cipher mode and IV that the request specifies.
 
-    Returns the output and the IV for the next part of the message. That IV is "" in ECB and OFB mode.
+    The names of those request fields start with ``prefix``. Return the output, and the IV with which the host
+    can continue the message in its next request. That IV is "" in ECB and OFB mode.
     """
     values, key_type = session.values, session.values[f"{prefix}key_type"]
     key: CipherKey
