@@ -78,7 +78,7 @@ class Application:
         return found
 
     def sessions_at(self, slot: int) -> list[Session]:
-        """Return the sessions of a token."""
+        """Return this application's open sessions with the PKCS #11 token in ``slot``."""
         return [item for item in list(self.sessions.values()) if item.token.slot == slot]
 
     def close(self, number: int) -> None:
@@ -87,7 +87,7 @@ class Application:
         self._close([number])
 
     def close_all(self, slot: int | None = None) -> None:
-        """Close all sessions, or those of a slot."""
+        """Close the application's sessions in ``slot``, or all of its sessions if ``slot`` is None."""
         self._close(
             [number for number, item in list(self.sessions.items()) if slot in {None, item.token.slot}]
         )
@@ -103,7 +103,7 @@ class Application:
                 self._remove_login(slot)
 
     def login(self, token: Token, pin: SecretBytes) -> None:
-        """Log in to a token as the client that the PIN belongs to."""
+        """Log in to a PKCS #11 token. The PIN determines which client of the pool the application acts as."""
         with self._lock:
             if token.slot in self._users:
                 raise Refused(ReturnValue.USER_ALREADY_LOGGED_IN)
@@ -145,7 +145,7 @@ class Application:
         return user
 
     def check_capacity(self) -> None:
-        """Fail with CKR_DEVICE_MEMORY if another object would exceed the limits."""
+        """Fail with CKR_DEVICE_MEMORY if the application already has the maximum number of objects."""
         session_objects = sum(len(item.handles) for item in list(self.sessions.values()))
         if session_objects >= SESSION_OBJECTS_MAX or len(self._objects) >= OBJECTS_MAX:
             raise Refused(ReturnValue.DEVICE_MEMORY)
@@ -173,10 +173,11 @@ class Application:
         return found
 
     def key(self, session: Session, handle: int, mechanism: int, wrong: ReturnValue) -> TokenObject:
-        """Return an object that is about to be used with a mechanism.
+        """Return the key that a handle refers to, after checking that it may be used with ``mechanism``.
 
         Raises:
-            Refused: There is no such object, it does not allow the mechanism, or it needs a login.
+            Refused: The handle is invalid (``wrong`` is the error code for that case), the key does not allow
+                the mechanism, or the application must log in first.
         """
         key = self.object(session, handle, wrong)
         if self.tokens.public_client and not key.is_session_object:  # the public client only lists objects
@@ -208,7 +209,7 @@ class Application:
         return not key.is_session_object or key.identity in self._handles
 
     def forget(self, handles: Collection[int]) -> list[TokenObject]:
-        """Invalidate handles and return their objects."""
+        """Invalidate the given object handles, and return the objects that they referred to."""
         removed = []
         with self._lock:
             for handle in handles:

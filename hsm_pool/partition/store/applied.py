@@ -1,8 +1,9 @@
 """A partition's in-memory copy of the pool's records, built from verified etcd revisions.
 
-The follower thread supplies etcd revisions in order. Every record change is first verified against the hash
-chain of committed transactions (guarantee G6, tamper detection). A mismatch raises
-:class:`~hsm_pool.partition.store.sealing.Tampered`, and nothing is applied.
+A background thread watches etcd and supplies its revisions in order. Before a revision is applied, each
+record change in it is verified against the hash chain of committed transactions. This detects tampering with
+etcd (guarantee G6). A mismatch raises :class:`~hsm_pool.partition.store.sealing.Tampered`, and nothing is
+applied.
 """
 
 from __future__ import annotations
@@ -36,9 +37,10 @@ class Applied(Leases):
         """Called with the pool-wide settings after a full load from etcd, before its data is served."""
 
     def add_keys(self, keys: PoolKeys) -> None:
-        """Add keys to this partition's keyring, and replace the current snapshot with one that has them.
+        """Add the pool encryption keys in ``keys`` to the keyring of this partition's current snapshot.
 
-        This does not change which key-encryption key is active. Only a committed transaction does that.
+        Snapshots are immutable, so the current one is replaced. This does not change which key-encryption key
+        is active. Only a committed transaction does that.
         """
         with self._condition:
             self._snapshot = replace(self._snapshot, keys=self.keys.merged(keys))
@@ -215,7 +217,7 @@ class Applied(Leases):
         self._tracker.applied(head.sequence, tuple(changes), boot_time())
 
     def _name_of(self, opaque_id: bytes) -> RecordName:
-        """Return the name of an existing record, given the hash of that name under which etcd stores it."""
+        """Return the name of an existing record, given its ID in etcd (a keyed hash of that name)."""
         lazy = self.state.lazy
         return lazy.name_of(opaque_id) if lazy and opaque_id not in self._names else self._names[opaque_id]
 
@@ -243,6 +245,9 @@ class Applied(Leases):
         return self.wait_until(lambda: self._stopped or self.head.sequence >= sequence, timeout_seconds)
 
     def transaction_at(self, sequence: int) -> bytes | None:
-        """Return the id of the transaction with this sequence number; None unless it was applied recently."""
+        """Return the ID of the transaction that has the sequence number ``sequence``.
+
+        Only recently applied transactions are remembered. For any other sequence number, return None.
+        """
         with self._condition:
             return self._recent.get(sequence)

@@ -81,7 +81,7 @@ class TableDigest:
         """Buckets whose cached digest is stale."""
 
     def get(self, opaque_id: bytes) -> bytes:
-        """Return the digest of a record's value, b"" when it does not exist."""
+        """Return the digest of the stored value of the record ``opaque_id``, or b"" if there is no record."""
         bucket = self._buckets[opaque_id[0]]
         position = bisect.bisect_left(bucket, opaque_id)
         found = bucket[position] if position < len(bucket) else b""
@@ -140,7 +140,7 @@ def log_key(sequence: int) -> str:
 
 
 def record_key(opaque_id: bytes) -> str:
-    """Return the etcd key of a record."""
+    """Return the etcd key under which a record is stored, given the keyed hash of the record's name."""
     return RECORD_PREFIX + opaque_id.hex()
 
 
@@ -221,7 +221,9 @@ def read_head(keys: PoolKeys, value: bytes) -> Head:
     try:
         message = record_pb2.Head.FromString(value)
     except Exception:  # noqa: BLE001
-        raise Tampered("the head of the chain of transactions is not readable") from None
+        raise Tampered(
+            "the pointer to the newest transaction (the head of the chain) is not readable as protobuf"
+        ) from None
     keys.check_mac(message.epoch, _HEAD_LABEL, _head_content(message), message.mac, "the head of the chain")
     return Head(message.sequence, message.digest, value, message.epoch)
 
@@ -235,7 +237,7 @@ def read_log_entry(keys: PoolKeys, value: bytes) -> record_pb2.LogEntry:
     try:
         entry = record_pb2.LogEntry.FromString(value)
     except Exception:  # noqa: BLE001
-        raise Tampered("a log entry is not readable") from None
+        raise Tampered("a log entry of the hash chain is not readable as protobuf") from None
     mac, entry.mac = entry.mac, b""
     keys.check_mac(entry.epoch, _LOG_LABEL, entry.SerializeToString(deterministic=True), mac, "a log entry")
     entry.mac = mac

@@ -80,7 +80,7 @@ _IF = " if "
 
 
 def encode(record: Record) -> tuple[int, bytes]:  # noqa: C901 - one case per record type
-    """Serialize a record; return (record type, body)."""
+    """Serialize a record as protobuf, and return its numeric record type and the serialized bytes."""
     message = record_pb2.Record()
     match record:
         case ObjectRecord():
@@ -209,7 +209,7 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
     try:
         message = record_pb2.Record.FromString(body)
     except Exception:  # noqa: BLE001 - the protobuf parser's own error
-        raise ValueError("a record is not readable") from None
+        raise ValueError("a stored record is not readable as protobuf") from None
     which = message.WhichOneof("record")
     if which == "key" and record_type == KEY:
         return decode_key(message.key)
@@ -507,7 +507,7 @@ def _decode_certificate(message: record_pb2.CertificateRecord) -> CertificateRec
 
 
 def encode_key(record: ObjectRecord) -> record_pb2.KeyRecord:
-    """Convert an object to protobuf."""
+    """Convert the record of a key, secret or certificate to its stored protobuf message."""
     policy = record.rotation_policy
     return record_pb2.KeyRecord(
         key_id=str(record.object_id),
@@ -530,7 +530,7 @@ def encode_key(record: ObjectRecord) -> record_pb2.KeyRecord:
 
 
 def decode_key(message: record_pb2.KeyRecord) -> ObjectRecord:
-    """Convert an object from protobuf."""
+    """Convert a stored protobuf message to the record of a key, secret or certificate."""
     policy = message.rotation_policy
     return ObjectRecord(
         ObjectId.parse(message.key_id),
@@ -553,7 +553,7 @@ def decode_key(message: record_pb2.KeyRecord) -> ObjectRecord:
 
 
 def encode_version(record: ObjectVersion) -> record_pb2.KeyVersionRecord:
-    """Convert an object version to protobuf."""
+    """Convert one version of a key, secret or certificate to its stored protobuf message."""
     return record_pb2.KeyVersionRecord(
         key_id=str(record.object_id),
         version_id=record.version_id,
@@ -610,7 +610,7 @@ def _payload_fields(payload: Payload) -> dict[str, Any]:
 
 
 def decode_version(message: record_pb2.KeyVersionRecord) -> ObjectVersion:
-    """Convert an object version from protobuf.
+    """Convert a stored protobuf message to one version of a key, secret or certificate.
 
     Raises:
         ValueError: The id is malformed, or an enum field has an unknown value.

@@ -114,7 +114,11 @@ class _Submission:
         self.done.set()
 
     def propose(self) -> bool:
-        """Mark this queued write as sent to etcd. Return False instead if its caller has stopped waiting."""
+        """Mark this queued write as sent to etcd, and return True.
+
+        If the write's caller has already stopped waiting for it, return False, and the write must not be
+        sent.
+        """
         with self.lock:
             self.proposed = self.proposed or not self.abandoned
             return not self.abandoned
@@ -127,7 +131,10 @@ class _Submission:
 
 
 class Committer:
-    """Commits the mutations of one partition. Thread-safe; :meth:`close` ends its thread."""
+    """Commits one partition's writes to etcd in batches, from a background thread.
+
+    This class is thread-safe. Call :meth:`close` to stop the thread.
+    """
 
     def __init__(self, store: EtcdClient, replica: Replica) -> None:
         self._store = store
@@ -147,7 +154,7 @@ class Committer:
         self._thread.start()
 
     def close(self) -> None:
-        """Stop the thread. Mutations that were already sent fail with an unknown outcome."""
+        """Stop the commit thread. Writes that were already sent to etcd fail with an unknown outcome."""
         self._stopping.set()
         self._replica.stop()
         with self._arrived:
@@ -219,10 +226,10 @@ class Committer:
         self._fail_waiting(waiting)
 
     def _gather(self, waiting: list[_Submission]) -> None:
-        """Move queued mutations into the next batch, ``waiting``.
+        """Move writes from the queue into ``waiting``, the list that will be committed as the next batch.
 
-        If the batch is empty, wait for mutations to arrive. If it already holds mutations that were deferred
-        from the previous batch, do not wait.
+        If ``waiting`` is empty, block until writes arrive. If it already holds writes that were postponed
+        from the previous batch, do not block.
         """
         with self._arrived:
             if not waiting:
@@ -251,7 +258,7 @@ class Committer:
         self._expected_until = time.monotonic() + min(commit_seconds, _GATHER_SECONDS_MAX)
 
     def _fail_waiting(self, waiting: list[_Submission]) -> None:
-        """Fail all waiting submissions after the replica has stopped."""
+        """Fail every write that is queued or still in progress, because the partition has stopped serving."""
         self._stopping.set()
         while True:
             for submission in waiting:
@@ -322,10 +329,10 @@ class Committer:
     def _decide(
         self, batch: list[_Submission], snapshot: Snapshot, *, leased: bool
     ) -> tuple[list[tuple[_Submission, bytes]], list[_Submission], dict[RecordName, Record | None]]:
-        """Evaluate each mutation of a batch against a snapshot, and encode its response.
+        """Run each write of a batch against a snapshot of the records, to compute its changes and response.
 
-        ``leased`` must be true only if this partition held its lease just before the snapshot was taken. The
-        lease shows that the snapshot is current.
+        Nothing is sent to etcd yet. ``leased`` must be true only if this partition held its lease just before
+        the snapshot was taken, because holding the lease is what shows that the snapshot is up to date.
         """
         overlay = Overlay(snapshot.state)
         accepted: list[tuple[_Submission, bytes]] = []
@@ -409,9 +416,10 @@ class Committer:
         return reply
 
     def _settle(self, head: chain.Head, transaction: chain.Transaction) -> bool | None:
-        """Send a transaction and find out whether it was committed.
+        """Send a transaction to etcd, and return whether it was committed.
 
-        Returns None if the partition missed so many transactions that the outcome cannot be looked up.
+        Return None if the outcome cannot be determined. This happens if the partition fell so far behind that
+        it has no record of which transaction took that sequence number.
 
         Raises:
             Refused: etcd rejected the transaction.

@@ -66,7 +66,7 @@ CHANNEL_OPTIONS = (
 
 
 class Ambiguous(Exception):
-    """The call may or may not have taken effect."""
+    """An etcd call failed or got no response, so it may or may not have taken effect."""
 
 
 class Refused(Ambiguous):
@@ -166,7 +166,7 @@ class EtcdClient:
 
     @property
     def common_order(self) -> list[int]:
-        """The endpoint indexes, sorted by address so that all partitions use the same order."""
+        """The indexes of the etcd endpoints, sorted by address so that all partitions get the same order."""
         return sorted(range(len(self._endpoints)), key=lambda number: self._endpoints[number].address)
 
     def close(self) -> None:
@@ -284,13 +284,14 @@ class EtcdClient:
             start = response.kvs[-1].key + b"\x00"
 
     def watch(self, start_revision: int, stop: threading.Event) -> Iterator[Revision | None]:
-        """Yield every revision from start_revision on, in order, through one endpoint.
+        """Watch one etcd endpoint, and yield every revision in order, starting at ``start_revision``.
 
         The first item is None, which signals that the watch is established.
 
         Raises:
-            Ambiguous: The stream broke; watch again from the last delivered revision + 1.
-            Compacted: start_revision has been compacted.
+            Ambiguous: The stream broke. The caller should watch again, starting after the last revision that
+                it received.
+            Compacted: ``start_revision`` has been compacted.
         """
         endpoint = self._watched = self._best()
         revisions = _Revisions(len(self._prefix))
@@ -328,7 +329,7 @@ class EtcdClient:
             call.cancel()
             stop.set()
             watcher.join()
-        raise Ambiguous("the watch ended")
+        raise Ambiguous("the etcd watch stream ended")
 
     def compact(self, revision: int) -> None:
         """Discard the history before a revision, and wait until its space is freed.
@@ -362,10 +363,12 @@ class EtcdClient:
         return _member_status(response)
 
     def reads(self, number: int) -> bool:
-        """Return whether an etcd member responds to reads now. It does not while it is being defragmented.
+        """Send a test read to an etcd member, and return whether it succeeded.
+
+        A member does not respond to reads while it is being defragmented.
 
         Args:
-            number: The endpoint index.
+            number: The index of the member's endpoint.
         """
         request = rpc_pb2.RangeRequest(key=self._key(""), serializable=True, keys_only=True)
         try:
@@ -393,7 +396,9 @@ class EtcdClient:
             except grpc.FutureTimeoutError:
                 if stop.is_set():
                     call.cancel()
-                    raise Ambiguous("the partition is stopping") from None
+                    raise Ambiguous(
+                        "stopped waiting for defragmentation because the partition is stopping"
+                    ) from None
             except (grpc.RpcError, grpc.FutureCancelledError):
                 raise Ambiguous("defragmentation of the etcd member failed") from None
 
@@ -468,7 +473,10 @@ class EtcdClient:
             return None
 
     def watch_stalled(self) -> None:
-        """Record that the watch has stopped delivering events, so that later calls prefer other endpoints."""
+        """Mark the watch's etcd endpoint as failed, so that later calls prefer the other endpoints.
+
+        Call this when the watch has stopped delivering events.
+        """
         self._failed(self._watched)
 
     def _best(self) -> _Endpoint:

@@ -27,10 +27,12 @@ _KIND_NAMES: Final = frozenset(_KINDS.values())
 def open_as_record(
     keys: PoolKeys, opaque_id: bytes, value: bytes, epochs: range
 ) -> tuple[int, RecordName, Record]:
-    """Decrypt and parse a record; return (sequence, name, record).
+    """Decrypt and parse a stored record.
+
+    Return the sequence number of the transaction that wrote it, the record's name, and the record.
 
     Raises:
-        Tampered: The record was not encrypted by this pool for this id.
+        Tampered: The value was not encrypted by this pool as the record with the ID ``opaque_id``.
     """
     record_type, sequence, body = open_record(keys, opaque_id, value, epochs)
     try:
@@ -98,7 +100,7 @@ class SealedRecords:
         return self._decrypt(entry) if entry else None
 
     def name_of(self, opaque_id: bytes) -> RecordName:
-        """Decrypt a record of this set and return its name."""
+        """Return the name of the record with the hashed ID ``opaque_id``, decrypting it if necessary."""
         entry = self._entries.get(opaque_id)
         assert entry is not None
         return name_of(self._decrypt(entry))
@@ -122,12 +124,15 @@ class SealedRecords:
         return [name for name, opaque_id in self._opaque_ids.copy().items() if self._entries.get(opaque_id)]
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
-        """Return up to ``count`` of the responses stored in case clients retry requests, oldest first."""
+        """Return the oldest stored responses, at most ``count`` of them and oldest first.
+
+        The pool stores the response to a write so that it can return the same response if the client retries.
+        """
         found = map(self._decrypt, itertools.islice(self._requests.values(), count))
         return [record for record in found if isinstance(record, RequestRecord)]
 
     def request_count(self) -> int:
-        """Return how many records in this set are responses stored for retried requests."""
+        """Return how many records in this set are responses that are kept in case a client retries."""
         return len(self._requests)
 
     def bytes_held(self, kind: str) -> int:

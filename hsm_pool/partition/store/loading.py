@@ -76,7 +76,7 @@ def read_table(keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, by
 def log_slots(
     keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, bytes] | None, recorded: int
 ) -> list[tuple[str, str]]:
-    """Return the etcd key ranges of the hash chain entries to read when all records are loaded.
+    """Return the ranges of etcd keys that hold the hash chain entries needed for a full load of the store.
 
     The entries are needed to verify the chain and to bring the audit log up to date. Each range is a pair of
     a first key and an exclusive end key.
@@ -104,11 +104,13 @@ def log_slots(
 def audit_records(
     keys: PoolKeys, values: Mapping[str, bytes], head: Head, recorded: int
 ) -> list[tuple[int, list[bytes]]]:
-    """Return (sequence number, audit records) for each transaction after number ``recorded``, in order.
+    """Return the audit records of all transactions whose sequence number is greater than ``recorded``.
 
-    Each log entry is verified against its digest, which is stored in the following entry. Checking only the
-    entry's MAC would not be enough: an attacker who has an old key could rewrite the entries that were made
-    with that key.
+    The result has one (sequence number, audit records) pair for each transaction, in order.
+
+    The audit records are stored in the entries of the hash chain. Each entry is verified against its digest,
+    which is stored in the following entry. Checking only the entry's MAC would not be enough: an attacker who
+    has an old key could rewrite the entries that were made with that key.
 
     Raises:
         Tampered: An entry does not match its digest in the hash chain.
@@ -143,7 +145,9 @@ def opaque_id_of(key: str) -> bytes:
 def _read_head(keys: PoolKeys, values: Mapping[str, bytes]) -> Head:
     value = values.get(chain.HEAD_KEY)
     if value is None:
-        raise Tampered("the store has lost the head of the chain of transactions")
+        raise Tampered(
+            "the store has lost the head of the chain of transactions (the pointer to its newest entry)"
+        )
     try:
         return chain.read_head(keys, value)
     except Tampered:
@@ -155,10 +159,12 @@ def _read_head(keys: PoolKeys, values: Mapping[str, bytes]) -> Head:
 def _missed_epoch(keys: PoolKeys, head: bytes, header: bytes) -> bool:
     """Return whether the store uses a newer key-encryption key that this partition lacks.
 
-    Two values in etcd name the key's version: the pointer to the newest hash chain entry (``head``) and the
-    pool's unencrypted metadata (``header``). The result is True if both name the same newer version. These
-    values cannot be authenticated without that key. The partition therefore first obtains the key from
-    another partition, and then verifies them.
+    The key's version number is stored in two etcd values: ``head``, which points to the newest hash chain
+    entry, and ``header``, the pool's unencrypted metadata. The result is True if both have the same version
+    number, and it is newer than this partition's keys.
+
+    Neither value can be authenticated without the new key, so the result is only a hint. The partition must
+    obtain the key from another partition, and then verify both values.
     """
     try:
         epoch = record_pb2.Head.FromString(head).epoch

@@ -225,11 +225,12 @@ class Replica(Applied):
     def await_awake(self, deadline: Deadline) -> None:
         """Resume an idle pool's lease renewals, and wait until this partition and one other hold a lease.
 
-        Call this before a write, so that at least two partitions record the write. A write is acknowledged
-        only after all lease holders have applied it and saved their position in the hash chain to disk. If
-        etcd later rolls the write back, the second partition can then detect that too (guarantee G6).
+        Call this before a write. A write is acknowledged only after every partition that holds a lease has
+        applied it and saved its position in the hash chain to disk. With two lease holders, two partitions
+        therefore have a record of the write, and either one can detect if etcd later rolls it back (guarantee
+        G6).
 
-        If the leases do not arrive before the deadline or within one lease duration, this method returns
+        If the leases are not obtained before the deadline or within one lease duration, this method returns
         without an error.
         """
 

@@ -66,7 +66,9 @@ class PoolKeys:
     def __init__(self, pool_id: str, secret: SecretBytes) -> None:
         message = record_pb2.PoolKeysSecret.FromString(secret.reveal())
         if message.epoch not in message.key_encryption_keys:
-            raise ValueError("the pool keys must include a key for the active epoch")
+            raise ValueError(
+                "the pool keys must include the active version (epoch) of the key-encryption key"
+            )
         self._pool_id = pool_id
         self._epoch = message.epoch
         self._name_key = _protect(message.name_key)
@@ -76,7 +78,7 @@ class PoolKeys:
         self._keks = {epoch: self._protect_kek(kek) for epoch, kek in message.key_encryption_keys.items()}
 
     def _protect_kek(self, kek: bytes) -> SecretMemory:
-        """Copy a key-encryption key into protected memory, followed by the MAC key derived from it.
+        """Return a block of protected memory that holds a key-encryption key and the MAC key derived from it.
 
         The MAC key is derived once and kept, because every commit and lease renewal needs it.
         """
@@ -163,15 +165,19 @@ class PoolKeys:
             ValueError: The keyring has no key for the epoch.
         """
         if not self.holds(epoch):
-            raise ValueError(f"the pool keys must include a key for the active epoch {epoch}")
+            raise ValueError(
+                f"cannot activate epoch {epoch}: the pool keys lack that key-encryption key version"
+            )
         return self if epoch == self._epoch else self._copy(epoch, self._keks, self._backup_private_keys)
 
     def merged(self, other: PoolKeys) -> PoolKeys:
         """Return a keyring with the keys of both this keyring and ``other``. The active key is unchanged.
 
-        A key-encryption key that this keyring already has is never replaced. Backup keys are treated
-        differently. If the creation of a new security domain was retried, the two keyrings can have different
-        backup keys for it. The key in ``other`` is then the newer one, and is used.
+        If both keyrings have a key-encryption key for the same epoch, the one in this keyring is kept.
+
+        If both have a backup key for the same generation of the security domain, the one in ``other`` is
+        used. The two can differ if the creation of that generation was retried, and ``other`` then has the
+        newer key.
         """
         backup_private_keys = self._backup_private_keys | other._backup_private_keys
         return self._copy(self._epoch, other._keks | self._keks, backup_private_keys)
@@ -186,7 +192,7 @@ class PoolKeys:
 
     @property
     def memory_kind(self) -> str:
-        """Where the keys live: "memfd_secret" or "mlock"."""
+        """The kind of protected memory that holds the keys: "memfd_secret" or "mlock"."""
         return self._name_key.kind
 
     def opaque_id(self, name: RecordName) -> bytes:
@@ -301,7 +307,10 @@ def seal_record(
     previous_digest: bytes,
     body: bytes,
 ) -> bytes:
-    """Encrypt a record into a serialized Envelope, padded to a size bucket to hide its length."""
+    """Encrypt a record, and return it as a serialized Envelope (the protobuf message stored in etcd).
+
+    Before encryption, the record is padded to the next size bucket to hide its exact length.
+    """
     binding = record_binding(keys.pool_id, epoch, record_type, opaque_id, sequence, previous_digest)
     nonce = os.urandom(_NONCE_BYTES)
     ciphertext = AESGCMSIV(keys.derive(epoch, binding)).encrypt(nonce, _pad(body), binding)
@@ -337,7 +346,7 @@ def _envelope(value: bytes) -> record_pb2.Envelope:
 def open_record(
     keys: PoolKeys, opaque_id: bytes, value: bytes, epochs: range | None = None
 ) -> tuple[int, int, bytes]:
-    """Decrypt and authenticate an Envelope.
+    """Decrypt and authenticate a stored record, given as a serialized Envelope protobuf message.
 
     Args:
         keys: The pool's keys.

@@ -1,8 +1,10 @@
 """A partition's local state on disk: its boot count, last applied transaction and encrypted pool keys.
 
-The position of the last applied transaction in the hash chain is synced to disk before the partition reports
-it in a lease renewal. At its next start, the partition can therefore detect that etcd was rolled back
-(guarantee G6). The position is protected by a MAC, made with the key that was active when it was written.
+The pool's transactions in etcd form a hash chain, in which each one has a sequence number and a digest. A
+partition saves these two values for the last transaction that it applied, and syncs them to disk before it
+tells the other partitions that the transaction was applied. At its next start, it checks that etcd still
+contains that transaction. If not, etcd was rolled back (guarantee G6). The saved values are protected by a
+MAC, made with the pool key that was active when they were written.
 
 The pool keys are saved only if platform sealing is enabled. They are encrypted under the sealing key of the
 simulated hardware platform.
@@ -52,7 +54,9 @@ class StateDirectory:
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             os.close(self._lock)
-            raise RuntimeError("another process of this partition is still running") from error
+            raise RuntimeError(
+                "cannot lock the data directory: another process of this partition is still running"
+            ) from error
         remove_temporary_files(directory)  # an interrupted write of the seal holds encrypted pool keys
         self.incarnation = self._next_incarnation()
         self._slots = os.open(directory / "head", os.O_RDWR | os.O_CREAT, 0o600)

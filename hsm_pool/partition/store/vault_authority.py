@@ -53,8 +53,9 @@ def key_of(keys: PoolKeys, vault: VaultRecord, name: str) -> ec.EllipticCurvePri
 
 
 def _binding(vault: VaultRecord) -> tuple[ObjectId, str]:
-    """Return the object id and version id to use as associated data when encrypting the vault's CA secret.
+    """Return the object ID and version ID to use as associated data when encrypting the vault's CA secret.
 
-    The id has an empty name, so it cannot collide with a real object.
+    The secret is encrypted like an object's key material, but belongs to no object. The object ID therefore
+    has an empty name, which no real object can have.
     """
     return ObjectId(vault.name, ObjectKind.CERTIFICATE, ""), str(vault.created_ms)

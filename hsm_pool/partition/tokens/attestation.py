@@ -38,7 +38,10 @@ _EXPONENT_MAX = 2**32
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """An attested environment: the authority that vouches for it, its claims and its encryption key."""
+    """The environment that a key is released to, as described by a verified attestation token.
+
+    It holds the attestation authority's name, the token's claims and the environment's public encryption key.
+    """
 
     authority: str
     claims: Mapping[str, Any]
@@ -130,4 +133,4 @@ def _encryption_key(claims: Mapping[str, Any]) -> tuple[str, rsa.RSAPublicKey]:
         if modulus.bit_length() not in _RSA_BITS or exponent >= _EXPONENT_MAX:
             raise ValueError
         return key_id, rsa.RSAPublicNumbers(exponent, modulus).public_key()
-    raise KeyError("x-ms-runtime.keys")
+    raise KeyError("the token's 'x-ms-runtime.keys' claim contains no RSA encryption key")

@@ -41,7 +41,11 @@ def service_for(vault: str) -> Service:
 
 
 def resource(configured: str, service: Service) -> str:
-    """Return the resource URL for a service's WWW-Authenticate challenge, given the pool's token audience."""
+    """Return the resource URL to send in the WWW-Authenticate challenge for ``service``.
+
+    ``configured`` is the pool's token audience. If it is an audience of Key Vault or Managed HSM, the result
+    is Azure's resource URL for ``service``. Otherwise the result is ``configured`` itself.
+    """
     return service.value if configured in _SERVICES else configured
 
 

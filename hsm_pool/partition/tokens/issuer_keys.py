@@ -50,9 +50,9 @@ class IssuerKeys:
         self._lock = threading.Lock()
 
     def age(self) -> tuple[float, bool]:
-        """Return the time at which the keys were fetched, and whether they are still fresh.
+        """Return the time at which the keys were fetched, and whether they are not yet due for a refresh.
 
-        Cached token verification results may be used only while the keys are fresh.
+        Cached token verification results must not be used once the keys are due for a refresh.
         """
         fetched_at = self._fetched_at
         return fetched_at, self._clock() - fetched_at <= limits.TOKEN_KEYS_RENEWAL_SECONDS

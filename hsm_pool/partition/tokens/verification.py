@@ -72,7 +72,11 @@ class TokenVerifier:
         self._cache: dict[tuple[bytes, Service | None], tuple[float, Bearer]] = {}
 
     def known(self, digest: bytes, service: Service | None = None) -> Bearer | None:
-        """Return the cached caller for a :func:`token_digest`, or None if the token must be verified."""
+        """Return the caller's identity for a token that was verified earlier, looked up by the token's hash.
+
+        ``digest`` is the result of :func:`token_digest`. Return None if the token is not in the cache or has
+        expired, or if the issuer's keys have since been refreshed or are due for a refresh.
+        """
         cached = self._cache.get((digest, service))
         if cached is None or cached[1].expires_at <= self._now():
             return None

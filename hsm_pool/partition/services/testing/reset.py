@@ -43,9 +43,10 @@ _PARTIAL: Final = {"partial": "true"}
 
 @dataclass(frozen=True, slots=True)
 class SeededNames:
-    """The names of the vaults, objects and role assignments to save as the state that a reset restores.
+    """The names of the vaults, objects and role assignments that make up a testing pool's baseline.
 
-    The names come from the client's request and have not been validated yet.
+    The baseline is the saved state that a reset restores. The names come from the client's request and have
+    not been validated yet.
     """
 
     vaults: Sequence[str]
@@ -178,9 +179,10 @@ def _commit_step(serving: Serving, call: Call, command: Command, request: mutati
     The audit log attributes the transaction to the request's caller.
 
     Raises:
-        KeyChanged: The client retried this request, and the retry has already finished. The client may have
-            written new data since then, so the calling code must make no more changes. It should skip to its
-            final commit, which only returns the response that the retry stored.
+        KeyChanged: The client retried this request, and the retry has already finished and stored its
+            response. The client may have written new data since then, which further steps could overwrite.
+            The calling code must therefore skip its remaining steps and go to its final commit, which changes
+            nothing and returns the stored response.
     """
     key = request.key()
     operation = replace(call.record, details=_PARTIAL)
@@ -191,8 +193,8 @@ def _commit_step(serving: Serving, call: Call, command: Command, request: mutati
 def _finish_purges(serving: Serving, deadline: Deadline) -> None:
     """Finish purging any vaults that a reset could not remove completely.
 
-    This happens if clients wrote to a vault during the reset. If the deadline is reached first, a background
-    job finishes the purges.
+    A vault can be left partly purged if clients wrote to it during the reset. If the deadline is reached
+    before the purges are finished, a background job finishes them.
     """
     while deadline.remaining() > 1:
         purging = [vault for vault in vaults.all_vaults(serving.replica.snapshot.state) if vault.purging]

@@ -125,7 +125,7 @@ class CertificateUpdate:
 
 
 class Certificates:
-    """Certificate operations on one partition."""
+    """The service that creates, imports, reads and updates vault certificates. Each partition has one."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
@@ -149,7 +149,10 @@ class Certificates:
         return self.open_reply(serving.replica.read(decision, call.deadline).value)
 
     def open_reply(self, reply: Reply) -> FoundCertificate:
-        """Decrypt the certificate version in ``reply``, a result from the store, and attach its policy."""
+        """Build a FoundCertificate from ``reply``, which is the result of an earlier store read or write.
+
+        This decrypts the certificate version and adds the certificate's policy.
+        """
         assert isinstance(reply, CertificateReply | DeletedKeyReply)
         found = self.open_version(reply)
         return FoundCertificate(found.version, found.retention, found.chain, found.request, reply.key)
@@ -197,9 +200,10 @@ class Certificates:
         generated: dict[KeyProperties, KeyMaterial] = {}
 
         def generate(policy: CertificatePolicy) -> KeyMaterial:
-            """Generate the certificate's key, or reuse the one generated before a write conflict.
+            """Generate the certificate's key pair, unless an earlier try of this request already did.
 
-            The key is reused because generating an RSA key can take seconds.
+            The request is tried again after a write conflict. The key is then reused, because generating an
+            RSA key can take seconds.
             """
             if policy.key_props not in generated:
                 generator, seconds = self._partition.key_generator, max(0.1, call.deadline.remaining())
@@ -310,7 +314,7 @@ class Certificates:
     def update(
         self, call: Call, certificate: KeyReference, change: CertificateUpdate, request: Request[A]
     ) -> A:
-        """Update a version and the certificate's policy in one command.
+        """Update a certificate version's attributes and the certificate's policy in one transaction.
 
         Raises:
             InvalidField: The update is invalid.
@@ -452,10 +456,11 @@ def _store_command(
     new: NewCertificate,
     operation: PendingCertificate | None,
 ) -> StoreCertificate:
-    """Build the command that stores a new certificate version, and check its validity period.
+    """Build the store command that adds a new certificate version, after checking its validity period.
 
-    If the certificate already exists, the encryption binds the new version to the stored name, which may
-    differ in letter case from the name in the request.
+    The version's secret content is encrypted with the certificate's name as associated data. If the
+    certificate already exists, its stored name is used for this, because the name in the request may differ
+    in letter case.
     """
     now_ms = serving.now_ms()
     versions = certificate_creation.versions(

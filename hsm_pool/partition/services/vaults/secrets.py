@@ -30,7 +30,7 @@ A = TypeVar("A")
 
 
 class Secrets:
-    """Secret operations on one partition."""
+    """The service that sets and reads the values of vault secrets. Each partition has one."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
@@ -56,7 +56,7 @@ class Secrets:
         return key_creation.commit(self._partition.serving(), call, new, lambda: content, request)
 
     def get(self, call: Call, secret: KeyReference) -> tuple[VersionReply, SecretBytes]:
-        """Return a version and its value.
+        """Return the metadata and the decrypted value of a secret version.
 
         Raises:
             SecretNotFound: The secret or version does not exist.
@@ -85,5 +85,5 @@ class Secrets:
 
 
 def as_pem(value: SecretBytes) -> SecretBytes:
-    """Convert a certificate's secret from a base64 PFX to PEM text."""
+    """Convert the value of a certificate's backing secret from base64-encoded PFX to PEM text."""
     return certificate_files.pfx_to_pem(SecretBytes(base64.b64decode(value.reveal())))

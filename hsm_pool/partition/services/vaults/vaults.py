@@ -101,7 +101,7 @@ class FoundVault:
 
 
 class Vaults:
-    """Vault management operations on one partition."""
+    """The service that creates, updates, deletes, recovers and purges vaults. Each partition has one."""
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
@@ -138,7 +138,10 @@ class Vaults:
         return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
 
     def list_vaults(self, call: Call, size: int, after: str, *, deleted: bool = False) -> Page[FoundVault]:
-        """Return a page of the active vaults, or the soft-deleted ones if ``deleted``, sorted by name."""
+        """Return one page of vaults, sorted by name.
+
+        If ``deleted`` is true, list the soft-deleted vaults. Otherwise list the active ones.
+        """
         size = values.page_size(size)
 
         def decide(state: State) -> Page[FoundVault]:
@@ -341,10 +344,10 @@ def effective_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...
 
 
 def _verbatim(serving: Serving, given: Sequence[AccessPolicy]) -> tuple[AccessPolicy, ...]:
-    """Validate access policies and, if possible, return them without merging or normalizing them.
+    """Validate access policies, and return them in the form that the caller wrote, if possible.
 
-    That is not possible if the policies are too large to store in this form, or if a partition runs an older
-    release. In those cases, return one merged policy per principal.
+    That form cannot be stored if the policies are too large, or if a partition runs an older release. In
+    those cases, return one merged and normalized policy per principal instead.
 
     Raises:
         InvalidField: A principal or a permission is not valid, or there are too many policies.
