@@ -77,8 +77,8 @@ def check(data: bytes, number: int) -> None:
     """Check the ASN.1 structure and size limits of a certificate that a user supplied.
 
     Args:
-        data: DER.
-        number: Its position in the file or chain, from 1.
+        data: The DER-encoded certificate.
+        number: The certificate's position in the file or chain, starting at 1. It is used in error messages.
 
     Raises:
         UnreadableFile: The certificate is damaged or exceeds a limit.
@@ -126,7 +126,7 @@ def _add(found: list[bytes], data: bytes, name: str, *, has_trailer: bool = Fals
 
 
 def _in_pkcs7(data: bytes) -> list[bytes]:
-    """Return the X.509 certificates of a SignedData (RFC 5652, 5.1), in DER or BER."""
+    """Extract the X.509 certificates from DER- or BER-encoded PKCS #7 SignedData (RFC 5652, 5.1)."""
     _, content = der.children(data)
     (signed_data,) = der.children(content)
     sets = [field for field in der.children(signed_data) if field.startswith(_CERTIFICATE_SET)]

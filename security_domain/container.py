@@ -131,7 +131,7 @@ def parse(file: bytes) -> SecurityDomainFile:
     """
     fields = parse_object(file, FILE_BYTES_MAX, _FIELDS, form=FORMAT)
     if fields["format"] != FORMAT:
-        raise InvalidFile(f"format must be {FORMAT}")
+        raise InvalidFile(f"field 'format' must be {FORMAT}")
     entries = [_officer(entry) for entry in fields["officers"][: OFFICERS_MAX + 1]]
     if not OFFICERS_MIN <= len(entries) <= OFFICERS_MAX:
         raise InvalidFile(

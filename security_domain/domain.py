@@ -30,7 +30,10 @@ _CORE_FIELDS: dict[str, type] = {"pool_id": str, "generation": int, "root": str,
 
 @dataclass(frozen=True, slots=True)
 class Core:
-    """The secrets that a security domain protects. They do not change when shares are rotated."""
+    """The secrets that a security domain protects: the root secret and the owner key.
+
+    They stay the same when the domain is split among new officers (share rotation).
+    """
 
     pool_id: str
     generation: int
@@ -72,7 +75,8 @@ class Core:
         """
         if (self.pool_id, self.generation) != (file.pool_id, file.generation):
             raise InvalidFile(
-                "the payload belongs to another pool or generation than the security-domain file states"
+                "the payload belongs to another pool or generation: the decrypted secrets are not for the "
+                "pool ID and generation that the security-domain file names"
             )
         derived = self.derived
         stated = (file.key_check_value, file.recovery_public_key, file.backup_public_key)
@@ -82,7 +86,9 @@ class Core:
             derived.backup.public_key().public_bytes_raw(),
         )
         if not all(hmac.compare_digest(*pair) for pair in zip(found, stated, strict=True)):
-            raise InvalidFile("the key-check value does not match: the file was changed")
+            raise InvalidFile(
+                "the key-check value does not match the decrypted secrets: the file was changed"
+            )
 
     def wipe(self) -> None:
         """Overwrite the root secret and the owner key with zeros."""
@@ -105,13 +111,15 @@ class NewDomain:
 def create(
     pool_id: str, generation: int, officer_certificates_der: Sequence[bytes], required: int
 ) -> NewDomain:
-    """Create a security domain that any ``required`` of the officers can decrypt (guarantee G4, quorum).
+    """Create a security domain that can be decrypted only by a quorum of officers.
+
+    The quorum is any group of ``required`` officers. This supports the pool's quorum guarantee (G4).
 
     Args:
         pool_id: The ID of the pool, 1-64 characters.
         generation: The generation number of the security domain, starting at 1.
         officer_certificates_der: 3-10 certificates of distinct RSA keys of 2048 bits or more.
-        required: Quorum, 2 to the number of officers.
+        required: The number of officers needed to decrypt the domain, from 2 to the number of officers.
 
     Raises:
         InvalidOfficers: The officers or the quorum are not acceptable.

@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class WhyRefused(StrEnum):
-    """Reasons for rejecting an officer's share that are permanent: submitting the share again will not help.
+    """Permanent reasons for rejecting an officer's share. Submitting the same share again will not help.
 
     Callers compare against these values to handle such rejections differently from other errors.
     """
@@ -42,7 +42,7 @@ class WrongPassword(UnreadableFile):
 
 
 class InvalidFile(SecurityDomainError):
-    """The file is not a security domain, or was changed."""
+    """The file is not a valid security-domain file, or it was modified after it was created."""
 
 
 class OtherVersion(InvalidFile):
@@ -50,7 +50,7 @@ class OtherVersion(InvalidFile):
 
 
 class InvalidOfficers(SecurityDomainError):
-    """The officers or the quorum are not acceptable."""
+    """An officer's certificate or key, the number of officers, or the quorum size is invalid."""
 
 
 class InvalidShare(SecurityDomainError):

@@ -1,4 +1,4 @@
-"""Fingerprints as words, so that ceremony participants can compare digests by reading them aloud."""
+"""Converts digests to words, so that ceremony participants can compare them by reading them aloud."""
 
 from __future__ import annotations
 

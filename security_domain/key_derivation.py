@@ -89,8 +89,8 @@ def scrypt(salt: bytes, n: int, r: int, p: int, length: int) -> Derivation:
     _check(salt, min(n, r, p), length)
     if max(r, p) > _SCRYPT_FACTOR_MAX or 128 * n * r > SCRYPT_BYTES_MAX:
         raise UnreadableFile(
-            f"its scrypt parameters exceed the limits: {SCRYPT_BYTES_MAX >> 20} MiB of memory, "
-            f"and {_SCRYPT_FACTOR_MAX} for r and p",
+            f"its scrypt parameters exceed the limits: they must need at most {SCRYPT_BYTES_MAX >> 20} MiB "
+            f"of memory, and r and p must be at most {_SCRYPT_FACTOR_MAX}",
             _REENCRYPT,
         )
 
@@ -121,7 +121,7 @@ def pkcs12(name: str, purpose: int, salt: bytes, iterations: int, length: int) -
 
 
 def hash_function(name: str) -> Callable[..., Any]:
-    """Return the hashlib constructor for one of asn1crypto's hash names.
+    """Return the hashlib constructor for a hash algorithm. ``name`` is asn1crypto's name for it.
 
     Raises:
         UnreadableFile: The hash is not supported.
@@ -133,7 +133,7 @@ def hash_function(name: str) -> Callable[..., Any]:
 
 
 def unsupported(algorithm: str) -> UnreadableFile:
-    """Return the error for a hash, cipher or derivation that is not implemented."""
+    """Return the error to raise for an unsupported hash, cipher or key derivation algorithm."""
     return UnreadableFile(
         f"its password protection uses an unsupported algorithm ({algorithm[:40]})",
         "export it again with AES-256 and SHA-256",

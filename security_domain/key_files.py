@@ -30,7 +30,8 @@ def private_key(content: bytes, ask_passphrase: Callable[[], bytes] | None = Non
 
     Args:
         content: The file.
-        ask_passphrase: Called once, and only if the key is encrypted. None rejects encrypted keys.
+        ask_passphrase: Returns the passphrase. It is called once, and only if the key is encrypted. If this
+            argument is None, an encrypted key is rejected.
 
     Raises:
         UnreadableFile: The file has no key or several, exceeds a limit, or needs a passphrase.
@@ -81,7 +82,7 @@ def is_private_key(data: bytes) -> bool:
 
 
 def _first_tags(data: bytes) -> bytes:
-    """Return the tags of the first two fields of a SEQUENCE; b"" if the data is not DER."""
+    """Return the ASN.1 tags of the first two fields of a SEQUENCE, or b"" if ``data`` is not DER."""
     try:
         return bytes(field[0] for field in islice(der.children(der.check(data)), 2))
     except ValueError:

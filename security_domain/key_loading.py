@@ -39,7 +39,9 @@ _TRADITIONAL_DSA_FIELDS: Final = 6
 
 
 def unvalidated_private_key(data: bytes) -> PrivateKeyTypes:
-    """Load an unencrypted private key: PKCS #8, PKCS #1 or SEC 1. Pass it to :func:`validate` before use.
+    """Load an unencrypted private key in PKCS #8, PKCS #1 or SEC 1 format, without validating it.
+
+    The caller must pass the key to :func:`validate` before using it.
 
     Raises:
         UnreadableFile: The key is of a rejected or unknown type.
@@ -54,7 +56,7 @@ def unvalidated_private_key(data: bytes) -> PrivateKeyTypes:
     except UnsupportedAlgorithm:
         raise UnreadableFile("the type of the private key is not supported") from None
     except (TypeError, InternalError):
-        raise ValueError("not an unencrypted private key") from None
+        raise ValueError("the data is not an unencrypted private key") from None
 
 
 def validate(key: PrivateKeyTypes) -> PrivateKeyTypes:
@@ -81,7 +83,7 @@ def public_key(data: bytes) -> PublicKeyTypes:
     except UnsupportedAlgorithm:
         raise UnreadableFile("the type of the public key is not supported") from None
     except InternalError:
-        raise ValueError("not a public key") from None
+        raise ValueError("the data is not a public key") from None
 
 
 def certificate_key(certificate: x509.Certificate) -> CertificatePublicKeyTypes:

@@ -45,7 +45,9 @@ class Officer:
 
 
 def parse_officer(certificate_der: bytes) -> Officer:
-    """Parse an officer's certificate. As in Azure, only its key is used and its dates are ignored.
+    """Parse an officer's certificate.
+
+    As in Azure, only the certificate's public key is used. Its validity dates are ignored.
 
     Raises:
         InvalidOfficers: The data is not a certificate for an RSA key of 2048 to 8192 bits.
@@ -134,7 +136,7 @@ def certificate_pem(der: bytes) -> bytes:
 
 
 def save_private_key(key: rsa.RSAPrivateKey, passphrase: bytes | None = None) -> bytes:
-    """Return an officer's key as PKCS#8 PEM, encrypted when there is a passphrase (RFC 5958)."""
+    """Return an officer's private key as PKCS #8 PEM (RFC 5958), encrypted if ``passphrase`` is given."""
     encryption: serialization.KeySerializationEncryption = serialization.NoEncryption()
     if passphrase:
         encryption = serialization.BestAvailableEncryption(passphrase)

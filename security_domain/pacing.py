@@ -34,9 +34,10 @@ class Cooldown:
 
     @contextmanager
     def turn(self) -> Iterator[None]:
-        """Run the ``with`` block after a pause, and in only one thread at a time.
+        """Wait until the previous ``with`` block and the pause after it have ended, then run this block.
 
-        If the previous block took T seconds, this block starts at least T seconds after that one ended.
+        Only one thread at a time runs a block. If the previous block took T seconds, this block starts at
+        least T seconds after that one ended.
         """
         with self._lock:
             time.sleep(max(0.0, self._ready_at - time.monotonic()))

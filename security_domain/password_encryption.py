@@ -4,7 +4,8 @@ The loaders in pyca/cryptography accept any iteration count, and hold the GIL wh
 module instead limits the total number of iterations per file. Creating a :class:`Scheme` or a :class:`Mac`
 counts its iterations against that limit; the key is derived only when the object is used.
 
-Malformed parameters raise the exceptions of asn1crypto, which callers report as a damaged file.
+If the parameters are malformed, asn1crypto's exceptions propagate. Callers catch them and report that the
+file is damaged.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class Scheme:
     """A password-based encryption scheme.
 
     Args:
-        algorithm: An EncryptionAlgorithm of asn1crypto.
+        algorithm: The scheme and its parameters, as an asn1crypto ``EncryptionAlgorithm`` object.
         budget: The file's remaining key derivation iterations. The cost of one encryption or decryption is
             deducted.
 
@@ -131,7 +132,8 @@ class Mac:
     """Computes the password-based MAC that protects the integrity of a PFX (PKCS #12) file.
 
     Args:
-        mac_data: A MacData of asn1crypto; its digest is ignored.
+        mac_data: The MAC's parameters, as an asn1crypto ``MacData`` object. The MAC value that it contains is
+            ignored.
         budget: The file's remaining key derivation iterations. The cost of one MAC computation is deducted.
 
     Raises:

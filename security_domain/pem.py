@@ -47,10 +47,10 @@ class Block:
         return dict(_HEADER.findall(self.body))
 
     def decode(self, name: str) -> bytes:
-        """Return the bytes of the block.
+        """Decode the base64 body of the PEM block, and return its bytes.
 
         Args:
-            name: What an error calls the block, such as "certificate 2".
+            name: The name to use for the block in error messages, such as "certificate 2".
 
         Raises:
             UnreadableFile: The block is cut off, or is not base64.
@@ -76,7 +76,7 @@ def blocks(content: bytes) -> list[Block]:
 
 
 def _text(data: bytes) -> str:
-    """Return the text of a file, with JSON escapes resolved."""
+    """Decode a file as text, and replace JSON escape sequences with the characters that they stand for."""
     # PEM is ASCII, so dropping NUL bytes decodes UTF-16 and UTF-32, even in a concatenation of mixed files.
     text = data.replace(b"\0", b"").decode(errors="surrogateescape").replace("\udca0", " ")
     text = text.replace("\ufeff", "").replace("\udcff\udcfe", "").replace("\udcfe\udcff", "")
@@ -144,7 +144,7 @@ def java_key_store(content: bytes) -> str:
 
 
 def describe(content: bytes) -> str:
-    """Describe a file's content for an error message; "" if it is not recognized."""
+    """Return a short description of a file's type for an error message, or "" if the type is unknown."""
     if pfx_of(content):
         return _PKCS12_NAME
     if store := java_key_store(content):

@@ -1,6 +1,7 @@
-"""Recovers a security domain from the shares that a quorum of officers submit (guarantee G4, quorum).
+"""Recovers a security domain from the shares that a quorum of officers submit.
 
-Run it in a process that exits afterwards, so that no secrets remain in memory.
+This module supports the pool's quorum guarantee (G4). Run the recovery in a process that exits afterwards, so
+that no secrets remain in memory.
 """
 
 from __future__ import annotations
@@ -139,8 +140,8 @@ class Recovery:
         This splits the recovered security domain among the new officers.
 
         Returns:
-            The new security-domain file, and a recovery that collects the new officers' submissions with the
-                same exchange key.
+            The new security-domain file, and a new :class:`Recovery` that collects the new officers' shares.
+            The new officers encrypt their shares to the same exchange key as the current officers did.
 
         Raises:
             QuorumMissing: The quorum is not complete.
@@ -159,11 +160,13 @@ class Recovery:
         )
 
     def submit(self, submission: bytes) -> Progress:
-        """Process one officer's submission. A rejected one does not affect the accepted shares.
+        """Verify the message in which an officer submits a share, and add that share to the recovery.
+
+        If the message is rejected, the shares that were accepted earlier remain valid.
 
         Raises:
-            SubmissionRefused: The submission is malformed, unsigned, for another attempt, a duplicate, or
-                over the limit.
+            SubmissionRefused: The submission is malformed, unsigned, a duplicate, or meant for another run of
+                the ceremony. This is also raised if this run has received too many submissions.
             ShareRefused: The share is not the one the officer was given. The error identifies the officer.
             InvalidFile: All shares are valid but the payload cannot be decrypted: the file was changed.
         """

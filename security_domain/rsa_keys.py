@@ -59,7 +59,7 @@ def from_exponents(n: int, e: int, d: int) -> rsa.RSAPrivateNumbers:
     can run for hours on numbers that are not a valid key.
 
     Raises:
-        UnreadableFile: The numbers are not those of such a key.
+        UnreadableFile: The numbers do not form a valid RSA key that meets these requirements.
     """
     if n.bit_length() > BITS_MAX or not (2 < e < n and 2 < d < n):
         raise _inconsistent()

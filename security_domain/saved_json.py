@@ -1,4 +1,4 @@
-"""Reads JSON files that jq, an editor or Windows may have reformatted.
+"""Reads JSON files whose formatting or text encoding may have been changed, for example by jq or an editor.
 
 Signatures, hashes and comparisons always use canonical JSON. This module converts a document back to that
 form when its file is read, so the rest of the code needs to accept only canonical JSON.
@@ -54,7 +54,10 @@ class _Refused(ValueError):
 
 
 def reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Build a JSON object, as an ``object_pairs_hook``. Raises ValueError if a field is repeated."""
+    """Build a dictionary from a JSON object's fields, and raise ValueError if a field name is repeated.
+
+    Pass this function to ``json.loads`` as ``object_pairs_hook``.
+    """
     fields = dict(pairs)
     if len(fields) != len(pairs):
         raise _Refused("it has a duplicate field")

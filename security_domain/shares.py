@@ -1,4 +1,4 @@
-"""Splits a one-time wrapping key into SLIP-39 shares, with a hash commitment to each share.
+"""Splits the key that encrypts a security domain's secrets into SLIP-39 (Shamir) shares.
 
 The reference implementation (shamir-mnemonic) is documented as not hardened against side channels, so shares
 are handled only in a short-lived process.

@@ -132,7 +132,7 @@ def own_entry(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> Offic
     """Return the entry in a security-domain file for the officer who holds ``private_key``.
 
     Raises:
-        InvalidShare: No share is for this key.
+        InvalidShare: The file has no share for this key.
     """
     own = private_key.public_key().public_numbers()
     for entry in file.officers:
@@ -145,7 +145,8 @@ def open_own_share(file: SecurityDomainFile, private_key: rsa.RSAPrivateKey) -> 
     """Decrypt the share of the officer who holds ``private_key``. Return the officer's entry and the share.
 
     Raises:
-        InvalidShare: No share is for this key, or the share fails decryption or its commitment check.
+        InvalidShare: The file has no share for this key, the share cannot be decrypted, or it does not match
+            the hash (commitment) that the file stores for it.
     """
     entry = own_entry(file, private_key)
     decrypted = unwrap_by_officer(private_key, entry.thumbprint, entry.share_jwe)
@@ -265,7 +266,7 @@ def open_with_exchange_key(sealed: bytes, key: X25519PrivateKey, info: bytes, of
 
 
 def sign(fields: Mapping[str, Any], private_key: rsa.RSAPrivateKey) -> bytes:
-    """Sign a submission's fields with the officer's key, and return them with the signature as JSON."""
+    """Sign a share submission with the officer's key. Return JSON that holds ``fields`` and the signature."""
     signature = private_key.sign(canonical(fields), _PADDING, hashes.SHA256())
     return canonical({**fields, "signature": encode(signature)})
 
@@ -286,10 +287,10 @@ def check_signature(fields: Mapping[str, Any], public_key: rsa.RSAPublicKey, off
 def open_submission(
     submission: bytes, domain: SecurityDomainFile, context: Context, exchange_key: X25519PrivateKey
 ) -> tuple[OfficerEntry, str]:
-    """Verify a submission and decrypt its share.
+    """Verify the signed message in which an officer submitted a share, and decrypt that share.
 
     Returns:
-        (officer's entry, mnemonic).
+        The officer's entry in the security-domain file, and the share as a SLIP-39 mnemonic.
 
     Raises:
         SubmissionRefused: The submission is malformed, for another attempt, or not signed by its officer.

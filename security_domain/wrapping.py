@@ -47,7 +47,7 @@ _NONCE_BYTES = 12
 
 
 class OneTimeKey:
-    """A random AES-256-GCM key that encrypts exactly once, so a nonce can never be reused."""
+    """A random AES-256-GCM key that can be used for only one encryption, so a nonce can never be reused."""
 
     def __init__(self) -> None:
         self.key = Secret(os.urandom(32))

@@ -37,7 +37,10 @@ _POLL_SECONDS: Final = 0.02
 
 
 def has_domain(data_directory: Path) -> bool:
-    """Return whether the pool was activated with development officers."""
+    """Return whether the pool was activated with development officers.
+
+    These are stand-ins for security officers, whose private keys are stored in the pool's data directory.
+    """
     return (data_directory / DIRECTORY / _DOMAIN_FILE).is_file()
 
 
@@ -50,8 +53,9 @@ def activate(
 
     Args:
         data_directory: The pool's data directory.
-        generated: Keys whose generation the caller has already started.
-        await_others: Waits until the other partitions have started. The ceremony needs only partition 0.
+        generated: Futures for the officers' RSA keys, if the caller has already started generating them.
+        await_others: A callback that waits until the other partitions have started. It is called after the
+            activation ceremony, which needs only partition 0.
 
     Raises:
         MHSMError: The pool rejected the activation.
@@ -96,7 +100,9 @@ def unlock(data_directory: Path) -> None:
 
 
 def verify(data_directory: Path, partition: int) -> None:
-    """Verify that the development officers can decrypt the security domain, in a ceremony on one partition.
+    """Check that the development officers can decrypt the security domain.
+
+    This runs a verification ceremony on the partition whose index is ``partition``.
 
     Raises:
         MHSMError: The pool rejected the verification, or the partition did not respond.
@@ -133,7 +139,7 @@ def _is_done(pool: Pool) -> bool:
 
 
 def _cancel_unfinished_ceremony(pool: Pool, partition: int = 0) -> None:
-    """Cancel a ceremony left unfinished by an interrupted command."""
+    """Cancel any security domain ceremony that an interrupted command left unfinished."""
     left = pool.get_ceremony(partition)
     if left is not None and not left.complete:
         pool.cancel_ceremony(partition, left.attempt_id)

@@ -23,7 +23,7 @@ _POLL_SECONDS: Final = 0.05
 
 
 def prepare(data_directory: Path) -> None:
-    """Create test local master keys (LMKs) if the pool has none, and let the built-in clients use them.
+    """Create test local master keys (LMKs) if the pool has none, and authorize the built-in payment clients.
 
     The test LMKs have the IDs 00 (a key block LMK) and 01 (a variant LMK). The built-in clients are the
     payment host identities that the pool provides for developing payment applications.

@@ -1,4 +1,4 @@
-"""Publishes firmware images to an offline repository with TUF metadata.
+"""Publishes firmware images to an offline repository, signed as The Update Framework (TUF) specifies.
 
 The root and targets metadata are signed by two of three offline keys. The snapshot and timestamp metadata
 each have one online key, so that the timestamp can be renewed often. The timestamp expires after a week,
@@ -119,20 +119,24 @@ class Repository:
 
         Args:
             content: The image.
-            published: The image's manifest and measurement, to record in the metadata.
+            published: The image's manifest and measurement (the digest of its code), to record in the
+                metadata.
             offline: Two of the offline keys.
             snapshot: The snapshot key.
             timestamp: The timestamp key.
 
         Raises:
-            FirmwareRefused: The version is not higher than all published ones, the security version is
-                lower than a published one, the image is too large, or the keys are not this repository's.
+            FirmwareRefused: The version is not higher than all published ones, the security version
+                (anti-rollback number) is lower than a published one, the image is too large, or the keys are
+                not this repository's.
         """
         if len(content) > IMAGE_BYTES_MAX:
             raise FirmwareRefused(f"the image must be at most {IMAGE_BYTES_MAX} bytes, got {len(content)}")
         signers = [load_key(path) for path in offline]
         if len({signer.public_key.keyid for signer in signers}) < THRESHOLD:
-            raise FirmwareRefused(f"{THRESHOLD} different offline keys are needed")
+            raise FirmwareRefused(
+                f"{THRESHOLD} different offline keys are needed to sign the firmware metadata"
+            )
         targets = self._newest("targets").signed
         known = images_of(targets)
         if known and published.manifest.version <= max(known):
@@ -169,8 +173,8 @@ class Repository:
             offline: The offline keys that are available.
 
         Returns:
-            The roles that were signed: "timestamp", plus "snapshot" and "targets" if they expire within
-                RENEWED_BEFORE and their keys were given.
+            The names of the TUF roles whose metadata was signed. "timestamp" is always included. "snapshot"
+            and "targets" are included if they expire within ``RENEWED_BEFORE`` and their keys were given.
 
         Raises:
             FirmwareRefused: A key does not belong to this repository.
@@ -209,7 +213,10 @@ class Repository:
         self._write(f"{root.version}.root.json", Metadata(root), [load_key(path) for path in offline])
 
     def expirations(self) -> dict[str, datetime]:
-        """Return when each role's metadata expires. Partitions reject the repository once any has expired."""
+        """Return the expiry time of each TUF role's metadata.
+
+        Partitions reject the repository as soon as the metadata of any role has expired.
+        """
         return {role: self._newest(role).signed.expires for role in (*_OFFLINE_ROLES, *_ONLINE_ROLES)}
 
     def images(self) -> dict[int, Published]:
@@ -217,7 +224,7 @@ class Repository:
         return images_of(self._newest("targets").signed)
 
     def root(self) -> bytes:
-        """Return the first root metadata, which partitions use as their initial trust anchor."""
+        """Return version 1 of the TUF root metadata, which partitions use as their initial trust anchor."""
         return (self._metadata / "1.root.json").read_bytes()
 
     def _publish(
@@ -256,7 +263,7 @@ class Repository:
 
     @staticmethod
     def _write_file(path: Path, content: bytes) -> None:
-        """Write a repository file that the timestamp metadata does not reference yet.
+        """Write a new repository file. Readers ignore it until the timestamp metadata refers to it.
 
         If the file exists, it was left by an interrupted publication, and is replaced.
         """

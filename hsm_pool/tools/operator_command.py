@@ -77,7 +77,7 @@ def down(data: Path) -> None:
 def download_security_domain(
     data: Path, officers: Sequence[Mapping[str, str]], domain_file: Path, attempt_file: Path
 ) -> None:
-    """Start a pool's activation by downloading its security domain, with a quorum of two officers.
+    """Start a pool's activation by downloading its security domain. The domain's quorum is set to two.
 
     ``officers`` is the list of certificate and key files that ``mhsm officers create`` prints.
     """
@@ -89,7 +89,7 @@ def download_security_domain(
 def submit_share(
     data: Path, officer: Mapping[str, str], domain_file: Path, attempt_file: Path
 ) -> dict[str, Any]:
-    """Submit an officer's share, and return the ceremony's progress."""
+    """Submit an officer's share of the security domain with ``mhsm``, and return the ceremony's progress."""
     files = ("--attempt", str(attempt_file), "--security-domain", str(domain_file))
     key = ("--officer-key", officer["key_file"])
     return mhsm("security-domain", "submit-share", "--yes", *files, *key, "--data-dir", str(data))

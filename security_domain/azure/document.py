@@ -1,6 +1,6 @@
 """Azure's security-domain document: secrets encrypted under a master key that is split among officers.
 
-Only a quorum of the officers can decrypt it (guarantee G4, quorum).
+Decrypting the document requires a quorum of the officers. This supports the pool's quorum guarantee (G4).
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class WrappedShare:
     """A hash of the share (see :func:`commitment`), or "" if there is none, as in documents from Azure."""
 
     def check(self, share: Secret) -> None:
-        """Check that a share is well formed and the one that this officer was given.
+        """Check that a decrypted share is well formed, and that it is the share that this officer was given.
 
         Raises:
             InvalidShare: The share is malformed, or does not match the hash (commitment) that the document
@@ -66,7 +66,7 @@ class Document:
     """SHA-256 of the document's canonical JSON."""
 
     def share_of(self, thumbprint: str) -> WrappedShare:
-        """Return the share for an officer's certificate thumbprint.
+        """Return the encrypted share of the officer whose certificate has this thumbprint.
 
         Raises:
             InvalidOfficers: The document has no share for this certificate.
@@ -78,7 +78,7 @@ class Document:
 
 
 def commitment(thumbprint: str, share: Secret) -> str:
-    """Return a hash (commitment) with which an officer's share can later be recognized as correct.
+    """Return a hash (commitment) of an officer's share, used later to check that a submitted share is right.
 
     The hash covers the share and the thumbprint of the officer's certificate. It is formatted as a version 8
     UUID (RFC 9562) that holds 122 bits of the SHA-256 digest.
@@ -101,7 +101,7 @@ def make(items: Sequence[Item], officer_certificates_der: Sequence[bytes], requi
     wiped from memory.
 
     Args:
-        items: 1 to 16 items of up to 32 KiB each.
+        items: The secrets to encrypt: 1 to 16 entries of up to 32 KiB each.
         officer_certificates_der: 3 to 10 certificates with distinct RSA keys of 2048 to 8192 bits.
         required: The number of officers needed to decrypt the document.
 
@@ -174,7 +174,7 @@ def open_share(document: Document, private_key: rsa.RSAPrivateKey, thumbprint: s
         thumbprint: SHA-256 of the officer's certificate (DER), base64url.
 
     Returns:
-        64 bytes.
+        The officer's 64-byte share of the document's master key.
 
     Raises:
         InvalidOfficers: The document has no share for this certificate.

@@ -1,9 +1,9 @@
-"""Stores the simulator's security domain as the items of an Azure document.
+"""Converts the simulator's security domain to and from Azure's security-domain document format.
 
-An item is one encrypted entry of the document. The items hold the domain's secrets (the root secret and the
-owner key) and, split into pieces, the security-domain file in the simulator's native format. That file is
-included because it lists the officers: later recoveries need them, and Azure's restore blob does not name
-them.
+An Azure document consists of encrypted entries, called items. The items hold the domain's secrets (the root
+secret and the owner key). They also hold the security-domain file in the simulator's native format, split
+into pieces. That file is included because it lists the officers. Later recoveries need that list, and Azure's
+restore blob does not contain it.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ def seal_all(master: Secret, items: Sequence[Item]) -> dict[str, Any]:
 
 
 def parse_all(value: object) -> tuple[SealedItem, ...]:
-    """Parse an ``EncData`` object without decrypting it.
+    """Parse the ``EncData`` object, which holds a document's encrypted entries, without decrypting them.
 
     Raises:
         InvalidFile: The object is malformed or exceeds a limit.
@@ -103,6 +103,8 @@ def parse_json(data: bytes, fields: Mapping[str, type]) -> dict[str, Any]:
 
 def _check_tags(tags: Sequence[str]) -> None:
     if not 1 <= len(tags) <= ITEMS_MAX:
-        raise InvalidFile(f"the number of items must be 1 to {ITEMS_MAX}, got {len(tags)}")
+        raise InvalidFile(
+            f"the number of encrypted items in the document must be 1 to {ITEMS_MAX}, got {len(tags)}"
+        )
     if len(set(tags)) != len(tags) or not all(_TAG.fullmatch(tag) for tag in tags):
         raise InvalidFile("item tags must be unique and consist of 1 to 64 letters, digits, '_', '.' or '-'")

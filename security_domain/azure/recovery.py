@@ -63,11 +63,13 @@ class AzureRecovery:
         return list(self._shares)
 
     def submit(self, submission: bytes) -> Progress:
-        """Process one officer's submission. A rejected one does not affect the accepted shares.
+        """Verify the message in which an officer submits a share, and add that share to the recovery.
+
+        If the message is rejected, the shares that were accepted earlier remain valid.
 
         Raises:
-            SubmissionRefused: The submission is malformed, unsigned, for another attempt, a duplicate, or
-                over the limit.
+            SubmissionRefused: The submission is malformed, unsigned, a duplicate, or meant for another run of
+                the ceremony. This is also raised if this run has received too many submissions.
             ShareRefused: The share is not the one the officer was given. The error identifies the officer.
             InvalidShare: Two shares have the same number: the document was changed.
             InvalidFile: All shares are valid but an item cannot be decrypted: the document was changed.

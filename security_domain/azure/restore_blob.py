@@ -38,7 +38,8 @@ def make_restore_blob(
 
     Args:
         document: The document.
-        officers: Each officer's private key and DER certificate. Those beyond the quorum are not used.
+        officers: Each officer's private key and DER certificate. If there are more officers than the quorum
+            requires, the extra ones are ignored.
         exchange_certificate_der: The certificate in the target pool's transfer key. The caller must have
             verified that it comes from that pool.
 
@@ -51,8 +52,8 @@ def make_restore_blob(
         ShareRefused: An officer's key or share is wrong, or an officer is listed twice. The error identifies
             the officer.
         InvalidShare: Two shares have the same number: the document was changed.
-        InvalidFile: The document was changed or holds too much, or the exchange certificate is not
-            acceptable.
+        InvalidFile: The document was changed or its contents are too large, or the exchange certificate is
+            not acceptable.
     """
     exchange_key = public_key(exchange_certificate_der)
     if len(officers) < document.required:
@@ -102,8 +103,8 @@ def open_restore_blob(
     """Decrypt a restore blob created by this library or by Azure's clients.
 
     Args:
-        blob: JSON with any whitespace and field order.
-        private_key: The exchange key.
+        blob: The restore blob, as JSON. Whitespace and field order do not matter.
+        private_key: The target pool's private exchange key, which was generated for this recovery.
         exchange_certificate_der: The exchange key's certificate, which the blob must be encrypted to.
 
     Raises:

@@ -50,8 +50,9 @@ def make_share(polynomials: Sequence[Sequence[int]], number: int) -> Secret:
     """Build the share with this number, by evaluating each key byte's polynomial at x = ``number``.
 
     Args:
-        polynomials: Coefficients, 0 to 256, constant term (the secret byte) first.
-        number: x, 1 to 126.
+        polynomials: One list of coefficients (0 to 256) for each key byte. The first coefficient is the
+            constant term, which is the key byte itself.
+        number: The share number, from 1 to 126.
     """
     share = bytearray()
     for coefficients in polynomials:
@@ -66,7 +67,8 @@ def parse_share(share: Secret) -> tuple[int, list[int]]:
     """Return a share's number (its x coordinate) and its 32 values, one for each byte of the key.
 
     Raises:
-        InvalidShare: The share is not 64 bytes with a single number from 1 to 126 and values up to 256.
+        InvalidShare: The share is not 64 bytes long, its 16-bit words do not all have the same share number,
+            that number is not 1 to 126, or a value is greater than 256.
     """
     data = share.reveal()
     if len(data) != SHARE_BYTES:
@@ -76,17 +78,17 @@ def parse_share(share: Secret) -> tuple[int, list[int]]:
     values = [word & ((1 << _VALUE_BITS) - 1) for word in words]
     number = numbers.pop()
     if numbers or not 1 <= number <= NUMBER_MAX or max(values) >= FIELD:
-        raise InvalidShare("a share is malformed")
+        raise InvalidShare("a share is malformed: its share number or one of its values is invalid")
     return number, values
 
 
 def combine(shares: Sequence[Secret], required: int) -> Secret:
-    """Combine exactly the required number of shares (Lagrange interpolation at 0).
+    """Reconstruct the key from exactly ``required`` shares, using Lagrange interpolation at x = 0.
 
     Wrong shares produce a wrong key, never an error. If interpolation gives the value 256, which is not a
     byte and so cannot be correct, a random key is returned. Raising an error instead would leak information:
-    an attacker who forges one share could learn a weighted sum of the other shares by observing when it
-    occurs.
+    an attacker who forges one share could learn a weighted sum of the other shares by observing which
+    forgeries cause the error.
 
     Raises:
         QuorumMissing: There are too few shares.

@@ -88,7 +88,7 @@ def make_submission(
         officer_certificate_der: The officer's certificate; the document contains only its thumbprint.
         attempt_id: The 16-byte ID of this run of the ceremony.
         exchange_public_key: The 32-byte X25519 public key that was generated for this run.
-        purpose: What the officer agrees to.
+        purpose: The action that the officer approves, such as a recovery.
         detail: For a share rotation, the result of security_domain.submission.officers_digest.
 
     Raises:
@@ -131,7 +131,10 @@ def seal_submission(
 
 
 def is_submission(submission: bytes) -> bool:
-    """Return whether a share submission says that it is for an Azure-format document. Nothing is verified."""
+    """Return whether an officer's share submission is marked as being for Azure's format.
+
+    The submission's signature and contents are not verified.
+    """
     try:
         return bool(parse_object(submission, SUBMISSION_BYTES_MAX, _FIELDS)["format"] == FORMAT)
     except InvalidFile:
@@ -141,7 +144,7 @@ def is_submission(submission: bytes) -> bool:
 def open_submission(
     submission: bytes, document: Document, context: Context, exchange_key: X25519PrivateKey
 ) -> tuple[str, Secret]:
-    """Verify a submission and decrypt its share.
+    """Verify the signed message in which an officer submitted a share, and decrypt that share.
 
     Returns:
         (officer's thumbprint, share).

@@ -48,7 +48,7 @@ _FIELDS: dict[str, type] = {
 class ExchangeKey:
     """The RSA key to which a restore blob is encrypted, and its self-signed certificate.
 
-    The key serves one security-domain recovery and must be discarded when that recovery ends.
+    The key is used for only one security-domain recovery and must be discarded when that recovery ends.
     """
 
     private_key: rsa.RSAPrivateKey
@@ -111,7 +111,7 @@ def transfer_key(certificate_der: bytes) -> str:
 
 
 def parse_transfer_key(text: str) -> bytes:
-    """Return the exchange certificate (DER) of a transfer key.
+    """Parse a transfer key (a JWK), and return the target pool's exchange certificate from it as DER.
 
     Raises:
         InvalidFile: The JWK is malformed, or its fields do not match its certificate.
@@ -132,12 +132,12 @@ def parse_transfer_key(text: str) -> bytes:
 
 
 def thumbprint(certificate_der: bytes) -> str:
-    """Return SHA-256 of a certificate, base64url (x5t#S256)."""
+    """Return a certificate's thumbprint (``x5t#S256``): its SHA-256 digest, encoded as base64url."""
     return encode(hashlib.sha256(certificate_der).digest())
 
 
 def public_key(certificate_der: bytes) -> rsa.RSAPublicKey:
-    """Return the key of an exchange certificate.
+    """Return the RSA public key of an exchange certificate, to which a restore blob is encrypted.
 
     Raises:
         InvalidFile: The data is not a certificate for an RSA key of 2048 to 8192 bits.

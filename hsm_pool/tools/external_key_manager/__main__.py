@@ -1,9 +1,9 @@
-"""Runs the small external key manager beside a pool, and connects the pool to it.
+"""Runs a minimal external key manager on the same machine as a pool, and connects the pool to it.
 
     mhsm up --activate --external-key-manager localhost:8443
     python -m hsm_pool.tools.external_key_manager --port 8443 --directory external-keys
 
-It serves two keys, aes and rsa, which are stored in the directory.
+The key manager serves two keys, named ``aes`` and ``rsa``. They are stored in the ``--directory`` path.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def load_keys(directory: Path) -> dict[str, Key]:
 
 
 def main() -> int:
-    """Run the command."""
+    """Parse the command line, start the external key manager, and connect the pool to it."""
     parser = argparse.ArgumentParser(prog="python -m hsm_pool.tools.external_key_manager")
     parser.add_argument("--port", type=int, default=8443, help="port given to mhsm up --external-key-manager")
     parser.add_argument(

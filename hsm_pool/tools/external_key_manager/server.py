@@ -88,7 +88,7 @@ class ExternalKeyManager:
 
     @property
     def host(self) -> str:
-        """The host and port to configure in the pool."""
+        """This server's address as ``host:port``, for use in the pool's external key manager connection."""
         return f"localhost:{self._server.server_port}"
 
     def __enter__(self) -> Self:

@@ -1,4 +1,7 @@
-"""Builds the OpenAPI document's paths, parameters, permissions and errors from routes and operations."""
+"""Builds the OpenAPI document from the definitions of the REST routes and their operations.
+
+For each route, it lists the path, the parameters, the required permissions and the possible errors.
+"""
 
 from __future__ import annotations
 

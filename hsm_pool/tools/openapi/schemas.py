@@ -65,7 +65,7 @@ def request_object(required: Mapping[str, Schema], optional: Mapping[str, Schema
 
 
 def response_object(required: Mapping[str, Schema], optional: Mapping[str, Schema] | None = None) -> Schema:
-    """Return the schema of a response object, which has no additional fields."""
+    """Return the schema of a response object. The schema allows only the listed fields."""
     return {**request_object(required, optional), "additionalProperties": False}
 
 

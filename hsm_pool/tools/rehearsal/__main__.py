@@ -32,7 +32,7 @@ _REPORT_SECONDS = 2.0
 
 
 class Rehearsal:
-    """Runs one rehearsal in its own directory."""
+    """Runs one disaster recovery rehearsal, keeping all of its files in one directory."""
 
     def __init__(self, directory: Path, count: int, seed: int, *, quiet: bool) -> None:
         self._directory = directory
@@ -49,7 +49,10 @@ class Rehearsal:
 
     @contextmanager
     def step(self, name: str, what: str) -> Iterator[None]:
-        """Time the ``with`` block. Store the duration under ``name``, and print it labeled ``what``."""
+        """Measure how long the ``with`` block takes.
+
+        The duration is stored under the key ``name``, and is printed with the description ``what``.
+        """
         began = time.monotonic()
         yield
         self.seconds[name] = round(time.monotonic() - began, 3)

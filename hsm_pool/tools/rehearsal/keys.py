@@ -111,7 +111,10 @@ def record(pool: Pool, progress: Callable[[int], None], *, use: bool) -> list[Re
 
 
 def mismatches(before: list[Recorded], pool: Pool, progress: Callable[[int], None]) -> list[str]:
-    """Return the differences between a pool's keys and the snapshot. A successful recovery has none."""
+    """Return the differences between a pool's current keys and the earlier snapshot ``before``.
+
+    After a successful recovery, there are no differences.
+    """
     after = record(pool, lambda _: None, use=False)
     found = {entry.key_id: entry for entry in after}
     uneven = {entry.key_id for entry in before} ^ set(found)

@@ -1,4 +1,4 @@
-"""Creates, records and compares a rehearsal's custom roles and role assignments."""
+"""Creates test roles and role assignments, and checks that a disaster recovery rehearsal restores them."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ _KEY_SCOPES = ("/keys/rehearsal-00000", "/keys/rehearsal-00001")
 
 
 def create(administrator: Pool) -> None:
-    """Create two custom roles, and assign them and some built-in roles at pool and key scope."""
+    """Create two custom roles, and create assignments of custom and built-in roles at pool and key scopes."""
     signers = administrator.create_role_definition(
         "Rehearsal signers", ["keys/read/action", "keys/sign/action"], description="sign and read"
     )
@@ -38,7 +38,10 @@ def record(administrator: Pool) -> set[bytes]:
 
 
 def mismatches(before: set[bytes], administrator: Pool) -> list[str]:
-    """Return the differences between a pool's roles and the snapshot. A successful recovery has none."""
+    """Return the differences between a pool's current roles and the earlier snapshot ``before``.
+
+    After a successful recovery, there are no differences.
+    """
     after = record(administrator)
     lost, added = len(before - after), len(after - before)
     return [f"{lost} roles or assignments are lost, {added} are unexpected"] if lost or added else []
