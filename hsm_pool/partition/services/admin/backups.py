@@ -81,7 +81,7 @@ class StartedBackup:
 
 @dataclass(frozen=True, slots=True)
 class RestoreStatus:
-    """The state of a full restore, and how many records it still has to remove, apply or discard."""
+    """The state of a full restore, and the number of stored records that it still has to process."""
 
     record: RestoreRecord
     records_left: int
@@ -212,7 +212,7 @@ class Backups:
         )
 
     def start_restore(self, call: Call, manifest: bytes, request_key: bytes) -> RestoreStatus:
-        """Start a full restore, and put the pool in restore mode.
+        """Start a full restore. The pool serves no keys until the restore ends.
 
         If the request is a retry, return the restore that the original request started.
 
@@ -314,7 +314,9 @@ class Backups:
     # -- single keys ---------------------------------------------------------------------
 
     def backup_key(self, call: Call, key: KeyReference) -> bytes:
-        """Return the backup of a key and all its versions, encrypted with the security domain's backup key.
+        """Return an encrypted backup of a key, secret or certificate, including all its versions.
+
+        The backup is encrypted with the security domain's backup key.
 
         Raises:
             ManagedByCertificate: The object belongs to a certificate and must be backed up with it.
@@ -354,8 +356,9 @@ class Backups:
         If the object came from a vault and ``vault`` is given, the command restores it into ``vault``.
         Otherwise the command restores the object to its original location.
 
-        An object cannot move between the Managed HSM and a vault. The command's destination can therefore
-        differ from the requested one, and the caller must check it.
+        This method never moves an object between the Managed HSM and a vault. If such a move is requested, it
+        raises no error, and the command keeps the object's original location. The caller must therefore check
+        that the command's destination is the one that it requested.
 
         Raises:
             BackupRefused: The backup is invalid, empty or cannot be decrypted by this pool.
@@ -465,7 +468,7 @@ def all_keys(state: State) -> list[StoredKey]:
 def _stored(view: View, object_id: ObjectId) -> StoredKey:
     record = view.get(object_name(object_id))
     if not isinstance(record, ObjectRecord):
-        raise BackupRefused("a key disappeared while the backup was taken")
+        raise BackupRefused("cannot take the backup: one of the keys to back up no longer exists")
     versions = (lifecycle.version_of(view, record, version) for version in record.stored_version_ids)
     return StoredKey(record, tuple(versions))
 

@@ -111,9 +111,9 @@ class Commands:
     def drain(self, call: Call, stamp: Stamp) -> None:
         """Take the partition out of service.
 
-        The pool rejects a drain that would leave too few partitions serving. Clients are told about the drain
-        only after the pool has accepted it. Otherwise the untrusted fabric controller could send a drain to
-        every partition, and make all of them report NOT_SERVING at once.
+        The pool rejects a drain that would leave too few partitions serving. The partition therefore reports
+        NOT_SERVING to clients only after the pool has accepted the drain. If it did so earlier, the untrusted
+        fabric controller could make all partitions report NOT_SERVING at once, by sending a drain to each.
         """
         with self._accepted("Drain", stamp) as serving:
             if not serving.replica.drained:
@@ -133,7 +133,7 @@ class Commands:
                 _commit(serving, ResumePartition(self._index, incarnation), call)
 
     def relinquish(self, call: Call, stamp: Stamp) -> None:
-        """Hand over leadership of the pool's background maintenance tasks to the next partition."""
+        """Hand over the pool's background tasks, such as scheduled purges, to the next partition."""
         with self._accepted("Relinquish", stamp) as serving:
             _commit(serving, RelinquishHousekeeping(self._index, serving.replica.await_serving()), call)
 
@@ -178,8 +178,8 @@ class Commands:
     def _accepted(self, verb: str, stamp: Stamp) -> Iterator[Serving]:
         """Reject a replayed or expired command; otherwise hold the command lock while the command runs.
 
-        Yields the components that serve requests, even if the partition has been taken out of service
-        (drained).
+        Yields the partition's :class:`Serving` object, which gives access to the pool's data. That object is
+        available even if the partition has been taken out of service (drained).
 
         Raises:
             CommandStale: The command is a replay, is out of order or has expired.

@@ -43,7 +43,7 @@ class ServingStatus:
 
 @dataclass(frozen=True, slots=True)
 class PartitionStatus:
-    """A snapshot of one partition's state, audit log status and hardening."""
+    """One partition's current state, audit log status and active process hardening measures."""
 
     state: PartitionState
     reason: str
@@ -73,12 +73,15 @@ class PartitionStatus:
 
 @lru_cache(maxsize=1)
 def _quorum(security_domain_file: bytes) -> int:
-    """Return a security domain's quorum. Cached, because parsing the file validates every certificate."""
+    """Return the quorum (the number of shares required) that a security domain file specifies.
+
+    The result is cached, because parsing the file validates every certificate in it, which is slow.
+    """
     return container.parse(security_domain_file).required
 
 
 class PoolStatus:
-    """Status and health queries for monitoring. None of them needs a role."""
+    """Answers status and health queries for monitoring. Callers need no RBAC role for these queries."""
 
     def __init__(self, partition: Partition, ceremonies: Ceremonies) -> None:
         self._partition = partition
@@ -87,8 +90,9 @@ class PoolStatus:
     def accepts_pool_requests(self) -> bool:
         """Return whether this partition should accept requests addressed to the pool as a whole.
 
-        Every serving partition accepts them. While no partition can serve, only partition 0 accepts them, so
-        that all requests of a security domain ceremony reach the same partition.
+        Every serving partition accepts them. If no partition holds the pool's keys, for example before
+        activation, only partition 0 accepts them. This ensures that all the requests that activate or unlock
+        the pool reach the same partition.
         """
         status = self._partition.status
         if status.runtime and status.state is PartitionState.SERVING:
@@ -106,8 +110,9 @@ class PoolStatus:
     def status(self) -> PartitionStatus:
         """Return the partition's current status.
 
-        An idle pool stops renewing the leases that allow its partitions to serve reads. This call restarts
-        the renewals, so that the status shows a valid lease.
+        A partition may serve reads only while it holds a short-lived lease, and an idle pool stops renewing
+        these leases. This call restarts the renewals, so that the status of an idle pool does not show an
+        expired lease.
         """
         partition, audit = self._partition, self._partition.audit
         store = partition.store.nearest_status()

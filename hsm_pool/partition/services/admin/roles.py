@@ -194,7 +194,7 @@ class Roles:
             scope: The scope to list; "" for all scopes.
             principal_id: The principal to list; "" for all principals.
             size: The maximum page size.
-            after: The position at which the previous page ended.
+            after: The token from the previous page, or "" for the first page.
         """
         scope = roles.parse_scope(scope) if scope else _ALL_SCOPES
         size = values.page_size(size)
@@ -262,8 +262,9 @@ def _position(assignment: RoleAssignment) -> str:
 def _listed_at(state: State, assigned: str, listed: str) -> bool:
     """Return whether an assignment at scope ``assigned`` appears in the list for scope ``listed``.
 
-    Several scopes cover the whole pool, such as "/" and "/keys". As in Azure, a list for one of these scopes
-    includes the assignments at all of them, but not the assignments on individual keys.
+    The scopes that cover the whole pool, such as "/" and "/keys", are treated as equivalent, as in Azure. For
+    example, the list for "/" includes assignments at "/keys". It does not include assignments on individual
+    keys.
     """
     if listed == _ALL_SCOPES or (roles.is_whole_pool(assigned) and roles.is_whole_pool(listed)):
         return True

@@ -1,4 +1,7 @@
-"""Validates security domain ceremony requests. The ceremonies themselves are in ``ceremony/``."""
+"""Validates requests for security domain ceremonies, such as activating, unlocking or recovering a pool.
+
+The ceremonies themselves are implemented in ``ceremony/``.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ class Downloaded:
 
 
 class SecurityDomain:
-    """The operations that start security domain ceremonies and submit input to them."""
+    """Starts security domain ceremonies, such as an unlock, and passes the officers' shares to them."""
 
     def __init__(self, partition: Partition, ceremonies: Ceremonies) -> None:
         self._partition = partition
@@ -64,7 +67,7 @@ class SecurityDomain:
         return self._ceremonies.rotate_key_encryption_key(call.requester())
 
     def submit_share(self, call: Call, attempt_id: bytes, submission: bytes) -> Ceremony:
-        """Submit an officer's share; see :meth:`Ceremonies.submit_share`."""
+        """Submit one officer's share of the security domain's secret; see :meth:`Ceremonies.submit_share`."""
         if len(submission) > SUBMISSION_BYTES_MAX:
             raise InvalidField(
                 f"the submission is too large: it must be at most {SUBMISSION_BYTES_MAX} bytes",
@@ -75,7 +78,9 @@ class SecurityDomain:
     def upload_restore_blob(
         self, call: Call, attempt_id: bytes, restore_blob: bytes, field: str = "restore_blob"
     ) -> Ceremony:
-        """Recover the pool from an Azure-format security domain upload instead of officers' shares.
+        """Recover the pool from ``restore_blob``, a security domain upload in Azure's format.
+
+        This is an alternative to having each officer submit a share separately.
 
         See :meth:`Ceremonies.upload_restore_blob`.
         """
@@ -90,7 +95,8 @@ class SecurityDomain:
     def download_in_one_step(self, call: Call, certificates: Iterable[bytes], required: int) -> Downloaded:
         """Create the security domain in one step, as Azure's clients expect; see :class:`UnverifiedDownload`.
 
-        The officers do not have to prove that they can decrypt their shares.
+        Unlike with :meth:`download`, the officers (the holders of the security domain's shares) do not have
+        to prove that they can decrypt their shares.
         """
         officers = officer_certificates(certificates)
         header = self._one_step.download(officers, required, call.requester(), call.deadline)
@@ -99,8 +105,10 @@ class SecurityDomain:
     def confirm_download(self, call: Call, generation: int | None) -> bool:
         """Confirm that the client has received the security domain file, which activates the pool.
 
-        Azure's clients poll the status of a security domain download after they have received the file. That
-        poll calls this method. The result is True if the pool was already active.
+        Azure's clients send no explicit confirmation. They do poll the download's status after they have
+        received the file, so the handler of that status request calls this method.
+
+        Return True if the pool was already active.
         """
         return self._one_step.confirm(generation, call.requester(), call.deadline)
 

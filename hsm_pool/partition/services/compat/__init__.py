@@ -1,4 +1,5 @@
 """State for the compatibility rules, which detect requests that this pool accepts but Azure would not.
 
-It consists of recorded rule violations, throttling counters and simulated pending operations.
+The state consists of the recorded rule violations, the throttling counters, and the operations (such as
+deletions) that would still be in progress on Azure.
 """

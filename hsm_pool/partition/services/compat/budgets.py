@@ -52,16 +52,16 @@ class _Window:
 
 
 class Budgets:
-    """Tracks how much of each throttling budget every vault has left in the current window. Thread-safe."""
+    """Counts each vault's requests against its throttling limits in the current time window. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._windows: dict[tuple[str, Budget], _Window] = {}
 
     def spend(self, vault: str, budget: Budget, units: int, now: float) -> bool:
-        """Deduct ``units`` from a vault's throttling budget and return True.
+        """Count a request that costs ``units`` against one of a vault's throttling limits, and return True.
 
-        If too few units are left, deduct nothing and return False.
+        If the request would exceed the limit for the current time window, count nothing and return False.
 
         ``now`` is in seconds on a monotonic clock.
         """
@@ -78,6 +78,6 @@ class Budgets:
             return True
 
     def clear(self) -> None:
-        """Reset all throttling budgets to their full amounts."""
+        """Reset the throttling counters of all vaults, as if no requests had been made."""
         with self._lock:
             self._windows.clear()

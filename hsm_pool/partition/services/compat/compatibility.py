@@ -103,7 +103,10 @@ class Compatibility:
         return Report(findings.merged(found), missing, sum(response.discarded for response in responses))
 
     def clear_findings(self, call: Call) -> Sequence[int]:
-        """Clear the recorded rule violations on all partitions. Return the partitions that did not reply."""
+        """Clear the recorded violations of Azure compatibility rules on all partitions.
+
+        Return the indexes of the partitions that did not respond.
+        """
         self.authorize(call)
         return self._forget(peer_pb2.ForgetFindingsRequest(), call.deadline)
 
@@ -141,10 +144,10 @@ class Compatibility:
         self._peers.call("SetTransition", request, call.deadline, _SHARE_SECONDS)
 
     def phase(self, object_id: ObjectId) -> Phase | None:
-        """Return the simulated operation that is pending on an object, or None.
+        """Return the operation that would still be in progress on an object in Azure, or None.
 
-        This pool completes operations such as deletion at once. It reports them as pending here for the time
-        that Azure would need.
+        This pool completes operations such as deletion at once. To imitate Azure, this method reports such an
+        operation as pending for as long as Azure would take to finish it.
         """
         phase = self.transitions.phase(object_id, system_time_ms())
         if phase is None:
@@ -186,7 +189,9 @@ class Compatibility:
             transition = Transition(Phase(request.phase), ends_ms) if request.phase else None
             self.transitions.set(ObjectId.parse(request.object_id), transition, now_ms)
         except ValueError:
-            raise InvalidField("object_id and phase must be valid", field="object_id") from None
+            raise InvalidField(
+                "'object_id' is malformed, or 'phase' is not a known value", field="object_id"
+            ) from None
 
     # -- what the checks read ------------------------------------------------------------
 

@@ -12,7 +12,7 @@ from hsm_pool import limits
 
 @dataclass(frozen=True, slots=True, order=True)
 class Finding:
-    """A count of the requests that violated one compatibility rule in the same way.
+    """Counts the requests that violated one Azure compatibility rule with the same vault and message.
 
     Times are Unix milliseconds in real time, not on the test clock.
     """
@@ -46,7 +46,11 @@ class FindingLog:
         self.discarded = 0
 
     def record(self, rule: str, vault: str, message: str, now_ms: int) -> None:
-        """Count one request that violated ``rule``, and evict the rule's oldest entry if it has too many."""
+        """Count one request that violated the Azure compatibility rule ``rule``.
+
+        Requests with the same ``vault`` and ``message`` share one entry. If the rule then has too many
+        entries, the least recently updated one is removed.
+        """
         with self._lock:
             entries, key = self._by_rule[rule], (vault, message)
             entry = entries[key] = entries.pop(key) if key in entries else _Occurrences(now_ms)
@@ -59,9 +63,9 @@ class FindingLog:
     def since(self, since_ms: int) -> list[Finding]:
         """Return the rule violations that were recorded at or after ``since_ms``.
 
-        Each result counts the requests that violated one rule in the same way. If some of those requests are
-        older than ``since_ms``, the newer ones are counted from their stored timestamps. Only the last
-        FINDING_TIMES_MAX timestamps are stored, so in that case the count is capped at that number.
+        Each result counts the violations that have the same rule, vault and message. The count is exact if
+        none of these violations is older than ``since_ms``. Otherwise it is at most FINDING_TIMES_MAX,
+        because the log keeps the timestamps of only that many recent violations.
         """
         found = []
         with self._lock:

@@ -58,7 +58,10 @@ def release_policy(policy: KeyReleasePolicy) -> dict[str, Any]:
 
 
 def public_key(version: ObjectVersion) -> dict[str, str]:
-    """Return the key's public fields as a JWK (RFC 7518; key type AKP follows Azure's preview API)."""
+    """Return the key's public fields as a JSON Web Key (RFC 7518).
+
+    For the key type AKP (Algorithm Key Pair), the format follows Azure's preview API.
+    """
     payload = version.key
     if not payload.public_key_der:
         return {"kty": payload.key_type.azure_name}
@@ -87,7 +90,7 @@ def akp_size_bits(name: str) -> int:
     """
     sizes = {a.name: a.size_bits for a in ALGORITHMS if a.key_type is KeyType.AKP}
     if name not in sizes:
-        raise InvalidField(f"alg of an AKP key must be one of {', '.join(sizes)}", field="alg")
+        raise InvalidField(f"'alg' of an AKP key must be one of {', '.join(sizes)}", field="alg")
     return sizes[name]
 
 

@@ -1,7 +1,7 @@
 """Batched cryptographic operations: sign, verify, encrypt, decrypt, wrap and unwrap.
 
-Results are returned only if the key and the caller's roles did not change during the operation (guarantee G2,
-linearizability).
+Results are returned only if the key and the caller's roles did not change during the operation. This keeps
+the operations linearizable (guarantee G2).
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ I_co = TypeVar("I_co", covariant=True)
 class Batch(Protocol[I_co]):
     """The items of a batch request, which are converted from the API's format only when they are iterated.
 
-    Until the request has been validated, only the number of items is read.
+    This lets the service validate the request, for which it needs only the number of items, before any item
+    is converted.
     """
 
     def __len__(self) -> int:
@@ -130,7 +131,7 @@ class Crypto:
         return self._run(call, use, KeyOperation.ENCRYPT, items, encrypt)
 
     def encrypt_with_iv(self, call: Call, use: Use, items: Batch[Plaintext]) -> BatchResult[EncryptedData]:
-        """Encrypt with AES-GCM and the caller's IVs, as PKCS #11 requires."""
+        """Encrypt with AES-GCM, using IVs that the caller supplies, as PKCS #11 requires."""
 
         def encrypt(key: LoadedKey, algorithm: Algorithm, item: Plaintext) -> EncryptedData:
             return operations.encrypt_with_iv(
@@ -230,7 +231,8 @@ class Crypto:
                 # A batch can outlast the lease under which it was authorized, so check between items.
                 if results and not (call.deadline.remaining() and replica.lease_remaining()):
                     raise NotFresh(
-                        "the call's deadline or this partition's read lease expired during the batch"
+                        "the batch was stopped because the call's deadline passed, or this "
+                        "partition's lease to serve reads expired"
                     )
                 results.append(operate(key, algorithm, item))
             return BatchResult(version, results)

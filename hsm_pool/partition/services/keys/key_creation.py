@@ -53,7 +53,7 @@ an attested environment."""
 
 @dataclass(frozen=True, slots=True)
 class NewVersion:
-    """The caller's options for a new version, apart from its key material."""
+    """The options that the caller requested for a new key version. The key material is not included."""
 
     key: KeyReference
     key_operations: tuple[KeyOperation, ...] = ()
@@ -160,7 +160,8 @@ class KeyCreation:
         """Import key material as a new key, or as a new version of an existing key.
 
         Raises:
-            InvalidField: The material is invalid, or an operation is allowed only for generated keys.
+            InvalidField: The material is invalid, or the request lists a key operation that only keys
+                generated in the pool may have.
             DecryptionFailed: The key transfer blob cannot be decrypted, for any reason.
             MHSMError: The command is rejected.
         """
@@ -290,8 +291,8 @@ def _transferred(serving: Serving, call: Call, document: bytes) -> KeyMaterial:
     """Decrypt a key transfer blob (BYOK) with the key exchange key that the blob names.
 
     The key exchange key must be in the same vault or Managed HSM as the new key. The caller needs import
-    permission on the key exchange key as well as on the new key. Otherwise a caller could import another
-    user's blob under any name.
+    permission on the key exchange key as well as on the new key. Without the check on the key exchange key, a
+    caller who obtained another user's blob could import it as a key that the caller controls.
     """
     blob = key_transfer.parse(document)
     object_id = ObjectId(call.vault, ObjectKind.KEY, blob.key_id)

@@ -22,7 +22,7 @@ from security_domain.encoding import canonical
 
 
 class KeyReleases:
-    """Releases keys of one partition."""
+    """Handles secure key release requests on one partition."""
 
     def __init__(self, partition: Partition, verifier: AttestationVerifier) -> None:
         self._partition = partition
@@ -40,7 +40,8 @@ class KeyReleases:
     ) -> str:
         """Return a JWS that contains a key version, encrypted to the attested environment's public key.
 
-        Roles and the key are checked first, so an unauthorized caller learns nothing about the policy.
+        The caller's roles and the key's state are checked before the attestation token, so that an
+        unauthorized caller learns nothing about the key's release policy.
 
         Raises:
             OperationNotPermitted: The version is not exportable.

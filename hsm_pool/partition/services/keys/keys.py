@@ -164,8 +164,8 @@ class Keys:
     def attestation(self, call: Call, key: KeyReference) -> tuple[VersionReply, KeyAttestation]:
         """Return a key version and an attestation that proves that the key is held in an HSM.
 
-        The attested properties of a key version never change. Unlike other operations, this one therefore
-        does not check again, after signing, that this partition's state is still current.
+        Other operations check at the end that the key did not change while they ran. This operation needs no
+        such check, because the attested properties of a key version never change.
 
         Raises:
             KeyNotFound: The key or version does not exist.

@@ -18,7 +18,7 @@ _SCHEMA_VERSION: Final = "1.0"
 
 @dataclass(frozen=True, slots=True)
 class ReleaseFormat:
-    """The API-specific values in a signed release: the API version and the format of key ids."""
+    """The parts of a key release response that depend on the API: the API version and the key id format."""
 
     api_version: str
     key_name: Callable[[ObjectVersion], str]

@@ -1,4 +1,7 @@
-"""The Payment HSM's status and ceremonies. Each step of a ceremony is one audited transaction."""
+"""Reports the Payment HSM's status, and runs the ceremonies in which officers approve changes to it.
+
+Each step of a ceremony is one audited transaction.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +48,7 @@ class PaymentAdministration:
         )
 
     def begin(self, call: Call, request_id: str, proposal: Proposal) -> Ceremony:
-        """Begin a ceremony; see :meth:`.Ceremonies.begin`."""
+        """Start a ceremony in which officers approve ``proposal``; see :meth:`.Ceremonies.begin`."""
         if not GUID.fullmatch(request_id):
             raise InvalidField("request_id must be a UUID", field="request_id")
         proposal.DiscardUnknownFields()  # the officers would not see them
@@ -75,11 +78,15 @@ class PaymentAdministration:
         return self._change(call, approve)
 
     def cancel(self, call: Call, ceremony_id: str) -> Ceremony:
-        """Cancel a ceremony; see :meth:`.Ceremonies.cancel`."""
+        """Cancel a ceremony (a proposed change that awaits approval); see :meth:`.Ceremonies.cancel`."""
         return self._change(call, lambda state: state.cancel(ceremony_id))
 
     def _officers(self, call: Call) -> tuple[container.OfficerEntry, ...]:
-        """Return the current security domain officers, even if another partition has just replaced them."""
+        """Return the current officers, who hold the shares of the security domain.
+
+        This first waits until the partition's state is up to date, because a ceremony on another partition
+        may just have replaced the officers.
+        """
         self._partition.serving().replica.stable_snapshot(call.deadline)
         self._partition.lifecycle.await_header()
         header = self._partition.status.header
@@ -89,7 +96,9 @@ class PaymentAdministration:
     def _change(self, call: Call, step: Callable[[Ceremonies], Ceremony]) -> Ceremony:
         serving = self._partition.serving()
         if serving.replica.record_level() < record_levels.PAYMENT:
-            raise VersionsDiffer("a partition runs a version without the Payment HSM: upgrade it first")
+            raise VersionsDiffer(
+                "a partition runs a version that does not support the Payment HSM: upgrade it first"
+            )
         result = Ceremony()
 
         def prepare(record: PaymentRecord | None) -> Command:

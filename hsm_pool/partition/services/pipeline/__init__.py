@@ -1,1 +1,1 @@
-"""The steps that all requests share: authentication, authorization, admission, transactions and audit."""
+"""The steps that all requests share: authentication, authorization, queuing, transactions and auditing."""

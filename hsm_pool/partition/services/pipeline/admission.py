@@ -75,8 +75,8 @@ class QueueSlot:
     def __enter__(self) -> Deadline:
         """Wait until the concurrency limit allows the call to run.
 
-        Return the call's deadline, with this object attached to it. Code that blocks uses the deadline to
-        find this object and call :meth:`pause`.
+        Return the call's ``Deadline`` object, which now holds a reference to this object. The deadline is
+        passed to all code that may block, so that code can call :meth:`pause` before it blocks.
 
         Raises:
             Overloaded: The call could not start in time. The error includes a retry delay.

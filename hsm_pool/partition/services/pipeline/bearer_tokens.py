@@ -40,8 +40,9 @@ class BearerAuthenticator:
             authorization: The value of the Authorization header.
             deadline: The call's deadline. Verifying a token that is not cached may block.
             service: The service that the request addresses, if that is known.
-            last_token: The connection's previous header and its token's digest, so that a repeated token is
-                not hashed again. Its validity is still checked for each request.
+            last_token: A per-connection cache that maps the previous Authorization header to its token's
+                digest, so that a repeated token is not hashed again. The token's validity is still checked
+                for each request.
 
         Raises:
             Unauthenticated: The header has no bearer token, or the token is invalid.

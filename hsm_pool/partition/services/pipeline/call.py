@@ -75,7 +75,10 @@ class Call:
         return Access(self.caller.principals, action, scope, self.record.address, listing)
 
     def requester(self) -> Requester:
-        """Bundle the RBAC permission that this call needs at pool scope with the call's audit record."""
+        """Return a ``Requester``, which holds this call's required permission and its audit record.
+
+        The permission is the RBAC permission that the call needs on the pool as a whole.
+        """
         return Requester(self.access(), self.record)
 
     def access_to_key(self, key: KeyReference, operation: KeyOperation | None = None) -> Access:

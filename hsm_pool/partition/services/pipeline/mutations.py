@@ -55,7 +55,10 @@ class Request(Generic[A]):
     """Updates the audit record with the object that a stored response refers to."""
 
     def replay(self, record: Operation, stored: bytes) -> A:
-        """Decode the stored response of a retried request, and note its object in the audit record."""
+        """Decode and return the response that was stored for a request, in order to answer a retry.
+
+        This also updates the audit record to identify the object that the response describes.
+        """
         response = self.decode(stored)
         self.note(response, record)
         return response
@@ -93,7 +96,7 @@ def require_vault_support(serving: Serving, what: str) -> None:
 
 
 def stores_client_details(serving: Serving) -> bool:
-    """Return whether all partitions are new enough to store request fields that are purely informational.
+    """Return whether all partitions run a version that can store purely informational request fields.
 
     Such fields, for example the original order of access policies, have no effect and are only returned to
     clients. Partitions that run an older release accept these fields but do not store them. Until every
@@ -184,7 +187,10 @@ class _Write(Generic[A]):
 
 
 def _note(record: Operation, reply: Reply) -> None:
-    """Add the key's stored name to the audit record; the requested name may differ in case."""
+    """Set the object name in the audit record to the name as it is stored.
+
+    Names are case-insensitive, so the name in the request may differ from the stored one in letter case.
+    """
     match reply:
         case VersionReply() | CertificateReply():
             record.object_id = reply.version.object_id

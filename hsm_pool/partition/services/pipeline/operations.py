@@ -415,7 +415,10 @@ _ROTATION_POLICIES: Final[Mapping[str, Action]] = {
 
 
 def in_vault(method: str, action: Action) -> Action:
-    """Return the vault data action that corresponds to a method's Managed HSM data action."""
+    """Return the RBAC data action that ``method`` requires when it is called on a vault.
+
+    ``action`` is the data action that the same method requires on the Managed HSM.
+    """
     if not isinstance(action, DataAction):
         return action
     return _ROTATION_POLICIES.get(method, _IN_VAULTS.get(action, action))
@@ -428,6 +431,9 @@ def audit_name(method: str) -> str:
 
 
 def is_polled(method: str) -> bool:
-    """Return whether clients poll this method. Polled methods are audited only when access is denied."""
+    """Return whether clients call ``method`` periodically, as they do a health check.
+
+    Calls to such methods are audited only when access is denied.
+    """
     rule = OPERATIONS.get(method)
     return rule is not None and rule.polled

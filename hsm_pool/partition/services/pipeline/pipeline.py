@@ -89,7 +89,10 @@ class MessageExecutor(Protocol):
 
 
 class RequestFailed(Exception):
-    """Raised when a request has failed. Auditing is done, so the API only has to send ``error``."""
+    """Raised to the API layer when a request has failed.
+
+    Any audit record has already been written, so the API only has to send ``error`` to the client.
+    """
 
     def __init__(self, error: MHSMError, record: Operation | None) -> None:
         super().__init__(error.reason)
@@ -244,11 +247,13 @@ class RequestPipeline:
     def _run_inline(self, call: Call, handler: Callable[[Call], R], queues: CallQueues) -> R:
         """Run a non-blocking call directly on the current thread, without queuing it.
 
-        The concurrency limit must have room for the call, but the call is not counted against that limit.
+        The call runs only if the partition is below its concurrency limit, but it is not counted against that
+        limit while it runs.
 
-        An operation on a specific scope, such as a key, checks the caller's roles itself, so this method does
-        not check them first. If that operation rejects the request as invalid, this method checks the roles
-        afterwards, so that an unauthorized caller does not see the validation error.
+        An operation on a specific scope, such as a key, checks the caller's roles itself, so this method
+        skips the usual early role check. However, the operation may reject the request as invalid before it
+        checks the roles. In that case this method checks them, so that an unauthorized caller gets a
+        permission error instead of the validation error.
         """
         principal, rule = call.identity.uri, call.rule
         queues.begin_inline(principal, rule.load)
@@ -322,7 +327,7 @@ def _operation_deadline(rule: Rule, deadline: Deadline, admitted: Deadline) -> D
     The result is the caller's ``deadline`` or the end of the method's time limit, whichever is earlier. The
     time limit starts now.
 
-    ``admitted`` is the deadline object that the queue returned. It also holds the call's permit to run under
-    the concurrency limit, and that permit is copied to the result.
+    A ``Deadline`` also carries the call's permission to run under the concurrency limit. The result takes
+    this permission from ``admitted``, the ``Deadline`` that the queue returned.
     """
     return Deadline(min(deadline.at, boot_time() + rule.seconds_max), admitted.slot, deadline.inline)

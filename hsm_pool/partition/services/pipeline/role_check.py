@@ -37,7 +37,8 @@ class RoleCheck:
 
         Raises:
             PermissionDenied: The roles do not allow the call.
-            NotTestingPool: The call is a test control, and the pool does not offer them.
+            NotTestingPool: The call is a test-only operation, and the pool was not created with
+                ``--testing``.
             MHSMError: The partition cannot read the roles at the moment.
         """
         try:

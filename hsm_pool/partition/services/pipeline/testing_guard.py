@@ -22,4 +22,6 @@ def require_testing_pool(partition: Partition) -> None:
     if not (partition.settings.testing and replica.snapshot.state.pool().testing):
         raise NotTestingPool("test controls require a pool that was created with mhsm up --testing")
     if replica.record_level() < record_levels.TEST_CONTROLS:
-        raise VersionsDiffer("a partition runs a version without test controls: upgrade it first")
+        raise VersionsDiffer(
+            "a partition runs a version that does not support test controls: upgrade it first"
+        )

@@ -49,7 +49,7 @@ class ObjectClock:
         """Move the clock forward on all partitions, then run the scheduled actions that have become due.
 
         Raises:
-            InvalidField: The offset would exceed its limit.
+            InvalidField: The clock would be further ahead of real time than is allowed.
         """
         serving = self._partition.serving()
         call.record.details = {"seconds": seconds}

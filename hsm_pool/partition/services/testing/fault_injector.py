@@ -45,7 +45,7 @@ class FaultInjector:
             resource: Returns the request's unvalidated target, ``[vaults/{vault}/]{collection}/{name}``.
 
         Raises:
-            MHSMError: The injected error, or the fault's counter could not be committed.
+            MHSMError: Either the injected error, or an error from committing the fault's request counter.
             WouldBlock: A fault matches, but the call runs on a thread that must not block. The call has not
                 been counted against the fault.
         """

@@ -58,7 +58,8 @@ def audit_name(name: str) -> str:
         return _AUDIT_NAMES[wanted]
     similar = dict.fromkeys(_AUDIT_NAMES[close] for close in difflib.get_close_matches(wanted, _AUDIT_NAMES))
     raise InvalidField(
-        "operations must be the audit log names of operations that support fault injection, such as "
+        "'operations' may list only operations that support fault injection; use their audit log names, "
+        "such as "
         f"{', '.join(similar or ('SecretGet', 'KeySign'))}",
         field="operations",
     )

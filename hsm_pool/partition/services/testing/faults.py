@@ -28,7 +28,9 @@ class Faults:
         self._partition = partition
 
     def add(self, call: Call, fault: Fault, request: mutations.Request[A]) -> A:
-        """Add a fault. All serving partitions apply it by the time this returns.
+        """Add a fault to inject into matching requests.
+
+        When this method returns, the fault is active on all serving partitions.
 
         Raises:
             InvalidField: The fault is invalid.
@@ -104,7 +106,7 @@ def checked(fault: Fault) -> Fault:
         return replace(fault, operations=operations)
     if not fault_targets.OBJECT_OPERATIONS.issuperset(operations):
         raise InvalidField(
-            "a fault can be limited to a vault only for operations on keys, secrets and certificates",
+            "'vault' can be set only if the fault applies to key, secret or certificate operations",
             field="vault",
         )
     try:

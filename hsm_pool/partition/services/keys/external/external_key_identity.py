@@ -3,10 +3,12 @@
 All partitions use the same CA and the same subject name.
 
 The CA's private key is derived from the pool's key-encryption key, so it is never stored and is the same on
-every partition. The derivation uses the version of the key-encryption key that was active when the connection
-to the external key manager was created. Rotating that key and then recreating the connection therefore gives
-a new CA. Without a way to change the CA, anyone who once held the pool's keys could impersonate the pool
-forever.
+every partition.
+
+It must be possible to replace the CA, because otherwise anyone who once held the pool's keys could
+impersonate the pool forever. The CA is therefore derived from the version of the key-encryption key that was
+current when the connection to the external key manager was created. To get a new CA, rotate the
+key-encryption key and then recreate the connection.
 """
 
 from __future__ import annotations
@@ -43,7 +45,11 @@ def common_name(keys: PoolKeys) -> str:
 
 
 def authority(keys: PoolKeys, epoch: int) -> x509.Certificate:
-    """Return the CA certificate. It is deterministic, so every partition produces the same bytes."""
+    """Return the certificate of the CA that issues the pool's client certificates.
+
+    The CA is derived from version ``epoch`` of the pool's key-encryption key. The result is deterministic, so
+    every partition produces the same bytes.
+    """
     key = _authority_key(keys, epoch)
     name = _name(f"pool {keys.pool_id[:8]} external keys {epoch}")
     digest = hashlib.sha256(key.public_key().public_bytes(*_DER)).digest()
@@ -93,7 +99,10 @@ def load_client_certificate(context: ssl.SSLContext, keys: PoolKeys, epoch: int)
 
 
 def _memory_file(name: bytes) -> int:
-    """Call memfd_create(2) through libc: the os module of conda-forge's Python does not have it."""
+    """Create an in-memory file and return its descriptor.
+
+    This calls memfd_create(2) through libc, because conda-forge's build of Python lacks ``os.memfd_create``.
+    """
     descriptor: int = ctypes.CDLL(None, use_errno=True).memfd_create(name, _MFD_CLOEXEC)
     if descriptor < 0:
         code = ctypes.get_errno()

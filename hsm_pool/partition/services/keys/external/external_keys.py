@@ -1,8 +1,9 @@
 """Keys of an external key manager (EKM), and the pool's connection to it.
 
 The key material never enters the pool: wrap and unwrap requests are forwarded to the external key manager.
-The caller's roles, the key and the connection settings are checked again before the response is sent
-(guarantee G2, linearizability), and the call is audited like any other.
+Before the response is sent, the pool checks that the caller's roles, the key and the connection settings have
+not changed in the meantime. This keeps the call linearizable (guarantee G2). The call is audited like any
+other.
 """
 
 from __future__ import annotations
@@ -80,7 +81,10 @@ _INFORMATION_LENGTH_MAX: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class Connection:
-    """The connection settings from a request. Omitted strings are empty."""
+    """The settings for connecting to an external key manager, as given in a request.
+
+    A string field that the request omits is "".
+    """
 
     host: str
     server_ca_certificates: Sequence[bytes]
@@ -177,7 +181,10 @@ class ExternalKeys:
         return self._change(call, ChangeExternalKeyManager(None, must_exist=True))
 
     def client_certificate(self, call: Call) -> ClientCertificate:
-        """Return the pool's client CA and subject name. This works even before a connection exists."""
+        """Return the CA and subject name of the client certificate that the pool shows to the key manager.
+
+        This works even if no connection to an external key manager has been configured yet.
+        """
 
         def decide(view: View) -> ExternalKeyManagerRecord | None:
             record = view.get(EXTERNAL_KEY_MANAGER)
@@ -335,7 +342,7 @@ class ExternalKeys:
         finally:
             self._calls.release()
         if not serving.replica.unchanged(read_result):
-            raise NotFresh("the connection to the external key manager changed while it was used")
+            raise NotFresh("the external key manager's connection settings were changed during this request")
 
     def _proxy(self, serving: Serving, record: ExternalKeyManagerRecord, host: str) -> Proxy:
         cached, endpoint = self._cached_proxy, host_names.endpoint(host)
@@ -348,7 +355,10 @@ class ExternalKeys:
         return cached[1]
 
     def _context(self, call: Call) -> dict[str, str]:
-        """Return the ids that correlate the external key manager's log with the audit log."""
+        """Return the correlation id and pool name to include in a request to the external key manager.
+
+        They allow entries in the key manager's log to be matched with the pool's audit records.
+        """
         settings = self._partition.settings
         return {"correlation_id": call.record.correlation_id, "pool_name": settings.pool_id}
 
@@ -365,7 +375,7 @@ def commit_change(partition: Partition, call: Call, command: Command) -> Reply:
 
 
 def check_reachable(settings: PartitionSettings, host: str, field: str) -> None:
-    """Check that partitions may reach a host.
+    """Check that the pool's settings allow partitions to connect to ``host``.
 
     Raises:
         InvalidField: The host is malformed, or is not the one that the operator allowed.
