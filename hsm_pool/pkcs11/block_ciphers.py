@@ -24,8 +24,8 @@ class Blocks:
 
     Args:
         pool: The client that sends the blocks to the pool.
-        key: The name of the key version.
-        algorithm: The pool's CBC algorithm name for the key's size.
+        key: The resource name of the AES key version in the pool.
+        algorithm: The pool's name for AES-CBC with this key's size, such as A256CBC.
         mechanism: The mode and its IV.
         encrypts: True to encrypt, False to decrypt.
     """
@@ -42,9 +42,10 @@ class Blocks:
         self._rest = b""
 
     def size(self, added: int, *, last: bool) -> int:
-        """Return the maximum output size in bytes after ``added`` more bytes of input.
+        """Return the maximum number of output bytes that ``added`` more bytes of input can produce.
 
-        This is the size of all complete input blocks, plus one block if the final step adds padding.
+        This is the size of all complete input blocks. If ``last`` is true and the operation adds padding, it
+        includes one more block.
         """
         length = len(self._rest) + added
         whole = length - length % _BLOCK

@@ -21,7 +21,7 @@ _CODE: Final = re.compile(r"[af].\*?|.")
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """The number, name and wire signatures of one PKCS #11 function."""
+    """Describes one PKCS #11 function in p11-kit's RPC protocol: its number, name and value types."""
 
     number: int
     name: str

@@ -1,8 +1,11 @@
 """Encodes and decodes p11-kit's RPC protocol, version 0, using the signature codes in :mod:`calls`.
 
-An attribute's encoding depends on its type, so both sides must agree on it; types in none of the sets below
-are byte arrays. Clients change their encoding between releases regardless of the negotiated version, so the
-reader uses the highest protocol version that the client announces:
+An attribute's encoding depends on its type, so the client and the server must agree on the encoding of each
+type. This module lists the types that have a special encoding. All other types are encoded as byte arrays.
+
+Different p11-kit releases encode some values differently, even when they have negotiated the same protocol
+version. The decoder therefore infers the client's release from the highest protocol version that the client
+announces:
 
 ======= ================ ===========================================================================
 version p11-kit          encoding
@@ -108,7 +111,7 @@ _KNOWN: Final = frozenset(Mechanism)
 
 
 class Malformed(Exception):
-    """The bytes are not a valid request."""
+    """The received bytes are not a valid request in p11-kit's RPC protocol."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +136,7 @@ class Space:
 
 
 class Reader:
-    """Reads the values of one call.
+    """Decodes the arguments of one PKCS #11 call from a p11-kit RPC request.
 
     Args:
         data: The encoded request.
@@ -150,7 +153,7 @@ class Reader:
         self._items = 0
 
     def values(self, codes: Iterable[str]) -> list[Any]:
-        """Read one value for each signature code, and reject trailing bytes."""
+        """Read one value for each p11-kit type code in ``codes``. Raise Malformed if any bytes remain."""
         try:
             found = [_READ[code](self) for code in codes]
         except struct.error:
@@ -160,19 +163,19 @@ class Reader:
         return found
 
     def number(self) -> int:
-        """Read an unsigned 64-bit integer (``u``)."""
+        """Read an unsigned 64-bit integer (p11-kit type code ``u``)."""
         (value,) = _NUMBER.unpack_from(self._data, self._at)
         self._at += 8
         return int(value)
 
     def length(self) -> int:
-        """Read an unsigned 32-bit integer: a buffer size (``fy``, ``fu``), length or attribute type."""
+        """Read an unsigned 32-bit integer, which encodes a buffer size, a length or an attribute type."""
         (value,) = _LENGTH.unpack_from(self._data, self._at)
         self._at += 4
         return int(value)
 
     def byte(self) -> int:
-        """Read one byte (``y``)."""
+        """Read one byte (p11-kit type code ``y``)."""
         (value,) = struct.unpack_from("B", self._data, self._at)
         self._at += 1
         return int(value)
@@ -186,18 +189,18 @@ class Reader:
         return b"" if length == _NULL else self._take(length)
 
     def byte_array(self) -> bytes:
-        """Read a byte array (``ay``); NULL reads as empty."""
+        """Read a byte array (type code ``ay``). A NULL pointer is read as empty bytes."""
         if not self.byte():
             self.length()
             return b""
         return self.text()
 
     def secret(self) -> SecretBytes:
-        """Read a byte array that holds a PIN (``ay*``)."""
+        """Read a byte array that holds a PIN (type code ``ay*``)."""
         return SecretBytes(self.byte_array())
 
     def attributes(self, depth: int = 0) -> Template:
-        """Read an attribute template (``aA``)."""
+        """Read an attribute template (p11-kit type code ``aA``)."""
         _check_depth(depth)
         found: Template = {}
         for _ in range(self._count(5)):
@@ -208,7 +211,7 @@ class Reader:
         return found
 
     def wanted_attributes(self) -> list[tuple[int, int]]:
-        """Read the requested attribute types and the buffer size for each (``fA``)."""
+        """Read the requested attribute types and the buffer size for each (p11-kit type code ``fA``)."""
         # Clients disagree on when a template's buffer is followed by a nested list, and their version does
         # not tell. fA ends its call, so the right layout is the one that consumes the remaining bytes.
         start, items = self._at, self._items
@@ -258,7 +261,7 @@ class Reader:
         return space > 0 or self._data.startswith(bytes(_LENGTH.size), self._at)
 
     def mechanism(self) -> AskedMechanism:
-        """Read a mechanism and its parameters (``M``)."""
+        """Read a mechanism and its parameters (p11-kit type code ``M``)."""
         kind = self.length()
         if kind == _NULL:  # NULL cancels the active operation
             return AskedMechanism(kind)
@@ -296,7 +299,10 @@ class Reader:
         return value
 
     def _count(self, size: int) -> int:
-        """Read a list's item count, and check that items of at least ``size`` bytes fit in the request."""
+        """Read a list's item count, and check that the rest of the request can hold that many items.
+
+        ``size`` is the minimum size of one item in bytes.
+        """
         count = self.length()
         if count * size > len(self._data) - self._at:
             raise Malformed("the request is truncated")
@@ -334,7 +340,7 @@ _READ: Final[dict[str, Callable[[Reader], Any]]] = {
 
 
 def encode(codes: Sequence[str], values: Sequence[Any]) -> bytes:
-    """Encode a response's values according to their signature codes."""
+    """Encode the ``values`` of a response. ``codes`` gives the p11-kit type code of each value."""
     return b"".join([_WRITE[code](value) for code, value in zip(codes, values, strict=True)])
 
 

@@ -17,7 +17,10 @@ if TYPE_CHECKING:
 
 
 def encrypt_with_iv(pool: Pool, key: str, algorithm: str, item: crypto_pb2.Plaintext) -> bytes:
-    """Return the ciphertext followed by its tag. A retry is safe: it produces the same bytes."""
+    """Encrypt with AES-GCM using the caller's IV, and return the ciphertext followed by its tag.
+
+    The request is safe to retry, because the same input produces the same output.
+    """
 
     def joined(response: crypto_pb2.EncryptWithIvResponse) -> bytes:
         (encrypted,) = response.items
@@ -28,7 +31,10 @@ def encrypt_with_iv(pool: Pool, key: str, algorithm: str, item: crypto_pb2.Plain
 
 
 def decrypt_with_iv(pool: Pool, key: str, algorithm: str, item: crypto_pb2.Ciphertext) -> bytes:
-    """Decrypt AES-GCM and return the plaintext. Accepts IV lengths that the Decrypt RPC rejects."""
+    """Decrypt with AES-GCM and return the plaintext.
+
+    Unlike the pool's ordinary Decrypt RPC, this function also accepts IVs of non-standard lengths.
+    """
 
     def plaintext(response: crypto_pb2.DecryptWithIvResponse) -> bytes:
         return response.plaintexts[0]

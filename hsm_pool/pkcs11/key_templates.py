@@ -48,7 +48,7 @@ def name_for(label: str) -> str:
 
 
 def with_random_suffix(name: str) -> str:
-    """Return the name with a random suffix, for use when the name is taken."""
+    """Return ``name`` with a random suffix, for use when another key already has that name."""
     return f"{name}-{secrets.token_hex(_SUFFIX_BYTES)}"
 
 
@@ -68,7 +68,7 @@ def label_of(template: Template) -> str:
 
 
 def tags_for(template: Template, name: str, before: dict[str, str] | None = None) -> dict[str, str]:
-    """Return the key tags that store a template's label, CKA_ID, session flag and CKA_MODIFIABLE.
+    """Return the key tags that store a template's CKA_LABEL, CKA_ID, CKA_TOKEN and CKA_MODIFIABLE.
 
     Args:
         template: The attributes to store.
@@ -94,7 +94,9 @@ def tags_for(template: Template, name: str, before: dict[str, str] | None = None
 
 
 def operations_for(kind: int, *templates: Template) -> Sequence[str]:
-    """Return the operations to permit on a new key: those of its type that none of the templates disables.
+    """Return the operations to permit on a new key of type ``kind``.
+
+    The result contains every operation that the key type supports, except those that a template disables.
 
     Raises:
         Refused: No operation remains, or a template asks for an extractable key.
@@ -111,7 +113,7 @@ def operations_for(kind: int, *templates: Template) -> Sequence[str]:
 
 
 def curve_of(template: Template) -> Curve:
-    """Return the curve that a template names."""
+    """Return the elliptic curve that a template's CKA_EC_PARAMS attribute specifies."""
     if Attribute.EC_PARAMS not in template:
         raise Refused(ReturnValue.TEMPLATE_INCOMPLETE)
     curve = CURVES.get(bytes_attribute(template, Attribute.EC_PARAMS))
@@ -159,7 +161,7 @@ def _rsa(parts: dict[Attribute, int]) -> rsa.RSAPrivateKey:
 
 
 def class_of(template: Template) -> ObjectClass:
-    """Return the class of the object that a template describes."""
+    """Return the PKCS #11 object class (CKA_CLASS) that a template specifies."""
     if Attribute.CLASS not in template:
         raise Refused(ReturnValue.TEMPLATE_INCOMPLETE)
     try:

@@ -1,8 +1,8 @@
 """The mechanisms that the token supports.
 
-The token supports the mechanisms that the pool implements, and those that can run locally because they need
-no secret. HMAC is not supported, because the pool's HS256 takes a digest as input instead of a whole message.
-Raw RSA and key agreement are not supported either.
+The token supports the mechanisms that the pool implements. It also supports those that need no secret key,
+such as hashing, which the PKCS #11 server runs itself. HMAC is not supported, because the pool's HS256 takes
+a digest as input instead of a whole message. Raw RSA and key agreement are not supported either.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""PKCS #11 objects, and how pool keys and certificates map to their attributes."""
+"""Defines PKCS #11 objects, and converts the pool's keys and certificates to PKCS #11 attributes."""
 
 from __future__ import annotations
 
@@ -172,7 +172,7 @@ def size_of(attributes: Template) -> int:
 
 
 def with_defaults(attributes: Template) -> Template:
-    """Return the attributes with PKCS #11's defaults for their object class filled in."""
+    """Return ``attributes``, with missing ones set to the PKCS #11 defaults for the object's class."""
     return _STORAGE_DEFAULTS | _CLASS_DEFAULTS.get(attributes.get(Attribute.CLASS), {}) | attributes
 
 
@@ -286,7 +286,10 @@ def _key_id(name: str) -> str:
 
 
 def id_of(name: str, tags: Mapping[str, str]) -> bytes:
-    """Return the CKA_ID of a version of a key or a certificate."""
+    """Return the CKA_ID of the key version or certificate version whose resource name is ``name``.
+
+    The ID comes from ``tags`` if one is stored there. Otherwise it is the version's hexadecimal ID as bytes.
+    """
     try:
         return bytes.fromhex(tags.get(ID_TAG, name.rpartition("/")[2]))
     except ValueError:  # the tag was written through another API

@@ -26,7 +26,8 @@ def parse_public_object(template: Template) -> Template:
     """Return the attributes of the certificate or the public key that a template holds.
 
     Raises:
-        Refused: The template holds no valid certificate or public key, or contradicts its type.
+        Refused: The template holds no valid certificate or public key, or declares a type that differs from
+            the actual type of that certificate or key.
     """
     try:
         if template.get(Attribute.CLASS) == ObjectClass.CERTIFICATE:

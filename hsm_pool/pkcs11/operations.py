@@ -55,7 +55,7 @@ class Operation(Protocol):
 
 
 class Active:
-    """An active operation, which holds its output until the caller supplies a large enough buffer.
+    """A cryptographic operation in progress. It keeps its output until the caller's buffer is large enough.
 
     In each method, ``space`` is the size of the caller's output buffer. A size of 0 asks for the required
     size without processing any input. None is passed by functions that have no output, such as C_SignUpdate.
@@ -116,7 +116,7 @@ class BufferedOperation:
         apply: Computes the output from the complete input.
         size: Returns the maximum output size for an input size.
         bytes_max: The maximum input size.
-        too_long: The return value for input that exceeds the maximum.
+        too_long: The PKCS #11 error code (CKR_*) to fail with if the input exceeds ``bytes_max``.
     """
 
     def __init__(
@@ -130,7 +130,7 @@ class BufferedOperation:
         self._parts = bytearray()
 
     def size(self, added: int, *, last: bool) -> int:
-        """Return the maximum output size, which is 0 until the last part."""
+        """Return the maximum output size if ``last`` is true, or 0 because earlier parts have no output."""
         return self._size(len(self._parts) + added) if last else 0
 
     def update(self, part: bytes) -> bytes:
@@ -158,7 +158,7 @@ class HashingOperation:
         self._hash, self._apply, self._length = hashes.Hash(kind), apply, length
 
     def size(self, added: int, *, last: bool) -> int:  # noqa: ARG002
-        """Return the output size, which is 0 until the last part."""
+        """Return the output size if ``last`` is true, or 0 because earlier parts have no output."""
         return self._length if last else 0
 
     def update(self, part: bytes) -> bytes:
@@ -167,7 +167,7 @@ class HashingOperation:
         return b""
 
     def finish(self) -> bytes:
-        """Finalize the hash and process the digest."""
+        """Finalize the hash, and return the output that is computed from the digest, such as a signature."""
         return self._apply(self._hash.finalize())
 
 

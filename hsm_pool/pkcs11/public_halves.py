@@ -1,4 +1,4 @@
-"""The public key object of a key pair, which applications can write and destroy separately.
+"""Lets applications store and destroy a key pair's public key object separately from its private key.
 
 The pool stores a key pair as one key, and the token derives a public key object from it. If an application
 stores its own public key object for the same pair, that object hides the derived one, so that searches find

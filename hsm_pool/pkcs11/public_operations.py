@@ -70,7 +70,7 @@ def verify(key: TokenObject, pss: Pss | None, signed: bytes, signature: bytes) -
         signature: The signature in PKCS #11 format (r followed by s for ECDSA).
 
     Raises:
-        Refused: The signature is invalid, or it or the data has the wrong length.
+        Refused: The signature is invalid, or ``signature`` or ``signed`` has the wrong length.
     """
     public = load_der_public_key(key.get_bytes(Attribute.PUBLIC_KEY_INFO))
     if len(signature) != signature_bytes(key):

@@ -9,7 +9,7 @@ from hsm_pool.pkcs11.constants import ReturnValue
 
 
 class Refused(Exception):
-    """Fails the current call with a PKCS #11 return value."""
+    """An exception that makes the current PKCS #11 call fail with the given return value (CKR_*)."""
 
     def __init__(self, value: ReturnValue) -> None:
         super().__init__(value.name)

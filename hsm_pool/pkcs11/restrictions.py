@@ -48,14 +48,14 @@ def validity(*templates: Template) -> tuple[datetime | None, datetime | None]:
 
 
 def check_mechanism(key: TokenObject, mechanism: int) -> None:
-    """Enforce CKA_ALLOWED_MECHANISMS; an empty list allows all."""
+    """Reject ``mechanism`` if it is not in the key's CKA_ALLOWED_MECHANISMS. An empty list allows any."""
     allowed = key.attributes.get(Attribute.ALLOWED_MECHANISMS)
     if isinstance(allowed, list) and allowed and mechanism not in allowed:
         raise Refused(ReturnValue.MECHANISM_INVALID)
 
 
 def check_dates(key: TokenObject) -> None:
-    """Reject the use of a public key for encryption or wrapping outside its start and end dates.
+    """Reject encryption or wrapping with a public key before its start date or after its end date.
 
     Other keys are not checked here, because the pool enforces their dates.
     """

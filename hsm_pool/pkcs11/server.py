@@ -89,8 +89,8 @@ class Stream:
 
         Args:
             count: The number of bytes to read.
-            begun: True if a request is partly read, so the timeout applies at once. False to wait
-                indefinitely for the first byte of a new request.
+            begun: Whether part of the current request has already been read. If true, the read timeout
+                applies immediately. If false, wait indefinitely for the first byte of a new request.
         """
         parts = []
         while count and (not begun or self.has_more(SILENCE_SECONDS)):
@@ -169,7 +169,7 @@ def _error_response(value: ReturnValue) -> bytes:
 
 
 class Connection:
-    """The connection of one application."""
+    """Reads and handles the PKCS #11 requests that arrive on one application's connection."""
 
     def __init__(self, stream: Stream, tokens: Tokens) -> None:
         self._stream = stream
@@ -221,7 +221,7 @@ class Connection:
             self._free += change
 
     def _next(self) -> tuple[int, SecretBytes | None] | None:
-        """Read the next request and return (message code, request bytes), or None at the end of the stream.
+        """Read the next request and return (message code, request bytes). Return None if the stream ended.
 
         The request bytes are None if the request exceeds the size limit.
         """

@@ -1,4 +1,4 @@
-"""Cleans up the session keys that a killed PKCS #11 server left in the pool.
+"""Deletes the session keys (temporary keys) that a killed PKCS #11 server left in the pool.
 
 A server that creates session keys creates a file in the data directory, and keeps it locked until it exits.
 The server tags each session key with the file's name. Each line of the file names a client and a vault in
@@ -23,7 +23,10 @@ _UNKNOWN: Final = "yes"
 
 
 class SessionKeys:
-    """Records where this server has session keys, and finds the session keys that exited servers left.
+    """Tracks temporary PKCS #11 session keys, so that they can be deleted if their server crashes.
+
+    It records the vaults in which this server has session keys. It also finds the session keys that were left
+    behind by servers that have exited.
 
     Args:
         directory: The directory of the lock files; created on first use.
@@ -71,7 +74,7 @@ class SessionKeys:
 
         Args:
             delete: Called with (client, vault, tag) to delete the matching keys. If it raises an exception,
-                the next server retries.
+                the next PKCS #11 server that starts tries again.
         """
         for file in self._directory.glob(_FILES):
             try:

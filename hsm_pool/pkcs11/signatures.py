@@ -46,7 +46,11 @@ class Signatures:
         self._lock = threading.Lock()
 
     def sign(self, key: str, algorithm: str, digest: bytes) -> bytes:
-        """Sign a digest, or raw bytes if the algorithm is RSNULL. The caller must check their length."""
+        """Sign ``digest`` with the pool's key ``key``, and return the signature.
+
+        If ``algorithm`` is RSNULL, ``digest`` may be any raw bytes. The caller must have checked that the
+        length of ``digest`` is valid for the algorithm.
+        """
         request, queue_key = _Request(digest), (key, algorithm)
         with self._lock:
             queue = self._queues.setdefault(queue_key, _Queue())

@@ -97,7 +97,7 @@ def get_mechanism_info(application: Application, slot: int, mechanism: int) -> t
 
 
 def numbers(found: list[int], space: int) -> list[int] | Space:
-    """Return the list, or only its length if the caller's buffer is too small."""
+    """Return ``found`` if it fits in the caller's buffer of ``space`` items, or else the required size."""
     return found if len(found) <= space else Space(len(found))
 
 

@@ -1,4 +1,4 @@
-"""Slots and tokens: one token for the Managed HSM, and one for each vault."""
+"""Presents a pool as PKCS #11 slots and tokens: one token for the Managed HSM, and one for each vault."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _SLOT_BYTES: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """The token in a slot."""
+    """A PKCS #11 token, which represents either the Managed HSM or one vault."""
 
     slot: int
     vault: str
@@ -53,14 +53,15 @@ class Token:
 
 
 class Tokens:
-    """All tokens of a pool, for every application that is connected. Thread-safe.
+    """The PKCS #11 tokens of a pool. One instance is shared by all connected applications. Thread-safe.
 
     Args:
         connection: The pool's connection file.
-        public_client: The client that lists public objects for applications before login; "" for none.
+        public_client: The name of the pool client whose credentials are used to list public objects for
+            applications that have not logged in, or "" if there is none.
 
     Raises:
-        NoClient: The pool has no such client.
+        NoClient: The pool has no client named ``public_client``.
     """
 
     def __init__(self, connection: Connection, public_client: str = "") -> None:
@@ -77,7 +78,9 @@ class Tokens:
         self.public_user(self._known[0])  # fail now, not at the first search
 
     def all(self, *, refresh: bool = True) -> list[Token]:
-        """Return all tokens, or [] if the pool does not respond. Slot numbers are stable.
+        """Return all PKCS #11 tokens, or [] if the pool does not respond.
+
+        A token's slot number is the same in every call.
 
         Args:
             refresh: Query the pool even if a successful result is cached.
@@ -111,7 +114,7 @@ class Tokens:
         return Token(slot, vault, name[:16])
 
     def login(self, token: Token, pin: SecretBytes) -> User:
-        """Return the user that a PIN belongs to.
+        """Log in to ``token`` as the pool client that has the PIN ``pin``, and return that user.
 
         Raises:
             Refused: The PIN does not belong to any client.
@@ -125,9 +128,9 @@ class Tokens:
             raise Refused(ReturnValue.PIN_INCORRECT) from None
 
     def public_user(self, token: Token) -> User | None:
-        """Return the pool client that searches a token's public objects for applications not yet logged in.
+        """Return the user that lists a token's public objects for applications that are not logged in.
 
-        Return None if no such client is configured.
+        Return None if no pool client is configured for this purpose.
         """
         return self._user(self.public_client, token.vault) if self.public_client else None
 

@@ -1,4 +1,4 @@
-"""A logged-in token user: the pool client that finds, creates, updates and deletes objects."""
+"""Finds, creates, updates and deletes a PKCS #11 token's objects on behalf of a logged-in pool client."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class User:
         pool: The connection, authenticated as this client.
         vault: The token's vault; "" for the Managed HSM.
         stored: The token's objects that are stored in files instead of the pool.
-        signatures: Signs as this client.
+        signatures: Sends signing requests to the pool with this client's credentials.
         session_keys: This server's record of session keys.
     """
 
@@ -196,7 +196,7 @@ class User:
     def _new_key(
         self, name: str, create: Callable[..., keys_pb2.Key], *templates: Template
     ) -> list[TokenObject]:
-        """Create a key named ``name``, or under another name if a concurrent request has just taken it.
+        """Create a key in the pool. If ``name`` is already taken, add a random suffix and try again.
 
         Args:
             name: The preferred name.
@@ -346,7 +346,10 @@ class User:
                     self._hide_public_half(key)
 
     def delete_session_key(self, key: TokenObject) -> None:
-        """Delete a session key, and purge it if permitted so that such keys do not fill the pool."""
+        """Delete a session key from the pool, and also purge it if that is permitted.
+
+        Purging prevents soft-deleted session keys from filling the pool.
+        """
         self.pool.delete_key(_without_version(key.key_name))
         with contextlib.suppress(PermissionDenied, PurgeProtected):
             self.pool.purge_deleted_key(_without_version(key.key_name))

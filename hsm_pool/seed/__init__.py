@@ -4,9 +4,10 @@
 
     hsm_pool.seed.apply(pool, {"vaults": {"kv1": {"secrets": {"db-password": "hunter2"}}}})
 
-``document`` parses YAML and JSON into nodes that know their lines, and ``secret_files`` parses flat files of
-secrets. ``schema`` and ``object_schema`` validate a document into the values of ``model``. ``applying`` and
-``objects`` compare those with a pool and write the differences.
+In this package, the ``document`` module parses YAML and JSON into a tree that records line numbers, and
+``secret_files`` parses files that contain only secret names and values. ``schema`` and ``object_schema``
+validate the tree and convert it to the data classes in ``model``. ``applying`` and ``objects`` compare that
+data with a pool's contents and write the differences.
 """
 
 from __future__ import annotations
@@ -41,7 +42,9 @@ def apply(
     baseline: Baseline = "extend",
     progress: Callable[[int, int], None] = lambda *_: None,
 ) -> Applied:
-    """Create or update everything that a seed declares. Idempotent; nothing else is changed or deleted.
+    """Create or update the vaults, objects and role assignments that a seed declares.
+
+    This function is idempotent. It does not change or delete anything that the seed does not declare.
 
     The requests are sent as the pool's built-in clients, ``administrator`` and ``application``.
 
@@ -51,7 +54,7 @@ def apply(
         baseline: Applies only to a pool created with --testing, whose baseline is the state that a reset
             restores. "extend" adds this seed to the baseline, "replace" makes this seed the whole baseline,
             and "keep" leaves the baseline unchanged.
-        progress: Called with the number of objects done, and their total.
+        progress: Called with the number of objects processed so far and the total number of objects.
 
     Raises:
         InvalidSeed: The seed is invalid or conflicts with the pool's contents. No object was written.

@@ -1,4 +1,8 @@
-"""Applies a seed (declared initial data) to a pool: checks for conflicts, then writes what differs."""
+"""Applies a seed, which declares a pool's initial data, to a pool.
+
+It first checks that the seed does not conflict with the pool's contents. It then writes only the entries that
+are missing from the pool or differ from it.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +45,7 @@ _NOUNS: Final[Mapping[str, Any]] = {"secrets": "secret", "keys": "key", "certifi
 
 
 class HasConnection(Protocol):
-    """A client or a test fixture that knows how to reach its pool."""
+    """An object, such as a client or a test fixture, whose ``connection`` property identifies a pool."""
 
     @property
     def connection(self) -> Connection:
@@ -62,7 +66,7 @@ _Contents = dict[tuple[str, str, str], _Existing]
 
 
 def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[int, int], None]) -> Applied:
-    """Apply a seed; see :func:`hsm_pool.seed.apply`."""
+    """Create or update everything that ``seed`` declares. :func:`hsm_pool.seed.apply` has the details."""
     if baseline not in get_args(Baseline):
         raise ValueError(f"baseline must be one of {', '.join(get_args(Baseline))}")
     if isinstance(target, str | os.PathLike):

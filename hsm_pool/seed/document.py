@@ -68,7 +68,7 @@ class Node:
 
     @property
     def is_null(self) -> bool:
-        """Whether the value is null or was left out."""
+        """Whether the value is null or missing from the document."""
         return self._value.content is None
 
     @property
@@ -94,7 +94,10 @@ class Node:
 
     @contextmanager
     def checking(self) -> Iterator[None]:
-        """Convert validation and parsing errors in the block to InvalidSeed with this value's location."""
+        """Catch validation and parsing errors in the ``with`` block, and raise them again as InvalidSeed.
+
+        The new error's message includes this value's location in the document.
+        """
         try:
             yield
         except InvalidSeed:
@@ -143,7 +146,10 @@ class Node:
         """Return a scalar's text as it appears in the document, without converting it to another type."""
         content = self._value.content
         if content is None:
-            raise self.error("the value is missing or null", 'write "" for an empty value, or add quotes')
+            raise self.error(
+                "the value is missing or null",
+                'write "" for an empty value; if the value is literal text such as null, put it in quotes',
+            )
         if not isinstance(content, str):
             raise self.error("must be a string", "put a value that starts with [ or { in quotes")
         return content

@@ -50,7 +50,7 @@ class Secret:
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """A key to generate or import."""
+    """A key that a seed declares, which is to be either generated or imported."""
 
     entry: Entry
     key_type: KeyType
@@ -69,7 +69,7 @@ class Key:
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """A certificate to issue or import."""
+    """A certificate that a seed declares, which is to be either issued or imported."""
 
     entry: Entry
     policy: Mapping[str, Any]
@@ -109,7 +109,7 @@ class Vault:
 
 @dataclass(frozen=True, slots=True)
 class RoleAssignment:
-    """A built-in role for a principal at a scope."""
+    """A seed entry that assigns a built-in role to a principal at a scope."""
 
     where: str
     principal: Principal
@@ -121,7 +121,10 @@ class RoleAssignment:
 
 @dataclass(frozen=True, slots=True)
 class Seed:
-    """Everything that a seed declares, with the contents of the files that it refers to."""
+    """A validated seed: the vaults, objects and role assignments that a pool should have.
+
+    It includes the contents of any files that the seed refers to.
+    """
 
     vaults: tuple[Vault, ...]
     objects: tuple[Object, ...]

@@ -1,4 +1,4 @@
-"""Validates the secrets, keys and certificates of a seed, with the same rules as the pool."""
+"""Validates the secrets, keys and certificates in a seed, using the same rules that the pool enforces."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ _POLICY_NUMBERS: Final = frozenset(
 
 
 class Files:
-    """Reads the files that a seed refers to. Relative paths start at ``directory``."""
+    """Reads the files that a seed refers to. Relative paths are resolved against ``directory``."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -146,7 +146,7 @@ def key(node: Node, vault: str, name: str, files: Files) -> Key:
         key_type, curve, size_bits = imported.key_type, imported.curve, imported.size_bits
         public_key_der = imported.public_key_der
     elif "encoding" in fields:
-        raise fields["encoding"].error("is allowed only with the 'file' field")
+        raise fields["encoding"].error("this field is allowed only with the 'file' field")
     else:
         key_type, curve, size_bits = _KEY_TYPES[fields["type"].choice(_KEY_TYPES)]
     operations = tuple(dict.fromkeys(operations)) or algorithms.default_key_operations(key_type, size_bits)
@@ -165,7 +165,7 @@ def certificate(node: Node, vault: str, name: str, files: Files) -> Certificate:
     for other in _ISSUED if is_imported else _IMPORTED:
         if other in fields:
             raise fields[other].error(
-                f"is {'not allowed' if is_imported else 'allowed only'} with the 'file' field"
+                f"this field is {'not allowed' if is_imported else 'allowed only'} with the 'file' field"
             )
     entry = _entry(node, vault, name, fields, ObjectKind.CERTIFICATE)
     given = _policy_value(fields["policy"], "policy", _POLICY) if "policy" in fields else {}
@@ -175,7 +175,7 @@ def certificate(node: Node, vault: str, name: str, files: Files) -> Certificate:
         policy = certificate_requests.new_policy(certificate_policy.merged(given, _policy(fields, given)))
     if policy.issuer.name != certificate_policy.SELF:
         raise fields["policy"].error(
-            "the issuer must be Self; import other certificates with the 'file' field"
+            "the issuer must be Self (self-signed); to import any other certificate, use the 'file' field"
         )
     return Certificate(entry, certificate_policy.as_document(policy))
 
@@ -190,7 +190,7 @@ def _check_name(node: Node, name: str) -> None:
 def _entry(node: Node, vault: str, name: str, fields: Mapping[str, Node], kind: ObjectKind) -> Entry:
     not_before, expires = (_time(fields[end]) if end in fields else None for end in ("not_before", "expires"))
     if not_before and expires and expires <= not_before:
-        raise fields["expires"].error("must be later than not_before")
+        raise fields["expires"].error("the expiry time must be later than 'not_before'")
     tags = fields["tags"].entries() if "tags" in fields else {}
     if len(tags) > limits.TAGS_MAX:
         raise fields["tags"].error(f"at most {limits.TAGS_MAX} tags are allowed")

@@ -74,7 +74,7 @@ def _seed(root: Node, files: Files) -> Seed:
         new = _role_assignment(node, principals)
         grant = new.principal.principal_id or new.principal.name, new.role_definition_id, new.scope.lower()
         if assignments.setdefault(grant, new) is not new:
-            raise node.error("the principal already has this role at this scope")
+            raise node.error("duplicate role assignment: the principal already has this role at this scope")
     return Seed(
         tuple(vaults.values()), tuple(objects), tuple(principals.values()), tuple(assignments.values())
     )
@@ -141,7 +141,7 @@ def _check_names(objects: list[Object]) -> None:
 
 
 def _principals(node: Node) -> dict[str, Principal]:
-    """Validate the declared principals: a list of names, or a mapping from names to optional ids."""
+    """Validate a seed's ``principals`` field, which is a list of names or maps names to optional ids."""
     named = [(item.text(), item) for item in node.items()] if node.is_list else node.entries().items()
     found: dict[str, Principal] = {}
     for name, entry in named:
@@ -152,7 +152,7 @@ def _principals(node: Node) -> dict[str, Principal]:
         given = None if node.is_list else entry.fields(("id",)).get("id")
         principal_id = _principal_id(given.text()) if given else ""
         if given and not principal_id:
-            raise given.error("must be a GUID or client/NAME")
+            raise given.error("a principal's id must be a GUID or have the form client/NAME")
         found[name] = Principal(entry.where, name, principal_id)
     return found
 
@@ -169,7 +169,10 @@ def _principal(node: Node, name: str, declared: Mapping[str, Principal]) -> Prin
         return declared[name]
     principal_id = _principal_id(name)
     if not principal_id and name not in _BUILT_IN_PRINCIPALS:
-        raise node.name_error("the principal must be listed under principals, or be a GUID or client/NAME")
+        raise node.name_error(
+            "the principal must be a name listed under principals in the seed, a GUID, "
+            "or a client identity of the form client/NAME"
+        )
     return Principal(node.where, name, principal_id)
 
 

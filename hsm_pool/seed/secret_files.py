@@ -63,12 +63,15 @@ def detect_format(file_name: str, content: bytes) -> str:
 
 
 def parse(content: bytes, file_format: str, *, shell_check: bool = True) -> list[Entry]:
-    """Return the secrets of a file in its order, with underscores in names replaced by hyphens.
+    """Parse a file of secrets, and return them in the order in which they appear.
+
+    Underscores in the secrets' names are replaced by hyphens.
 
     Args:
-        content: The file.
+        content: The bytes of the file.
         file_format: dotenv, json or yaml.
-        shell_check: Reject dotenv values that a shell would read differently.
+        shell_check: Whether to reject a dotenv line if a shell would assign a different value than this
+            parser does.
 
     Raises:
         UnreadableFile: The file or one of its entries is invalid.
@@ -77,7 +80,7 @@ def parse(content: bytes, file_format: str, *, shell_check: bool = True) -> list
     if not text.strip():
         raise UnreadableFile("the file is empty")
     if text.count("\n") > LINES_MAX:
-        raise UnreadableFile(f"the file has more than {LINES_MAX} lines", "split it")
+        raise UnreadableFile(f"the file has more than {LINES_MAX} lines", "split it into smaller files")
     if file_format == "dotenv":
         entries = _dotenv_entries(text, shell_check)
     else:
@@ -101,19 +104,21 @@ def parse(content: bytes, file_format: str, *, shell_check: bool = True) -> list
 
 
 def line_error(line: int, problem: str, remedy: str = "") -> UnreadableFile:
-    """Return the error for a problem on a line of a file."""
+    """Create an UnreadableFile error that describes ``problem`` and gives its line number."""
     return UnreadableFile(f"line {line}: {problem}", remedy)
 
 
 def line_at(text: str, position: int) -> int:
-    """Return the number of the line that contains a position."""
+    """Return the line number of the character at index ``position`` in ``text``."""
     return text.count("\n", 0, position) + 1
 
 
 def decode_text(content: bytes) -> str:
-    """Decode a UTF-8 or UTF-16 file of limited size, and normalize its line endings."""
+    """Check a file's size, decode it as UTF-8 or UTF-16, and normalize its line endings."""
     if len(content) > FILE_BYTES_MAX:
-        raise UnreadableFile(f"the file is larger than {FILE_BYTES_MAX >> 20} MiB", "split it")
+        raise UnreadableFile(
+            f"the file is larger than {FILE_BYTES_MAX >> 20} MiB", "split it into smaller files"
+        )
     try:
         text = decode(content)
     except UnreadableFile:

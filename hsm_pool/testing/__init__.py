@@ -125,13 +125,18 @@ def _mhsm_pool(managed_hsm: ManagedHSM, request: pytest.FixtureRequest) -> Itera
 
 @pytest.fixture
 def clean_managed_hsm(_mhsm_pool: ManagedHSM) -> ManagedHSM:
-    """The ``managed_hsm`` pool, reset to its seeded state before and after the test."""
+    """Provides the ``managed_hsm`` pool, and resets it before and after the test.
+
+    A reset returns the pool to its initial state, including any data that a seed file loaded.
+    """
     return _mhsm_pool
 
 
 @pytest.fixture
 def key_vault(_mhsm_pool: ManagedHSM) -> Iterator[KeyVault]:
-    """A new, empty vault: ``SecretClient(key_vault.url, key_vault.credential)``.
+    """Provides a new, empty vault for one test.
+
+    Use it as in ``SecretClient(key_vault.url, key_vault.credential)``.
 
     During the test, ``AZURE_KEYVAULT_URL`` is set to the vault's URL. The vault is purged after the test.
     """
@@ -144,7 +149,10 @@ def key_vault(_mhsm_pool: ManagedHSM) -> Iterator[KeyVault]:
 
 @pytest.fixture
 def mhsm_seed(clean_managed_hsm: ManagedHSM) -> Callable[[Any], Applied]:
-    """A function that applies a seed file or mapping to a clean pool, for this test only."""
+    """Provides a function that loads test data into the pool from a seed file or a mapping.
+
+    The pool is reset before and after the test, so the data exists only during this test.
+    """
     from hsm_pool import seed
 
     return partial(seed.apply, clean_managed_hsm, baseline="keep")
@@ -164,7 +172,7 @@ def mhsm_clock(_mhsm_pool: ManagedHSM) -> Clock:
 
 @pytest.fixture
 def mhsm_faults(_mhsm_pool: ManagedHSM) -> Iterator[Faults]:
-    """Makes requests fail during the test: ``mhsm_faults.add(status=429, count=2)``."""
+    """Lets a test make requests to the pool fail, as in ``mhsm_faults.add(status=429, count=2)``."""
     from hsm_pool.testing.controls import Faults
 
     faults = Faults(_mhsm_pool.administrator)
@@ -174,7 +182,10 @@ def mhsm_faults(_mhsm_pool: ManagedHSM) -> Iterator[Faults]:
 
 @pytest.fixture
 def mhsm_calls(_mhsm_pool: ManagedHSM) -> Calls:
-    """The calls that the test has made, from the audit log: ``mhsm_calls.operations()``."""
+    """Lets a test inspect the requests that it has sent to the pool, as in ``mhsm_calls.operations()``.
+
+    The requests are read from the pool's audit log.
+    """
     from hsm_pool.testing.calls import Calls
 
     return Calls(_mhsm_pool.administrator)

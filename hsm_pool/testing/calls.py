@@ -59,7 +59,7 @@ class Calls:
                 self._starts[partition] = self._pool.call(audit_calls.get_checkpoint(), partition).size
 
     def find(self, operation: str = "", *, name: str = "") -> list[AuditedCall]:
-        """Return the calls in order, optionally only those of one operation or for one object name.
+        """Return the audited calls in order, optionally filtered by ``operation`` or by object ``name``.
 
         Raises:
             AvailabilityError: A partition is paused, or has not restarted within a minute.
@@ -86,7 +86,7 @@ class Calls:
         ]
 
     def operations(self) -> list[str]:
-        """Return the operation of each call, in order."""
+        """Return the operation name, such as SecretGet, of each audited call, in order."""
         return [call.operation for call in self.find()]
 
     def _read(self, partition: int) -> Iterator[tuple[int, dict[str, Any]]]:

@@ -91,7 +91,7 @@ class MhsmContainer(DockerContainer):
         return self
 
     def stop(self, force: bool = True, delete_volume: bool = True) -> None:
-        """Remove the container and the copy of its CA certificates."""
+        """Remove the container, and delete the local file that holds a copy of its CA certificates."""
         if self._files:
             self._files.cleanup()
             self._files = None
@@ -171,7 +171,9 @@ class MhsmContainer(DockerContainer):
         exit_code, streams = self.get_wrapped_container().exec_run(["mhsm", *arguments], demux=True)
         output, errors = ((stream or b"").decode(errors="replace") for stream in streams)
         if exit_code:
-            raise RuntimeError(f"mhsm {' '.join(arguments[:2])} exited with {exit_code}: {errors.strip()}")
+            raise RuntimeError(
+                f"mhsm {' '.join(arguments[:2])} exited with code {exit_code}: {errors.strip()}"
+            )
         return str(output)
 
     def _credentials(self) -> tuple[str, str, str]:

@@ -1,4 +1,4 @@
-"""The clock and the fault injection of a testing pool, for the duration of one test."""
+"""Lets a test advance the pool's clock and inject faults into requests."""
 
 from __future__ import annotations
 
@@ -37,7 +37,10 @@ class Faults:
         self._pool = administrator
 
     def add(self, **fault: Unpack[FaultFields]) -> None:
-        """Add a fault, with the arguments of ``Pool.add_fault``: ``add(status=429, count=2)``."""
+        """Inject a fault into later requests, for example ``add(status=429, count=2)``.
+
+        The arguments are the same as those of ``Pool.add_fault``.
+        """
         self._pool.add_fault(**fault)
 
     def injected(self) -> int:

@@ -43,7 +43,7 @@ class ManagedHSM:
     Args:
         directory: A new data directory for the pool.
         strict: Whether the pool rejects the requests that Azure rejects.
-        strict_except: The rules that strict mode does not enforce.
+        strict_except: The names of Azure compatibility rules to leave unenforced even if ``strict`` is true.
 
     Raises:
         PoolNotStarted: ``mhsm up`` failed.
@@ -77,22 +77,25 @@ class ManagedHSM:
 
     @property
     def connection(self) -> Connection:
-        """The current contents of the connection file."""
+        """The current contents of the pool's connection.json, which tells clients how to reach the pool."""
         return load_connection(self.directory)
 
     @property
     def url(self) -> str:
-        """The vault URL to pass to an Azure SDK client."""
+        """The Managed HSM's URL, to pass to an Azure SDK client as its ``vault_url``."""
         return self._rest.url
 
     @property
     def ca_file(self) -> str:
-        """The CA certificate of the pool's URLs, for clients that do not read it from the environment."""
+        """The path of the CA certificate that verifies the pool's TLS server certificates.
+
+        Pass it to clients that do not get this path from an environment variable.
+        """
         return self._rest.ca_file
 
     @property
     def environment(self) -> dict[str, str]:
-        """The variables that ``mhsm env`` prints."""
+        """The environment variables that point Azure SDK clients at this pool (see ``mhsm env``)."""
         return azure_environment.variables(self.connection, self._rest)
 
     @property
@@ -134,7 +137,7 @@ class ManagedHSM:
         return self.vault(name)
 
     def remove_vault(self, vault: KeyVault) -> None:
-        """Delete and purge a vault, unless that has been done already or it has purge protection."""
+        """Delete and purge a vault, if it still exists. A vault with purge protection is only deleted."""
         with suppress(VaultNotFound):
             self.administrator.delete_vault(vault.name)
         with suppress(VaultNotFound, PurgeProtected):
@@ -194,7 +197,9 @@ class Chaos:
     def inject_faults(
         self, *faults: str, every_seconds: float = 2.0, seed: int | None = None
     ) -> Iterator[list[FaultRecord]]:
-        """Inject and heal faults in the background until the context exits, then heal the pool.
+        """Repeatedly inject faults and undo them, in the background, while the ``with`` block runs.
+
+        When the block ends, return the pool to a healthy state.
 
         Args:
             faults: Names that ``mhsm chaos --list`` prints; if none are given, the default set.

@@ -15,13 +15,13 @@ from hsm_pool.testing.managed_hsm import ManagedHSM
 
 
 class Recorder:
-    """A pytest plugin that attributes the pool's audited calls and findings to the running test.
+    """A pytest plugin that records which test caused each audited call and each compatibility finding.
 
     A finding describes a request that Azure would have rejected.
 
     Args:
         pool: The session's pool.
-        found: The collected findings are added to this argument.
+        found: The list to which the collected findings are appended.
     """
 
     NAME: Final = "managed-hsm-recorder"
@@ -45,7 +45,7 @@ class Recorder:
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_teardown(self, item: pytest.Item) -> Generator[None, None, None]:
-        """Collect the findings about this test's requests that Azure would have rejected.
+        """Collect this test's compatibility findings, which describe requests that Azure would reject.
 
         This runs after the test's fixtures have removed any faults that they injected.
         """

@@ -53,8 +53,10 @@ class KeyVault:
         """Return the credential of a new principal that has only the given roles.
 
         Args:
-            roles: Built-in roles, such as "Key Vault Secrets User". With none, every request is denied.
-            scope: One object, such as "secrets/db-password"; by default the whole vault.
+            roles: Built-in roles, such as "Key Vault Secrets User". If no role is given, all of the
+                principal's requests are denied.
+            scope: The object that the roles apply to, such as "secrets/db-password". By default, they apply
+                to the whole vault.
             condition: An Azure ABAC condition for each of the roles.
 
         Raises:
@@ -69,7 +71,9 @@ class KeyVault:
         return self._pool.credential_of(principal)
 
     def seed(self, **content: Mapping[str, Any] | str) -> None:
-        """Add objects to the vault, written as in a seed file: ``seed(secrets={"db-password": "x"})``.
+        """Add secrets, keys or certificates to the vault, as in ``seed(secrets={"db-password": "x"})``.
+
+        The arguments have the same structure as a vault's entry in a seed file.
 
         Raises:
             InvalidSeed: The content is invalid. Nothing was written.

@@ -45,7 +45,7 @@ def run(command: Sequence[str], standard_input: int | None, console: Console, ou
     """Run a command. The process has always exited by the time this returns or raises.
 
     Args:
-        command: mhsm and its arguments. No shell is used.
+        command: The command line, which is "mhsm" followed by its arguments. No shell is used.
         standard_input: The ``stdin`` argument for subprocess, or None for the terminal.
         console: Where the output is shown.
         output: Receives the output and exit code (128 plus the signal number if it was killed).
@@ -138,7 +138,10 @@ class _Relay:
 
 @contextmanager
 def _preserve_terminal() -> Iterator[None]:
-    """Restore terminal settings on exit. A command killed at a passphrase prompt leaves echo off."""
+    """Restore the terminal's settings when the ``with`` block ends.
+
+    This is needed because a command that is killed at a passphrase prompt leaves terminal echo turned off.
+    """
     settings: list[Any] | None = None
     with suppress(termios.error):
         settings = termios.tcgetattr(0)

@@ -1,4 +1,7 @@
-"""Displays a plan and its steps. The text is read aloud, so it is never rewrapped."""
+"""Displays a ceremony plan and its steps.
+
+Participants read the text aloud, so it is shown exactly as written, without wrapping its lines.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from hsm_pool.tools.ceremony_runner.plan import Plan, Step
 
 
 def show(console: Console, *lines: str) -> None:
-    """Show lines, neither wrapped nor coloured."""
+    """Print ``lines`` to the console without wrapping or colouring them."""
     for line in lines:
         console.out(line, highlight=False)
 
@@ -32,7 +35,7 @@ def show_parameters(console: Console, plan: Plan, values: Mapping[str, str]) -> 
 
 
 def show_step(console: Console, number: int, steps: int, step: Step) -> None:
-    """Show a step and its exact command."""
+    """Display one ceremony step, including the exact command that it will run."""
     lines = [f"\nStep {number} of {steps} - {step.actor}", f"  {step.action}"]
     lines.append(f"  $ {shlex.join(step.command)}" if step.command else "  (manual check: no command)")
     if step.command and step.exit_code:

@@ -18,7 +18,7 @@ CONTINUE, ABORT, REPEAT = "continue", "abort", "repeat"
 
 
 class Interaction(Protocol):
-    """A source of confirmations: a terminal or an answers file."""
+    """Obtains the participants' confirmation of each ceremony step, from a terminal or an answers file."""
 
     standard_input: int | None
     """Standard input for commands: None (the terminal) so that they can prompt, or DEVNULL for a file."""
@@ -27,7 +27,7 @@ class Interaction(Protocol):
         """Wait until the next participant is at the keyboard."""
 
     def confirm(self, number: int) -> str:
-        """Return "continue" or "abort" for a step that has been shown."""
+        """Ask whether to run step ``number``, which has just been displayed. Return "continue" or "abort"."""
 
     def confirm_retry(self) -> bool:
         """Return whether to retry a failed step."""
@@ -54,7 +54,7 @@ class TerminalInteraction:
         return data.decode(errors="replace").rstrip("\r\n") if data else None
 
     def change_actor(self, actor: str) -> None:
-        """Wait for Enter, then clear the screen."""
+        """Ask the next participant, ``actor``, to take over and press Enter. Then clear the screen."""
         if self.line(f"\nThe next step is for {actor}. Change places, then press Enter: ") is None:
             raise KeyboardInterrupt
         self._console.clear()
@@ -95,5 +95,5 @@ class AnswersInteraction:
         return self._confirm[number - 1] if number <= len(self._confirm) else ABORT
 
     def confirm_retry(self) -> bool:
-        """Return False, since an unattended run has no one to fix the failure."""
+        """Return False: a failed step is not retried, because no one is present to fix the cause."""
         return False

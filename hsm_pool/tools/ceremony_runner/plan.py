@@ -210,7 +210,8 @@ def parse_plan(data: bytes) -> Plan:
     """Parse a plan.
 
     Args:
-        data: YAML in UTF-8, at most PLAN_BYTES_MAX, without aliases, anchors, tags and repeated keys.
+        data: The plan as UTF-8 encoded YAML of at most PLAN_BYTES_MAX bytes. It must not contain aliases,
+            anchors, tags or repeated keys.
 
     Raises:
         PlanRefused: The plan is invalid. The message names the step or the line.
@@ -227,7 +228,9 @@ def parse_plan(data: bytes) -> Plan:
         where = f" in line {mark.line + 1}" if mark else ""
         raise PlanRefused(f"the plan is not YAML{where}") from None
     except (ValueError, RecursionError, OverflowError):  # impossible dates and numbers, not UTF-8
-        raise PlanRefused("the plan is not readable as YAML in UTF-8") from None
+        raise PlanRefused(
+            "the plan is not readable as YAML: it must be UTF-8 text with valid dates and numbers"
+        ) from None
     fields = _object(document, _PLAN_FIELDS, "the plan")
     parameters = tuple(
         _parameter(value, f"parameter {number}")
@@ -250,7 +253,7 @@ def parse_plan(data: bytes) -> Plan:
 
 
 def _check_events(text: str) -> None:
-    """Reject anchors, aliases, tags and deep nesting before the document is constructed."""
+    """Scan the YAML in ``text`` before it is loaded, and reject anchors, aliases, tags and deep nesting."""
     depth = 0
     for event in yaml.parse(text, Loader=yaml.SafeLoader):
         line = event.start_mark.line + 1 if event.start_mark else 0
@@ -261,13 +264,16 @@ def _check_events(text: str) -> None:
         if isinstance(event, yaml.CollectionStartEvent):
             depth += 1
             if depth > DEPTH_MAX:
-                raise PlanRefused(f"line {line}: nested too deeply")
+                raise PlanRefused(f"line {line}: the YAML is nested too deeply")
         elif isinstance(event, yaml.CollectionEndEvent):
             depth -= 1
 
 
 def _check_keys(node: yaml.Node | None) -> None:
-    """Reject duplicate keys, so that a later value cannot override the one that reviewers read."""
+    """Reject duplicate keys in the plan's YAML mappings.
+
+    YAML uses the last value of a duplicate key, which a person who reviews the plan could overlook.
+    """
     if isinstance(node, yaml.MappingNode):
         seen: set[str] = set()
         for key, value in node.value:
@@ -288,7 +294,7 @@ def _parameter(value: object, where: str) -> Parameter:
     if _SECRET_WORDS & set(name.split("_")):
         raise PlanRefused(
             f"{where}: the name suggests a secret, but secrets are never parameters; "
-            "a command that needs a secret prompts for it"
+            "remove this parameter, because a command that needs a secret prompts for it"
         )
     if kind not in KINDS:
         raise PlanRefused(f"{where}: kind must be one of {', '.join(KINDS)}")
@@ -326,7 +332,7 @@ def _step(value: object, where: str, names: set[str]) -> Step:
         if unknown:
             raise PlanRefused(f"{where}: {{{unknown[0]}}} is not a declared parameter")
         if re.search(r"[{}]", _PLACEHOLDER.sub("", text)):
-            raise PlanRefused(f"{where}: braces are allowed only in placeholders")
+            raise PlanRefused(f"{where}: braces are allowed only in placeholders, such as {{name}}")
     return step
 
 
@@ -359,7 +365,7 @@ def _texts(fields: Mapping[str, Any], name: str, where: str) -> tuple[str, ...]:
     values = _list(fields, name, 100, where)
     texts = tuple(_checked_text(value, f"{where}: {name}") for value in values)
     if any("\n" in text for text in texts):
-        raise PlanRefused(f"{where}: {name} entries must be single lines")
+        raise PlanRefused(f"{where}: '{name}' entries must be single lines")
     return texts
 
 

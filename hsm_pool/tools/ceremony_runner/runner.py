@@ -78,8 +78,8 @@ class _Interrupts:
     def guard(self) -> Iterator[None]:
         """Allow signals to interrupt the ``with`` block by raising KeyboardInterrupt.
 
-        The first signal that arrives during the block raises it. If a signal was deferred before the block,
-        it is raised on entry.
+        The first signal that arrives during the block raises the exception. If a signal arrived and was
+        deferred before the block, the exception is raised as soon as the block is entered.
         """
         self._guarded = True
         try:
@@ -101,7 +101,7 @@ class Runner:
     Args:
         plan: The plan to run.
         steps: The plan's steps with parameters substituted.
-        console: The display. Command output goes to the same file.
+        console: The console on which the steps are displayed. The commands' output is written there too.
         interaction: The source of confirmations.
     """
 

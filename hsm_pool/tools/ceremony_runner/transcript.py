@@ -50,7 +50,7 @@ SIGNATURE_ALGORITHM = ec.ECDSA(hashes.SHA256())
 
 
 class IdentityRefused(Exception):
-    """The administrator's certificate and key cannot sign a transcript."""
+    """The administrator's certificate or private key is not valid for signing a ceremony transcript."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +83,9 @@ def load_identity(certificate_pem: bytes, key_pem: bytes, pool_id: str) -> Ident
         key = key_files.private_key(key_pem)
         uri = uri_of(certificate)
     except (ValueError, UnreadableFile, x509.ExtensionNotFound):
-        raise IdentityRefused("the administrator's certificate or key is not readable") from None
+        raise IdentityRefused(
+            "the administrator's certificate or key is not readable: its content is invalid"
+        ) from None
     if not isinstance(key, ec.EllipticCurvePrivateKey) or not isinstance(key.curve, ec.SECP256R1):
         raise IdentityRefused("the administrator's key is not a P-256 key")
     if (
@@ -194,7 +196,7 @@ class Journal:
         Args:
             identity: The identity that signs the transcript.
             result: How the ceremony ended.
-            reason: Why it did not complete.
+            reason: Why the ceremony did not complete, if it ended early.
             audit_checkpoints: The latest audit log checkpoints of the partitions that responded.
         """
         self.append({"result": result, "reason": reason, "audit_checkpoints": list(audit_checkpoints)})
@@ -216,12 +218,12 @@ class Journal:
 
 
 def journal_path(output: Path) -> Path:
-    """Return the path of a transcript's journal."""
+    """Return the path of the journal file that records a ceremony until its transcript is written."""
     return output.with_name(output.name + JOURNAL_SUFFIX)
 
 
 def sync_directory(directory: Path) -> None:
-    """Sync a directory, so that created and removed entries survive a power failure."""
+    """Sync a directory to disk, so that file creations and deletions in it survive a power failure."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
