@@ -272,7 +272,9 @@ def load_connection(path: Path) -> Connection:
             gateway=GatewayConnection(**gateway) if gateway else None,
             payment=PaymentConnection(**value["payment"]) if value.get("payment") else None,
         )
-    except OSError:
+    except (FileNotFoundError, NotADirectoryError):
         raise NoConnection(f"{file} does not exist: the pool is not running") from None
+    except OSError as error:
+        raise NoConnection(f"cannot read {file}: {error.strerror}") from None
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise NoConnection(f"{file} is not a connection file") from None

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.client.connection import NoConnection, PoolStarting, load_running
+from hsm_pool.client.connection import NoConnection, PoolStarting, load_connection, load_running
 from hsm_pool.client.pool import Pool
 from tests.unit.tools.ceremony_runner.rehearsal import make_administrator
 
@@ -75,3 +75,10 @@ def test_concurrent_lock_checks_are_not_mistaken_for_a_supervisor(directory: Pat
         fcntl.flock(asking, fcntl.LOCK_SH)
         with pytest.raises(NoConnection, match="its supervisor has exited"):
             load_running(directory)
+
+
+def test_an_unreadable_connection_file_is_not_reported_as_missing(tmp_path: Path) -> None:
+    file = tmp_path / "link"
+    file.symlink_to(file)  # permissions would not stop root
+    with pytest.raises(NoConnection, match=r"cannot read .*: Too many levels of symbolic links"):
+        load_connection(file)
