@@ -75,8 +75,8 @@ class Core:
         """
         if (self.pool_id, self.generation) != (file.pool_id, file.generation):
             raise InvalidFile(
-                "the payload belongs to another pool or generation: the decrypted secrets are not for the "
-                "pool ID and generation that the security-domain file names"
+                "the payload belongs to another pool or generation: its pool ID or generation differs from "
+                "the one in the security-domain file"
             )
         derived = self.derived
         stated = (file.key_check_value, file.recovery_public_key, file.backup_public_key)

@@ -94,7 +94,7 @@ class Form:
 
     @property
     def start(self) -> str:
-        """The beginning of the form's equivalent mhsm command, up to the arguments that its fields add."""
+        """The start of the mhsm command that does the same as this form, without the fields' arguments."""
         return shlex.join(split_operands(self.words)[0])
 
     def ending(self, clients: Clients) -> str:

@@ -190,9 +190,9 @@ def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: boo
         with interruptible():
             result = run(plan, data_dir, directory, log, began)
     except KeyboardInterrupt:
+        cleanup = "the injected faults were undone" if data_dir else "the temporary pool was removed"
         raise Failure(
-            "interrupted; the run removed its temporary pool or, if it used an existing pool, undid the "
-            "faults that it had injected",
+            f"interrupted; {cleanup}",
             plan.command(),
             INTERRUPTED,
         ) from None

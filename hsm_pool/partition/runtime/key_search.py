@@ -44,9 +44,9 @@ class KeySearch:
         state_directory: The partition's local state. If it shows that the partition has ever applied a
             transaction, then the pool was activated, and a missing pool header in etcd is an error.
         seal: The encrypted (sealed) copy of the keys on local disk; None if the pool does not keep one.
-        fetch_from_peers: A function that asks the other partitions for the keys. Its argument is the version
-            of the key-encryption key that they must include, or 0 for any. It returns None if no peer has the
-            keys. It raises EvidenceRefused if attestation fails, or PeerSilent if a peer does not respond.
+        fetch_from_peers: A function that asks the other partitions for the keys. It takes the required
+            version of the key-encryption key (0 for any), and returns None if no peer has the keys. The
+            function raises EvidenceRefused if attestation fails, or PeerSilent if a peer does not respond.
         on_waiting: Called when the search cannot continue until etcd responds or the officers submit their
             shares.
     """

@@ -1,10 +1,10 @@
 """The pool's keys, and the encryption of records and key material under them.
 
 Each record is encrypted with AES-256-GCM-SIV (RFC 8452) under its own key, which HKDF-SHA256 (RFC 5869)
-derives from the pool's key-encryption key. Each version of that key is called an epoch. The associated data
-binds the pool, the epoch, the record's type and hashed name, and its position in the hash chain. A record
-that was swapped, spliced, replayed or copied from another pool therefore fails to decrypt (guarantees G3, key
-secrecy, and G6, tamper detection).
+derives from the pool's key-encryption key. Each version of the key-encryption key is called an epoch. The
+associated data binds the pool, the epoch, the record's type and hashed name, and its position in the hash
+chain. A record that was swapped, spliced, replayed or copied from another pool therefore fails to decrypt.
+This provides key secrecy and tamper detection, which the README lists as guarantees G3 and G6.
 """
 
 from __future__ import annotations

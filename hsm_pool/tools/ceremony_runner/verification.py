@@ -339,7 +339,7 @@ def _check_step(entry: Mapping[str, Any], number: int, step: Step) -> None:
         raise TranscriptRefused(f"{where}: the recorded input and output files do not match the plan")
     if entry["exit_code"] != (step.exit_code if step.command else None) or entry["answer"] != "continue":
         raise TranscriptRefused(
-            f"{where} records its step as done, but has the wrong exit code or was not confirmed"
+            f"{where}: the step is marked as done, but it has the wrong exit code or was not confirmed"
         )
     whole = sha256(entry["stdout"].encode("utf-8", "surrogatepass")) == entry["stdout_sha256"]
     if whole and step.expected_output not in entry["stdout"]:

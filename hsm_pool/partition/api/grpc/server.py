@@ -128,7 +128,7 @@ the total, because the controller and operator commands share one identity.
 class PlaneServers:
     """All gRPC listeners of one partition, and its metrics endpoint.
 
-    If ``add_optional`` is given, it is called to register one more service on each listener for clients.
+    If ``add_optional`` is given, it is called for each client-facing listener to register another service.
     """
 
     def __init__(
