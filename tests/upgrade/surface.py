@@ -135,13 +135,15 @@ def options(path: str, command: click.Command) -> dict[str, Any]:
         if parameter in places:
             names = [f"argument {places.index(parameter)}"]
         limits = {name: getattr(parameter.type, name, None) for name in ("choices", "min", "max")}
-        default = COMPUTED if callable(parameter.default) else repr(parameter.default)
+        is_flag = getattr(parameter, "is_flag", False)
+        # Click passes an unset default to the command as None, except for a flag. Its info dict shows None.
+        default = parameter.default if is_flag else parameter.to_info_dict()["default"]
         facts = {
             "required": parameter.required,
             "multiple": parameter.multiple,
             "nargs": parameter.nargs,
-            "default": default,
-            "flag": getattr(parameter, "is_flag", False),
+            "default": COMPUTED if callable(default) else repr(default),
+            "flag": is_flag,
             **{name: list(value) if name == "choices" and value else value for name, value in limits.items()},
         }
         found[path] |= dict.fromkeys(names, facts)
