@@ -492,10 +492,7 @@ def test_status_reports_why_users_and_controller_are_not_separated(
             f"user id {TAKEN} already belongs to {pwd.getpwuid(TAKEN)[0]}",
         )
     else:
-        option, why = (
-            (),
-            "cannot run processes as separate users, because the user who started the pool is not root",
-        )
+        option, why = (), "not root"
     mhsm("up", *option, "--data-dir", str(directory))
     try:
         document = json.loads(mhsm("status", "--data-dir", str(directory), "--json", check=False).stdout)

@@ -81,9 +81,7 @@ def separate(directory: Path, first: int, etcd: str, partitions: Sequence[Partit
         NotSeparated: The processes cannot run as separate users on this machine.
     """
     if os.geteuid() != 0:
-        raise NotSeparated(
-            "cannot run processes as separate users, because the user who started the pool is not root"
-        )
+        raise NotSeparated("not root")
     users = Users.beginning_at(first)
     if conflict := _find_id_conflict(users):
         raise NotSeparated(conflict)
