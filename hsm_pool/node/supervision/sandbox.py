@@ -37,8 +37,14 @@ for directory in importlib.util.find_spec("grpc").submodule_search_locations:
 """
 """Checks that the controller's code and gRPC's native libraries load. Importing gRPC takes much longer."""
 _TRIAL_SECONDS = 20.0
-_REDIRECT_INFO = 'exec "$@" 3>&1 1>&2'
-"""Redirects standard output to bubblewrap's info descriptor, and the controller's output to its log."""
+_REDIRECT_INFO = 'exec "$@" 3>&1 4>&1 1>&2'
+"""Moves the pipe on standard output to descriptors 3 and 4, and sends the controller's output to its log."""
+_IF_PARENT_LIVES = 'echo >&4 && exec "$@" 4>&-'
+"""Runs the command only if the caller's end of the pipe is still open.
+
+``--die-with-parent`` takes effect only after bubblewrap has set up the sandbox. If the supervisor were killed
+before that, the controller would keep running and its lock would block the next controller.
+"""
 
 
 class NoSandbox(Exception):
@@ -48,7 +54,8 @@ class NoSandbox(Exception):
 def wrap_in_sandbox(command: Sequence[str], data_directory: Path, run_as: RunAs | None) -> list[str]:
     """Return a command line that runs ``command`` in a bubblewrap sandbox.
 
-    When it is run, bubblewrap prints a JSON object with the field "child-pid" to standard output.
+    Standard output must be a pipe that the caller keeps open. Bubblewrap prints a JSON object with the field
+    "child-pid" to it.
 
     Raises:
         NoSandbox: bubblewrap is not installed or does not work on this machine.
@@ -58,7 +65,8 @@ def wrap_in_sandbox(command: Sequence[str], data_directory: Path, run_as: RunAs 
         raise NoSandbox("bwrap is not installed")
     prefix = [program, *_options(data_directory)]
     _probe([*prefix, "--", sys.executable, "-c", _TRIAL], run_as)
-    return ["sh", "-c", _REDIRECT_INFO, "sh", *prefix, "--info-fd", "3", "--", *command]
+    inner = ["/bin/sh", "-c", _IF_PARENT_LIVES, "sh", *command]
+    return ["sh", "-c", _REDIRECT_INFO, "sh", *prefix, "--info-fd", "3", "--", *inner]
 
 
 def _options(data_directory: Path) -> list[str]:

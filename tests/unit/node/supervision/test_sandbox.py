@@ -1,0 +1,31 @@
+"""The controller's bubblewrap sandbox does not start its command after the supervisor has died."""
+
+import json
+import os
+import subprocess
+
+from hsm_pool.node.supervision.sandbox import wrap_in_sandbox
+from tests.support.kernel import needs_bubblewrap
+
+pytestmark = needs_bubblewrap
+
+
+def test_the_command_runs_and_its_process_id_is_reported(tmp_path):
+    command = wrap_in_sandbox(["touch", str(tmp_path / "ran")], tmp_path, None)
+    completed = subprocess.run(command, capture_output=True, check=True, timeout=60)
+    assert json.loads(completed.stdout)["child-pid"] > 1
+    assert (tmp_path / "ran").exists()
+
+
+def test_the_command_does_not_run_if_the_caller_is_gone_before_the_sandbox_is_ready(tmp_path):
+    blocked, release = os.pipe()
+    command = wrap_in_sandbox(["touch", str(tmp_path / "ran")], tmp_path, None)
+    position = command.index("--info-fd")
+    command[position:position] = ["--block-fd", str(blocked)]  # holds the sandbox just before it is ready
+    with subprocess.Popen(command, stdout=subprocess.PIPE, pass_fds=[blocked]) as process:
+        assert any(line.strip().endswith(b"}") for line in process.stdout)
+        process.stdout.close()  # as the supervisor's death would
+        os.close(release)
+        assert process.wait(60) != 0
+    os.close(blocked)
+    assert not (tmp_path / "ran").exists()
