@@ -5,6 +5,7 @@ from __future__ import annotations
 from tests.mutants.mutant import Mutant
 
 _SCHEDULES = ("tests/simulation/test_schedules.py::test_no_schedule_breaks_a_guarantee",)
+_VAULT_SCHEDULES = ("tests/simulation/test_schedules.py::test_no_vault_schedule_breaks_a_guarantee",)
 _SEALING = "hsm_pool/partition/store/sealing.py"
 
 MUTANTS: tuple[Mutant, ...] = (
@@ -62,7 +63,7 @@ MUTANTS: tuple[Mutant, ...] = (
         _SEALING,
         "        return self if epoch == self._epoch else self._copy(epoch, self._keks, self._backup_private_keys)\n",
         "        self._epoch = epoch\n        return self\n",
-        _SCHEDULES,
+        _VAULT_SCHEDULES,
         elsewhere=(
             (
                 _SEALING,
@@ -99,7 +100,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            return previous\n"
         "        command = prepare(serving.replica.read(read, call.deadline).value)\n"
         "        return mutations.commit(serving, call, access, command, request)\n",
-        _SCHEDULES,
+        _VAULT_SCHEDULES,
         fails_with="the responses for certificate are not linearizable",
     ),
 )

@@ -44,6 +44,13 @@ def test_no_schedule_breaks_a_guarantee(request: pytest.FixtureRequest, seed: in
     assert size == "quick" or not missing, "the vault scenario did not reach these events"
 
 
+@pytest.mark.full
+def test_no_vault_schedule_breaks_a_guarantee(seed: int) -> None:
+    """G1, G2: enough vault schedules to catch the mutants with races in vaults, whatever the seed."""
+    done = simulate("--vaults", "--seed", str(seed), "--schedules", "300")
+    assert done.returncode == 0, f"{done.stdout}{done.stderr[-4000:]}"
+
+
 def events_of(*arguments: str) -> list[str]:
     done = simulate(*arguments, "--trace")
     assert done.returncode == 0, f"{done.stdout[-2000:]}{done.stderr[-4000:]}"
