@@ -267,7 +267,7 @@ MORE_CASES: list[Case] = [
     (garbage_head, ("the head of the chain",)),
     (delete_head, ("lost the head",)),
     (delete_log, ("log entry", "does not contain the head")),
-    (wipe, ("lost",)),
+    (wipe, ("the pool header is missing", "has lost the head of the chain")),
 ]
 """With --full only: variants that other checks of the same code notice."""
 
