@@ -15,7 +15,7 @@ from typing import Any
 from tests.blindness import mutants
 from tests.blindness.control import ControlFailed
 from tests.blindness.proof import NothingProved, Proof, Result
-from tests.blindness.tested import in_words
+from tests.blindness.run_metadata import in_words
 from tests.support.process_memory import Unreadable
 from tests.support.running_pool import ROOT
 

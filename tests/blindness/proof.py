@@ -11,9 +11,9 @@ from typing import Any
 from hsm_pool.tools.chaos.checkers.secrets import Scanner
 from tests.blindness import control, recording
 from tests.blindness.chaos import Chaos, publish_firmware
-from tests.blindness.places import Scanned, scan_files, scan_memory
 from tests.blindness.planted import Ceremonies, Planted, make_keyholders, plant
-from tests.blindness.tested import by_kind, facts, kind_of
+from tests.blindness.run_metadata import by_kind, facts, kind_of
+from tests.blindness.scans import Scanned, scan_files, scan_memory
 from tests.support.process_memory import Unreadable
 from tests.support.running_pool import RunningPool
 
@@ -40,7 +40,7 @@ class Result:
     partition: str = ""
     """What was found in the partitions' memory, as a control."""
     tested: dict[str, Any] = field(default_factory=dict)
-    """As :func:`tests.blindness.tested.facts`."""
+    """As :func:`tests.blindness.run_metadata.facts`."""
     secrets_by_kind: Counter[str] = field(default_factory=Counter)
     forms_by_kind: Counter[str] = field(default_factory=Counter)
 

@@ -19,7 +19,7 @@ from security_domain.certificates import CERTIFICATES_MAX
 from security_domain.key_derivation import ITERATIONS_MAX
 from tests.unit.partition.pki import crafted
 from tests.unit.partition.pki.crafted import armored, integer, octet_string, oid, sequence
-from tests.unit.partition.pki.made import NOW_MS, key, pkcs8
+from tests.unit.partition.pki.sample_keys import NOW_MS, key, pkcs8
 
 _POLICY = of_document({"x509_props": {"subject": "CN=leaf"}})
 LARGE_PRIME = 2**9689 - 1

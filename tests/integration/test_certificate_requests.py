@@ -23,7 +23,7 @@ from tests.support.rest_client import Reply
 from tests.support.rest_session import RestSession
 from tests.support.running_pool import mhsm
 from tests.unit.partition.pki.external_ca import signed_for
-from tests.unit.partition.pki.made import NOW_MS, key
+from tests.unit.partition.pki.sample_keys import NOW_MS, key
 
 NOW = NOW_MS // 1000
 DAY = 24 * 3600

@@ -11,8 +11,8 @@ from hypothesis.stateful import rule
 
 from hsm_pool.client import calls
 from mhsm.keys.v1 import keys_pb2
-from tests.model.pool_answers import METHOD_OF_OPERATION, as_reference, moment, numbers, operate
-from tests.model.pool_story import DAY_MS, SOON, Scenario, callers, optional, partitions, positions
+from tests.model.pool_adapter import METHOD_OF_OPERATION, as_reference, moment, numbers, operate
+from tests.model.pool_scenario import DAY_MS, SOON, Scenario, callers, optional, partitions, positions
 from tests.model.reference import Policy, ReleaseRule, Version
 
 PAST = int(datetime(2020, 1, 1, tzinfo=UTC).timestamp()) * 1000

@@ -7,7 +7,7 @@ import uuid
 from hypothesis import strategies as st
 from hypothesis.stateful import rule
 
-from tests.model.pool_story import UNKNOWN_GUID, Scenario, partitions, positions
+from tests.model.pool_scenario import UNKNOWN_GUID, Scenario, partitions, positions
 from tests.model.reference import Assignment
 from tests.support.role_tables import ACTIONS, GUIDS
 

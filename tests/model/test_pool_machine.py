@@ -20,8 +20,8 @@ from hsm_pool.errors import KeyNotUsable, MHSMError
 from hsm_pool.tools.chaos.moved_clock import MovedClock, moved_clock
 from mhsm.keys.v1 import keys_pb2
 from tests.model.key_rules import LEVELS, KeyRules, keys, release_rules
-from tests.model.pool_answers import Environments, moment
-from tests.model.pool_story import HOUR_MS, callers, partitions
+from tests.model.pool_adapter import Environments, moment
+from tests.model.pool_scenario import HOUR_MS, callers, partitions
 from tests.model.reference import Assignment, ReferencePool, ReleaseRule
 from tests.model.role_rules import RoleRules, built_in, principals, scopes
 from tests.support.identities import Clients

@@ -20,7 +20,7 @@ from typing import Any
 from hsm_pool.client import tokens
 from security_domain.azure import document, transfer_key
 from security_domain.azure.restore_blob import make_restore_blob
-from tests.support.described_answers import check_response
+from tests.support.openapi_validation import check_response
 from tests.support.retries import report_retry
 from tests.support.running_pool import RunningPool, TestOfficer, until
 

@@ -21,7 +21,7 @@ from tests.support.rest_client import Reply
 from tests.support.rest_session import RestSession
 from tests.support.role_tables import GUIDS
 from tests.unit.partition.pki.external_ca import signed_for
-from tests.unit.partition.pki.made import NOW_MS, key
+from tests.unit.partition.pki.sample_keys import NOW_MS, key
 
 VAULT = "kv1"
 EKM_HOST = "ekm.localhost"

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.running_pool import until
-from tests.unit.tools.ceremony_runner.rehearsal import make_administrator
+from tests.unit.tools.ceremony_runner.helpers import make_administrator
 
 _WAITS = "import signal; print('ready', flush=True); signal.pause()"
 

@@ -13,7 +13,7 @@ import pytest
 
 from hsm_pool.client.connection import NoConnection, PoolStarting, load_connection, load_running
 from hsm_pool.client.pool import Pool
-from tests.unit.tools.ceremony_runner.rehearsal import make_administrator
+from tests.unit.tools.ceremony_runner.helpers import make_administrator
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.rehearsal import self_signed
+from tests.unit.security_domain.helpers import self_signed
 
 
 @pytest.fixture(scope="session")

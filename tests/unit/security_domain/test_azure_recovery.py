@@ -23,7 +23,7 @@ from security_domain.errors import InvalidFile, InvalidOfficers, QuorumMissing, 
 from security_domain.secret import Secret
 from tests.support.running_pool import TestOfficer
 from tests.unit.security_domain.azure_documents import CONTENT, create_document, revealed
-from tests.unit.security_domain.rehearsal import self_signed
+from tests.unit.security_domain.helpers import self_signed
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
 

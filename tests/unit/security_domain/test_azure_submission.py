@@ -35,7 +35,7 @@ from security_domain.submission import (
     officers_digest,
 )
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.rehearsal import ATTEMPT, all_error_text, create
+from tests.unit.security_domain.helpers import ATTEMPT, all_error_text, create
 
 
 def azure_file(officers: list[TestOfficer], required: int) -> tuple[bytes, bytes]:

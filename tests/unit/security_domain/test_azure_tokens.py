@@ -15,7 +15,7 @@ from security_domain.encoding import decode, encode
 from security_domain.errors import InvalidFile
 from security_domain.secret import Secret
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.rehearsal import all_error_text
+from tests.unit.security_domain.helpers import all_error_text
 
 PLAINTEXT = Secret(b"sixty-four bytes of a share or an item, whatever it is, 64 in all")
 ITEM_KEY = Secret(bytes(range(64)))

@@ -22,7 +22,7 @@ from security_domain.errors import InvalidFile, SecurityDomainError
 from security_domain.officers import parse_officer
 from security_domain.wrapping import open_payload, wrap_to_officer
 from tests.support.running_pool import ROOT, TestOfficer
-from tests.unit.security_domain.rehearsal import (
+from tests.unit.security_domain.helpers import (
     all_error_text,
     create,
     own_words,

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from security_domain import container, domain, officers
 from security_domain.errors import InvalidFile, InvalidOfficers
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.rehearsal import MESSAGE, POOL, create, self_signed, submit_all
+from tests.unit.security_domain.helpers import MESSAGE, POOL, create, self_signed, submit_all
 
 PASSPHRASE = b"a passphrase of this test"
 

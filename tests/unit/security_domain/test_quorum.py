@@ -25,7 +25,7 @@ from security_domain.secret import Secret
 from security_domain.submission import make_submission, seal_submission
 from security_domain.wrapping import open_payload
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.rehearsal import (
+from tests.unit.security_domain.helpers import (
     ATTEMPT,
     MESSAGE,
     POOL,

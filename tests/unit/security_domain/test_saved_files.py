@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import pkcs7, pkcs12
 from security_domain import certificates, container, key_files, officers, saved_json, saved_text
 from security_domain.errors import InvalidOfficers, UnreadableFile
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.rehearsal import create
+from tests.unit.security_domain.helpers import create
 
 PEM, DER = serialization.Encoding.PEM, serialization.Encoding.DER
 PKCS8 = serialization.PrivateFormat.PKCS8

@@ -13,7 +13,7 @@ from security_domain.errors import SubmissionRefused
 from security_domain.recovery import Recovery
 from security_domain.submission import SUBMISSION_BYTES_MAX, make_submission
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.rehearsal import (
+from tests.unit.security_domain.helpers import (
     ATTEMPT,
     all_error_text,
     create,

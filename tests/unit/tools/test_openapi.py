@@ -18,7 +18,7 @@ from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import openapi_document
 from hsm_pool.tools.openapi.exchanges import EXCHANGES
 from tests.support.core_commands import oid
-from tests.support.described_answers import check_response
+from tests.support.openapi_validation import check_response
 
 DOCUMENT = openapi_document()
 

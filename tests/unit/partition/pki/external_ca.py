@@ -8,7 +8,7 @@ from cryptography import x509
 
 from hsm_pool.partition.core.certificates import certificate_policy
 from hsm_pool.partition.pki import certificates
-from tests.unit.partition.pki.made import NOW_MS, key
+from tests.unit.partition.pki.sample_keys import NOW_MS, key
 
 
 def signed_for(csr_base64: str) -> str:

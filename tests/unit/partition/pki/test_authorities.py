@@ -25,7 +25,7 @@ from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from mhsm.record.v1 import record_pb2
 from tests.support.served import Served, call_of
 from tests.support.states import publish
-from tests.unit.partition.pki.made import NOW_MS
+from tests.unit.partition.pki.sample_keys import NOW_MS
 
 ADMINISTRATOR = "client/administrator"
 POLICY = certificate_policy.of_document(

@@ -25,7 +25,7 @@ from tests.expensive_inputs import certificates as expensive
 from tests.expensive_inputs.certificates import LARGE_PRIME, leaf
 from tests.unit.partition.pki import crafted
 from tests.unit.partition.pki.crafted import armored, integer, octet_string, oid, sequence
-from tests.unit.partition.pki.made import key, pkcs8, public_der
+from tests.unit.partition.pki.sample_keys import key, pkcs8, public_der
 
 pytestmark = pytest.mark.timeout(120)
 

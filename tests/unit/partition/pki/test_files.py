@@ -25,7 +25,7 @@ from hsm_pool.partition.core.certificates import certificate_policy as policies
 from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12, of_document
 from hsm_pool.partition.pki import certificate_files, certificate_reading, certificates, pfx
 from hsm_pool.partition.pki.certificate_files import Imported, as_pem, as_pfx, derived_policy, parse_merge
-from tests.unit.partition.pki.made import NOW_MS, YEAR_MS, key, pkcs8, public_der
+from tests.unit.partition.pki.sample_keys import NOW_MS, YEAR_MS, key, pkcs8, public_der
 
 POLICY = of_document({"x509_props": {"subject": "CN=leaf", "sans": {"dns_names": ["leaf.example"]}}})
 ROOT = certificates.create_ca("CN=root", key("EC", 1), NOW_MS)

@@ -15,7 +15,7 @@ from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.certificates import certificate_policy as policies
 from hsm_pool.partition.core.certificates.certificate_policy import KEY_USAGES, CertificatePolicy
 from hsm_pool.partition.pki import certificate_reading, certificates
-from tests.unit.partition.pki.made import NOW_MS, key, public_der, run
+from tests.unit.partition.pki.sample_keys import NOW_MS, key, public_der, run
 
 WHOLE = {
     "subject": 'CN=x, O="Acme, Inc.", S=WA, C=US',

@@ -23,7 +23,7 @@ from tests.support.rest_client import RestClient
 from tests.support.vault_client import VaultClient, body_of
 from tests.unit.partition.pki import crafted
 from tests.unit.partition.pki.crafted import armored, explicit, integer, oid, sequence
-from tests.unit.partition.pki.made import NOW_MS, key, pkcs8, public_der, run
+from tests.unit.partition.pki.sample_keys import NOW_MS, key, pkcs8, public_der, run
 
 pytestmark = [pytest.mark.filterwarnings("error::UserWarning"), pytest.mark.slow]
 

@@ -20,7 +20,7 @@ from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.certificates.certificate_policy import of_document
 from hsm_pool.partition.pki import certificate_files, certificates, pfx
 from security_domain import rc2
-from tests.unit.partition.pki.made import NOW_MS, key, pkcs8, run
+from tests.unit.partition.pki.sample_keys import NOW_MS, key, pkcs8, run
 
 POLICY = of_document({"x509_props": {"subject": "CN=leaf"}})
 AUTHORITY = certificates.create_ca("CN=ca", key("EC", 1), NOW_MS)

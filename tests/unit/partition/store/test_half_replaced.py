@@ -24,7 +24,7 @@ from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.enclave.v1 import enclave_pb2
 from tests.support.states import publish
-from tests.unit.partition.store.epoch_story import POOL_ID, StoreHistory, header_of
+from tests.unit.partition.store.store_history import POOL_ID, StoreHistory, header_of
 
 ADMITTED = 2**20
 

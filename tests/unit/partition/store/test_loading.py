@@ -28,7 +28,7 @@ from hsm_pool.partition.store.loading import LoadedTable, audit_records, log_slo
 from hsm_pool.partition.store.sealing import PoolKeys, RolledBack, Tampered, seal_record
 from mhsm.record.v1 import record_pb2
 from tests.support.core_commands import oid
-from tests.unit.partition.store.epoch_story import (
+from tests.unit.partition.store.store_history import (
     POOL_ID,
     StoreHistory,
     copy_of,

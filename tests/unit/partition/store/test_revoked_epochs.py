@@ -27,7 +27,7 @@ from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import MissingEpoch, PoolKeys, RolledBack, Tampered, seal_record
 from mhsm.record.v1 import record_pb2
 from tests.support.core_commands import oid
-from tests.unit.partition.store.epoch_story import (
+from tests.unit.partition.store.store_history import (
     MALLORY,
     POOL_ID,
     Puts,

@@ -17,7 +17,7 @@ from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.store.committer import Committer, Mutation
 from hsm_pool.partition.store.sealing import PoolKeys
 from tests.support.core_commands import create, oid
-from tests.unit.partition.store.epoch_story import POOL_ID, StoreHistory, header_of, pool_of, revision_of
+from tests.unit.partition.store.store_history import POOL_ID, StoreHistory, header_of, pool_of, revision_of
 
 NAME = object_name(oid("key"))
 

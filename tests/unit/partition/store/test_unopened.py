@@ -27,7 +27,7 @@ from hsm_pool.partition.store import chain, lazy_records
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
 from tests.support.core_commands import oid
-from tests.unit.partition.store.epoch_story import POOL_ID, StoreHistory, header_of, pool_of, revision_of
+from tests.unit.partition.store.store_history import POOL_ID, StoreHistory, header_of, pool_of, revision_of
 
 RESPONSES = 12
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.tools.ceremony_runner.rehearsal import Administrator, create_transcript, make_administrator
+from tests.unit.tools.ceremony_runner.helpers import Administrator, create_transcript, make_administrator
 
 
 @pytest.fixture(scope="session")

@@ -14,7 +14,7 @@ from cryptography.x509.oid import NameOID
 
 from hsm_pool.tools.ceremony_runner.transcript import Identity, administrator_uri
 from hsm_pool.tools.ceremony_runner.verification import TranscriptRefused, verify
-from tests.unit.tools.ceremony_runner.rehearsal import POOL_ID, Administrator, create_transcript
+from tests.unit.tools.ceremony_runner.helpers import POOL_ID, Administrator, create_transcript
 
 DAY = timedelta(days=1)
 NO_USAGE = x509.KeyUsage(False, False, False, False, False, False, False, False, False)

@@ -13,8 +13,8 @@ from hsm_pool.tools.ceremony_runner.plan import parse_plan
 from hsm_pool.tools.ceremony_runner.transcript import Journal
 from hsm_pool.tools.ceremony_runner.verification import TranscriptRefused, verify
 from security_domain.fingerprints import words_of_digest
-from tests.unit.tools.ceremony_runner.rehearsal import POOL_ID, Administrator, entry_fields
-from tests.unit.tools.ceremony_runner.room import Terminal, Workspace
+from tests.unit.tools.ceremony_runner.helpers import POOL_ID, Administrator, entry_fields
+from tests.unit.tools.ceremony_runner.workspace import Terminal, Workspace
 
 PLAN = """
 title: A file goes from hand to hand

@@ -22,7 +22,7 @@ from hsm_pool.tools.ceremony_runner.plan import (
     parse_plan,
     read_plan,
 )
-from tests.unit.tools.ceremony_runner.rehearsal import THREE_STEPS
+from tests.unit.tools.ceremony_runner.helpers import THREE_STEPS
 
 HEAD = "title: t\npurpose: p\n"
 STEP = "{actor: a, action: b, expected: c}"

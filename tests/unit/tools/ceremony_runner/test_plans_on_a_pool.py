@@ -11,7 +11,7 @@ import pytest
 from hsm_pool.cli.security_domain.ceremony_commands import PLANS
 from hsm_pool.tools.ceremony_runner.plan import read_plan
 from tests.support.running_pool import RunningPool, mhsm
-from tests.unit.tools.ceremony_runner.rehearsal import ceremony
+from tests.unit.tools.ceremony_runner.helpers import ceremony
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 

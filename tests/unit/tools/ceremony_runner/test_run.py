@@ -26,8 +26,8 @@ from hsm_pool.tools.ceremony_runner import verification
 from security_domain import domain
 from tests.support.attested import TestPool
 from tests.support.running_pool import make_officers, until
-from tests.unit.tools.ceremony_runner.rehearsal import Administrator, ceremony, ceremony_argv
-from tests.unit.tools.ceremony_runner.room import Terminal, Workspace
+from tests.unit.tools.ceremony_runner.helpers import Administrator, ceremony, ceremony_argv
+from tests.unit.tools.ceremony_runner.workspace import Terminal, Workspace
 
 pytestmark = pytest.mark.slow
 
@@ -401,7 +401,7 @@ def test_a_missing_prompt_fails_the_test_with_the_terminal_output(
     terminal_workspace: Workspace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The terminal tests do not hang when a prompt is renamed."""
-    monkeypatch.setattr("tests.unit.tools.ceremony_runner.room.TERMINAL_SECONDS", 5.0)
+    monkeypatch.setattr("tests.unit.tools.ceremony_runner.workspace.TERMINAL_SECONDS", 5.0)
     terminal = Terminal(*terminal_workspace.arguments())
     with pytest.raises(AssertionError, match="'No such prompt' never came"):
         terminal.until("No such prompt")

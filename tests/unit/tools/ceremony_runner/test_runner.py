@@ -16,7 +16,7 @@ from hsm_pool.tools.ceremony_runner.interaction import CONTINUE
 from hsm_pool.tools.ceremony_runner.plan import parse_plan
 from hsm_pool.tools.ceremony_runner.runner import Outcome, Runner
 from hsm_pool.tools.ceremony_runner.transcript import REPEATS_MAX, Journal
-from tests.unit.tools.ceremony_runner.rehearsal import POOL_ID, Administrator
+from tests.unit.tools.ceremony_runner.helpers import POOL_ID, Administrator
 
 PLAN = """
 title: A file is used

@@ -18,7 +18,7 @@ from hsm_pool.tools.ceremony_runner.plan import parse_plan
 from hsm_pool.tools.ceremony_runner.transcript import Identity, Journal, sha256
 from hsm_pool.tools.ceremony_runner.verification import TranscriptRefused, read_journal, verify
 from security_domain.encoding import canonical, encode
-from tests.unit.tools.ceremony_runner.rehearsal import (
+from tests.unit.tools.ceremony_runner.helpers import (
     POOL_ID,
     THREE_STEPS,
     Administrator,

@@ -27,7 +27,7 @@ from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.vaults.certificates import Certificates
 from tests.support.served import Served, call_of
 from tests.support.states import publish
-from tests.unit.partition.pki.made import NOW_MS
+from tests.unit.partition.pki.sample_keys import NOW_MS
 
 WHO = "client/tenant"
 KEY_ID = ObjectId("kv1", ObjectKind.CERTIFICATE, "web")

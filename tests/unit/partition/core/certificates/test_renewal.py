@@ -46,7 +46,7 @@ from hsm_pool.partition.pki.certificate_creation import NewCertificate
 from hsm_pool.partition.store.sealing import PoolKeys
 from tests.support.core_commands import begin_due
 from tests.support.states import MutableState
-from tests.unit.partition.pki.made import NOW_MS, YEAR_MS
+from tests.unit.partition.pki.sample_keys import NOW_MS, YEAR_MS
 
 KEY_ID = ObjectId("kv1", ObjectKind.CERTIFICATE, "web")
 POLICY = certificate_policy.of_document(

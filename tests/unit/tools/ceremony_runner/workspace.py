@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from tests.unit.tools.ceremony_runner.rehearsal import Administrator, ceremony, ceremony_argv
+from tests.unit.tools.ceremony_runner.helpers import Administrator, ceremony, ceremony_argv
 
 
 class Workspace:

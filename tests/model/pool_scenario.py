@@ -13,7 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.tools.chaos.moved_clock import MovedClock
-from tests.model.pool_answers import ACTIONS, Environments
+from tests.model.pool_adapter import ACTIONS, Environments
 from tests.model.reference import Assignment, ReferencePool, Refused
 
 UNKNOWN_VERSION = "f" * 32
