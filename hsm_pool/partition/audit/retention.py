@@ -119,8 +119,8 @@ class Claims:
         """Return the oldest record and checkpoint that a log must contain. Call it after reading all logs.
 
         The result is called the log's retention boundary. Audit records state these boundaries, and the
-        latest one that can be trusted is returned. A boundary is always trusted if it appears in another
-        partition's log.
+        latest one that can be trusted is returned. A boundary counts only if a checkpoint covers the record
+        that states it. Such a boundary is always trusted if it appears in another partition's log.
 
         A boundary that appears only in the log itself could be forged. However, it could also be genuine, if
         the other logs were exported just before it was committed. It is therefore trusted only if its

@@ -43,7 +43,7 @@ class AuditTrail:
 
     Args:
         settings: The partition's settings.
-        incarnation: The number of times that the partition has started.
+        incarnation: The partition's boot count, which identifies its current process.
         attester: Certifies the key that signs the checkpoints.
         owner_root: Certificate of the pool's owner.
         cosign_peer: Asks another partition to cosign a checkpoint.

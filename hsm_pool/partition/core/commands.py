@@ -146,8 +146,7 @@ class DrainPartition:
 class ResumePartition:
     """Returns a drained partition to service.
 
-    ``incarnation`` identifies the partition's current process by the number of times that the partition has
-    started.
+    ``incarnation`` identifies the partition's current process by its boot count.
     """
 
     index: int
@@ -256,8 +255,8 @@ class ActivateEpoch:
     The command also replaces the pool header (the record that holds the security domain file). The new
     header contains the new key in encrypted form.
 
-    ``serving`` lists the partitions that are serving requests, and ``drained`` lists those that have been
-    taken out of service. The caller must read both sets at the same moment.
+    ``serving`` lists the partitions that may hold a lease and so may be serving requests. ``drained`` lists
+    those that have been taken out of service. The caller must read both sets at the same moment.
     """
 
     epoch: int

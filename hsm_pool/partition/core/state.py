@@ -67,7 +67,7 @@ class View(Protocol):
         """Return the sorted IDs of the objects that match ``object_id`` when letter case is ignored.
 
         The result may include objects that no longer exist, so the caller must read each object's record to
-        check. Reading a record also makes the transaction fail if that record changes before the commit.
+        check. The record then belongs to the caller's read set, so a concurrent change to it is detected.
         """
 
     def staged(self, count: int) -> list[StagedRecord]:

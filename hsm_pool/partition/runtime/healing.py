@@ -1,7 +1,7 @@
 """Healing: a partition that lacks the pool's keys obtains them from a peer.
 
-Both sides present signed attestation evidence. The requester's evidence includes a nonce from each side, the
-requester's TLS key and an ephemeral HPKE public key (RFC 9180). The peer encrypts the pool's keys to that
+Both sides present signed attestation evidence. The requester's evidence is bound to a nonce from each side,
+the requester's TLS key and an ephemeral HPKE public key (RFC 9180). The peer encrypts the pool's keys to that
 HPKE key, so an attacker who relays the connection cannot read them. The peer's own evidence is bound to the
 resulting ciphertext, which shows the requester that the keys came from that peer.
 """

@@ -464,7 +464,10 @@ class EtcdClient:
             raise Ambiguous("the etcd membership change is not visible yet")
 
     def nearest_status(self) -> MemberStatus | None:
-        """Return the status of the first etcd member that responds, or None if no member responds."""
+        """Return the status of the preferred etcd member, or None if it does not respond.
+
+        Only one member is asked. If it fails, later calls prefer the other members.
+        """
         endpoint = self._best()
         try:
             return _member_status(endpoint.maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS))

@@ -225,10 +225,9 @@ class Replica(Applied):
     def await_awake(self, deadline: Deadline) -> None:
         """Resume an idle pool's lease renewals, and wait until this partition and one other hold a lease.
 
-        Call this before a write. A write is acknowledged only after every partition that holds a lease has
-        applied it and saved its position in the hash chain to disk. With two lease holders, two partitions
-        therefore have a record of the write, and either one can detect if etcd later rolls it back (guarantee
-        G6).
+        Call this before a write. A write is acknowledged only after every other partition that holds a lease
+        has applied it and saved its position in the hash chain to disk. If another partition holds a lease,
+        that partition can therefore detect a later rollback of the write by etcd (guarantee G6).
 
         If the leases are not obtained before the deadline or within one lease duration, this method returns
         without an error.

@@ -3,9 +3,10 @@
 Source: Azure Managed HSM, key rotation and soft delete. A rotation policy has at most one trigger: the age of
 the latest version, or a time before that version expires.
 
-:func:`due_work` finds the rotations and purges that are due. The transaction that rotates a key calls
-:func:`still_due` to check again. A key is therefore never rotated twice, even if two partitions run the
-background job at once or one of them fails partway. This supports guarantee G1 (durability).
+:func:`due_work` finds the key rotations, certificate renewals and purges that are due. The transaction that
+does the work checks again that it is due; rotations and renewals use :func:`still_due` for this. No work is
+therefore done twice, even if two partitions run the background job at once or one of them fails partway. This
+supports guarantee G1 (durability).
 
 Azure does not define the length of a month. Here a year is 365 days and a month is 30.
 """

@@ -184,7 +184,7 @@ def _ibm_inputs(session: Session, digits: str) -> tuple[str, bytes]:
     """Return the request's decimalization table and validation data, the inputs of the IBM 3624 algorithm.
 
     ``digits`` is the PIN or the offset. It must be at least as long as the request's check length, which is
-    the number of PIN digits to verify.
+    the minimum PIN length.
     """
     values = session.values
     if len(digits) < int(values["check_length"]):

@@ -91,7 +91,7 @@ class RestoreStatus:
 class Backups:
     """Backs up and restores the whole pool or a single object. Thread-safe.
 
-    Only one full backup or full restore runs at a time.
+    Each partition runs at most one full backup at a time, and the pool runs at most one full restore.
     """
 
     def __init__(self, partition: Partition) -> None:

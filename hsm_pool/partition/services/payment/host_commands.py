@@ -23,7 +23,7 @@ from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.pipeline.operations import Load
 
 METHOD: Final = "/mhsm.payment.v1.HostCommands/Run"
-"""The method name under which all payShield host commands are authorized and audited."""
+"""The entry in the operations table that all payShield host commands share for authorization and audit."""
 _INLINE_BYTES_MAX: Final = 2_048
 _AUDITED_AS: Final[dict[Code, type[MHSMError]]] = {
     Code.MALFORMED: InvalidField,

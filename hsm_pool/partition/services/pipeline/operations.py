@@ -425,7 +425,10 @@ def in_vault(method: str, action: Action) -> Action:
 
 
 def audit_name(method: str) -> str:
-    """Return the operationName that the audit log uses for a method; ``method`` itself if it is unknown."""
+    """Return the operationName that the audit log uses for a method.
+
+    For an unknown method, return its name without the service prefix.
+    """
     rule = OPERATIONS.get(method)
     return rule.audit_name if rule else method.rpartition("/")[2]
 

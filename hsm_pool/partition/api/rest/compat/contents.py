@@ -136,7 +136,7 @@ def _imported_certificate(request: RestCall, compatibility: Compatibility) -> It
 
 
 def check_ip_rules(request: RestCall, _: Compatibility) -> Iterator[Violation]:
-    """Yield a violation for each private IP range that a request adds to a vault's firewall rules."""
+    """Yield a violation for each private IP range in the vault firewall rules of a request."""
     for rule in request.fields().nested("properties").nested("networkAcls").objects("ipRules"):
         try:
             network = ipaddress.IPv4Network(rule.string("value"), strict=False)
