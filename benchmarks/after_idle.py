@@ -77,7 +77,7 @@ def _case(pool: BenchmarkPool, name: str, runs: int, say: Callable[[str], None])
                 signed, written = threads.map(_timed, (_sign, _write), (signer, writer))
         signatures.append(signed)
         writes.append(written)
-        pool.await_whole()
+        pool.await_healthy()
     return {
         "fault": name,
         "sign_ms": summary([milliseconds for milliseconds, _ in signatures]),

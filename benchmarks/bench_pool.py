@@ -94,7 +94,7 @@ class BenchmarkPool:
             self._file = begun.security_domain_file
             for _, key in self._officers:
                 self._submit(pool, begun, key)
-        self.await_whole()
+        self.await_healthy()
 
     def _submit(self, pool: Pool, begun: Any, key: Any) -> None:
         name = security_domain_pb2.CeremonyPurpose.Name(begun.purpose)
@@ -164,7 +164,7 @@ class BenchmarkPool:
                 raise RuntimeError(f"no {what} within {_WAIT_SECONDS:.0f} s")
             self._pause.wait(_POLL_SECONDS)
 
-    def await_whole(self) -> None:
+    def await_healthy(self) -> None:
         """Wait until all partitions serve and the store has one leader."""
         self.wait_for(lambda: self.all_fresh() and self.store_leader() is not None, "whole pool")
 

@@ -97,7 +97,7 @@ def lose_machines(pool: BenchmarkPool, runs: int, say: Callable[[str], None]) ->
             write_waits += load.writes.waits_ms()
             crypto_waits += load.signatures.waits_ms()
         detections.append((detection.end() - began) * 1000)
-        pool.await_whole()
+        pool.await_healthy()
         if (run + 1) % 10 == 0:
             say(f"{run + 1} of {runs} machines lost")
     return {

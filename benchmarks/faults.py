@@ -144,7 +144,7 @@ def kill_follower_node(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
             load.wait(LOAD_SECONDS)
             writes.append(load.writes.longest_ms())
             signatures.append(load.signatures.longest_ms())
-        pool.await_whole()
+        pool.await_healthy()
     return {
         "fault": "kill -9 of a partition and its store member (a follower)",
         "write_gap_ms": summary(writes),
@@ -164,7 +164,7 @@ def kill_store_leader(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
             load.writes.mark()
             load.signatures.mark()
             pool.kill(leader, "store_member")
-            pool.await_whole()
+            pool.await_healthy()
             load.wait(LOAD_SECONDS)
             writes.append(load.writes.longest_ms())
             signatures.append(load.signatures.longest_ms())
@@ -181,7 +181,7 @@ def kill_partition(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
     for repeat in range(repeats):
         index = repeat % PARTITIONS
         heals.append(heal_seconds(pool, index, lambda i=index: pool.kill(i, "partition")))  # type: ignore[misc]
-        pool.await_whole()
+        pool.await_healthy()
     return {
         "fault": "kill -9 of a partition, without load",
         "heal_ms": summary([seconds * 1000 for seconds in heals]),
@@ -219,7 +219,7 @@ def _pause(
             load.wait(LOAD_SECONDS)
             writes += load.writes.waits_ms()
             signatures += load.signatures.waits_ms()
-        pool.await_whole()
+        pool.await_healthy()
     return {
         "fault": f"a pause of {_PAUSE_SECONDS:.0f} s of {named}",
         "write_ms": tail(writes),
@@ -236,7 +236,7 @@ def unlock(pool: BenchmarkPool, repeats: int) -> dict[str, Any]:
         first, everything = pool.unlock()
         firsts.append(first * 1000)
         alls.append(everything * 1000)
-        pool.await_whole()
+        pool.await_healthy()
     return {
         "fault": "kill -9 of all partitions, then a quorum unlocks",
         "first_partition_serves_ms": summary(firsts),

@@ -46,7 +46,7 @@ def measure(
 
 
 def _measured(pool: BenchmarkPool, keys: int) -> dict[str, Any]:
-    pool.await_whole()
+    pool.await_healthy()
     with pool.client() as client:
         names = [f"keys/growth-{number % keys}" for number in range(_CALLS)]
         sign = _latencies(lambda name: client.sign(name, "ES256", _DIGEST), names)
@@ -83,7 +83,7 @@ def _up_seconds(pool: BenchmarkPool) -> float:
     pool.start()
     took = time.monotonic() - began
     pool.unlock()
-    pool.await_whole()
+    pool.await_healthy()
     return took
 
 

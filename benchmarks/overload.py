@@ -140,7 +140,7 @@ def overload(pool: BenchmarkPool, seconds: float, say: Callable[[str], None]) ->
     done = sum(outcome.done + outcome.late for outcome in outcomes)
     cpu_ms_overloaded = cpu_seconds * 1000 / max(1, done)
     goodput = sum(outcome.done / outcome.seconds for outcome in outcomes)
-    pool.await_whole()
+    pool.await_healthy()
     lost = _lost(pool, writer.acknowledged)
     retry = [value for outcome in outcomes for value in outcome.retry_ms]
     return {

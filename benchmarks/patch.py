@@ -130,7 +130,7 @@ def roll_out(directory: Path, patches: int, seconds: float, say: Callable[[str],
         finally:
             for caller in callers.values():
                 caller.end()
-        pool.await_whole()
+        pool.await_healthy()
     finally:
         pool.close()
     return {

@@ -50,7 +50,7 @@ def _partitions_killed(pool: BenchmarkPool, repeats: int) -> list[float]:
     for repeat in range(repeats):
         index = repeat % PARTITIONS
         found.append(1000 * heal_seconds(pool, index, lambda i=index: pool.kill(i, "partition")))  # type: ignore[misc]
-        pool.await_whole()
+        pool.await_healthy()
     return found
 
 
@@ -65,7 +65,7 @@ def _members_killed(pool: BenchmarkPool, repeats: int) -> tuple[list[float], lis
             for index in range(PARTITIONS):
                 if index != survivor:
                     pool.kill(index, "store_member")
-            pool.await_whole()
+            pool.await_healthy()
             load.wait(LOAD_SECONDS)
             writes.append(load.writes.longest_ms())
             signatures.append(load.signatures.longest_ms())

@@ -79,7 +79,7 @@ def _caller(pool: BenchmarkPool) -> str:
 
 
 def _measured(pool: BenchmarkPool, vaults: int, secrets: int) -> dict[str, Any]:
-    pool.await_whole()
+    pool.await_healthy()
     found = []
     with pool.client() as client:
         for number in range(_CALLS):

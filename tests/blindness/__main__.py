@@ -15,7 +15,7 @@ from typing import Any
 from tests.blindness import mutants
 from tests.blindness.control import ControlFailed
 from tests.blindness.proof import NothingProved, Proof, Result
-from tests.blindness.run_metadata import in_words
+from tests.blindness.run_metadata import format_facts
 from tests.support.process_memory import Unreadable
 from tests.support.running_pool import ROOT
 
@@ -79,7 +79,7 @@ def _by_kind(result: Result) -> dict[str, dict[str, int]]:
 def _report(result: Result) -> None:
     """Print a human-readable report of what was tested and scanned."""
     if result.tested:
-        print("\n".join(in_words(result.tested)))
+        print("\n".join(format_facts(result.tested)))
     print(
         f"{result.secrets} secrets in {result.forms} forms: raw, reversed, hex, base64 at three alignments,"
     )
@@ -112,7 +112,7 @@ def main() -> int:
         proof = Proof(Path(temporary) / "proof", progress.say)
         try:
             result = proof.short(controlled=True) if arguments.quick else proof.full()
-            caught, not_seen = mutants.hunt(progress.say)
+            caught, not_seen = mutants.check_all(progress.say)
         except KeyboardInterrupt:
             print("prove-blind: interrupted", file=sys.stderr)
             return 130

@@ -72,16 +72,16 @@ class Chaos:
     # -- steps ---------------------------------------------------------------------------
 
     def _drain_and_resume(self) -> None:
-        self._obeyed("drain", "0")
+        self._retry_fabric_command("drain", "0")
         for other in ("1", "2"):
             self._fabric("drain", other, refused=True)
-        self._obeyed("resume", "0")
+        self._retry_fabric_command("resume", "0")
         # The CLI itself rejected those two drains. This command is sent, and the partition rejects it.
         self._fabric("patch", str(UNPUBLISHED), refused=True)
         self._serving("drained and resumed a partition; what the floor of two forbids was refused")
 
     def _fail_over(self) -> None:
-        self._obeyed("failover")
+        self._retry_fabric_command("failover")
         self._say("failed the housekeeping role over")
 
     def _kill_controller(self) -> None:
@@ -140,7 +140,7 @@ class Chaos:
         self._pool.await_states(["SERVING"] * 3, 120)
         self._say(what)
 
-    def _obeyed(self, *arguments: str) -> None:
+    def _retry_fabric_command(self, *arguments: str) -> None:
         """Retry a command until it succeeds: a partition's lease may have expired briefly."""
         until(lambda: not self._run(*arguments).returncode, 60, f"mhsm-fabric {' '.join(arguments)}")
 

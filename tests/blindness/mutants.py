@@ -22,7 +22,7 @@ from tests.support.running_pool import ROOT
 
 _CHECK_SECONDS = 800
 """Generous: a quiet machine needs 15 s."""
-_AT_ONCE = 2
+_WORKERS = 2
 
 _SHORT_RUN = (
     "pytest",
@@ -139,7 +139,7 @@ def _copy(directory: Path) -> Path:
     return tree
 
 
-def _break(tree: Path, mutant: Mutant) -> None:
+def _mutate(tree: Path, mutant: Mutant) -> None:
     file = tree / mutant.file
     text = file.read_text()
     if text.count(mutant.old) != 1:
@@ -150,7 +150,7 @@ def _break(tree: Path, mutant: Mutant) -> None:
         subprocess.run(command, cwd=tree, capture_output=True, check=True, timeout=_CHECK_SECONDS)
 
 
-def unbroken_copy_passes() -> bool:
+def unmutated_copy_passes() -> bool:
     """Return whether all checks pass on an unchanged copy, so that a failure is due to the mutation."""
     with tempfile.TemporaryDirectory(prefix="mhsm-blind-") as temporary:
         tree = _copy(Path(temporary))
@@ -163,7 +163,7 @@ def caught(mutant: Mutant) -> bool:
     """Return whether a mutant's own check fails for the expected reason."""
     with tempfile.TemporaryDirectory(prefix="mhsm-blind-") as temporary:
         tree = _copy(Path(temporary))
-        _break(tree, mutant)
+        _mutate(tree, mutant)
         completed = _run_check(tree, mutant.check)
     # Exit code 1 means that the check failed. A check that cannot run exits with another code.
     return completed.returncode == 1 and bool(re.search(mutant.shown, completed.stdout))
@@ -173,11 +173,11 @@ def not_seen() -> bool:
     """Return whether the proof misses the mutant that leaks through an allowed number."""
     with tempfile.TemporaryDirectory(prefix="mhsm-blind-") as temporary:
         tree = _copy(Path(temporary))
-        _break(tree, NOT_SEEN)
+        _mutate(tree, NOT_SEEN)
         return _run_check(tree, NOT_SEEN.check).returncode == 0
 
 
-def hunt(say: Callable[[str], None]) -> tuple[int, bool]:
+def check_all(say: Callable[[str], None]) -> tuple[int, bool]:
     """Check all mutants, two at a time.
 
     Returns:
@@ -191,8 +191,8 @@ def hunt(say: Callable[[str], None]) -> tuple[int, bool]:
         say(f"mutant {how if result else 'NOT CAUGHT'}: {mutant.name}")
         return result
 
-    with ThreadPoolExecutor(_AT_ONCE) as executor:
-        unbroken, unseen = executor.submit(unbroken_copy_passes), executor.submit(not_seen)
+    with ThreadPoolExecutor(_WORKERS) as executor:
+        unbroken, unseen = executor.submit(unmutated_copy_passes), executor.submit(not_seen)
         results = list(executor.map(check_mutant, MUTANTS))
         if not unbroken.result():
             say("the checks fail on an unbroken copy: they catch nothing")

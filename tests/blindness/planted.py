@@ -142,10 +142,10 @@ class Ceremonies:
                 str(attempt), "--security-domain", str(self.file), "--officer-key", str(keyholder.key_file),
                 "--data-dir", str(self._pool.directory),
             ]  # fmt: skip
-            _at_a_terminal([*command, "--yes"], keyholder.passphrase)
+            _run_on_terminal([*command, "--yes"], keyholder.passphrase)
 
 
-def _at_a_terminal(command: list[str], passphrase: str) -> None:
+def _run_on_terminal(command: list[str], passphrase: str) -> None:
     """Run a command on a pseudo-terminal, because it only prompts for a passphrase on a terminal."""
     terminal, child_terminal = os.openpty()
     try:

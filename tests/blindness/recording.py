@@ -34,7 +34,7 @@ class Frame:
     kind: str
     method: str
     name: str
-    octets: bytes
+    payload: bytes
 
 
 @contextlib.contextmanager
@@ -99,11 +99,11 @@ def problems(directory: Path) -> list[str]:
 def _problems(frame: Frame) -> Iterator[str]:
     verb = frame.method.rpartition("/")[2]
     match frame.kind:
-        case "details" if frame.octets and frame.name not in LOCAL_CODES:
+        case "details" if frame.payload and frame.name not in LOCAL_CODES:
             yield f"{verb}: a text in an error ({frame.name})"
         case "header" | "trailer" if frame.name not in HEADERS:
             yield f"{verb}: the {frame.kind} {frame.name}"
-        case "reply" if not _within_contract(verb, frame.octets):
+        case "reply" if not _within_contract(verb, frame.payload):
             yield f"{verb}: a reply outside of the contract"
 
 

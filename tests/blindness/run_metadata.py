@@ -57,7 +57,7 @@ def facts(pool: RunningPool) -> dict[str, Any]:
     }
 
 
-def in_words(found: dict[str, Any]) -> list[str]:
+def format_facts(found: dict[str, Any]) -> list[str]:
     """Format :func:`facts` as human-readable lines."""
     controller = found["fabric_controller"]
     sandbox = "under bubblewrap" if controller["bubblewrap"] else "without bubblewrap"

@@ -18,6 +18,6 @@ def replay_command(request: pytest.FixtureRequest) -> str:
     return f"python -m pytest '{request.node.nodeid}' {full}{seed.group() if seed else ''}"
 
 
-def await_whole(pool: RunningPool) -> None:
+def await_healthy(pool: RunningPool) -> None:
     """Wait until all processes run, all store members follow one leader and all partitions serve."""
     PoolUnderTest(pool.directory).wait_until_healthy()

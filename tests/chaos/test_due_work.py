@@ -26,7 +26,7 @@ from hsm_pool.errors import DeletedKeyNotFound, KeyNotFound, MHSMError
 from hsm_pool.partition.audit import query
 from hsm_pool.tools.chaos.moved_clock import MovedClock, moved_clock
 from mhsm.keys.v1 import keys_pb2
-from tests.chaos.faults import await_whole, replay_command
+from tests.chaos.faults import await_healthy, replay_command
 from tests.support.fabric_access import Fabric
 from tests.support.running_pool import RunningPool, TestOfficer, until
 
@@ -221,7 +221,7 @@ def test_what_is_due_is_done_exactly_once_over_failovers(
                 clock.move(fabric.ahead_ms)
                 entry.fail_over(kind, draw)
                 entry.finish()
-                await_whole(pool)
+                await_healthy(pool)
                 pool.await_states(["SERVING"] * 3)
         assert not (differences := discrepancies(pool, results)), "\n".join(
             [*differences[:20], replay_command(request)]

@@ -18,7 +18,7 @@ import pytest
 
 from hsm_pool.client.connection import load_connection
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
-from tests.support.interrupted_command import begun
+from tests.support.interrupted_command import start_module
 from tests.support.running_pool import mhsm, until
 from tests.unit.node.supervision.running_agent import write_living_member
 
@@ -91,7 +91,7 @@ def processes_of(directory: Path) -> list[str]:
 @pytest.mark.usefixtures("endless_start")
 def test_an_interrupted_start_stops_its_processes_and_keeps_the_directory(workspace: Path) -> None:
     created = workspace / "made"
-    command = begun("hsm_pool.cli", "up", "--data-dir", str(created))
+    command = start_module("hsm_pool.cli", "up", "--data-dir", str(created))
     starting(created)
     with silent_partitions(created):
         shown = mhsm("status", "--data-dir", str(created), check=False)
@@ -116,9 +116,11 @@ def test_a_moved_pool_starts_without_its_original_paths(running: Path) -> None:
         node = json.loads(file.read_text())
         node["store_member"]["binary"] = "/gone/.etcd/etcd"
         file.write_text(json.dumps(node))
-    first = begun("hsm_pool.cli", "up", "--audit-failure", "continue", "--data-dir", str(moved), "--json")
+    first = start_module(
+        "hsm_pool.cli", "up", "--audit-failure", "continue", "--data-dir", str(moved), "--json"
+    )
     supervisor = starting(moved)
-    joined = begun("hsm_pool.cli", "up", "--data-dir", str(moved))
+    joined = start_module("hsm_pool.cli", "up", "--data-dir", str(moved))
     assert json.loads(first.communicate(timeout=200)[0])["states"] == ["PROVISIONED"] * 3
     _, stderr = joined.communicate(timeout=200)
     assert joined.returncode == 0, stderr
@@ -177,7 +179,7 @@ def test_a_demo_that_is_interrupted_before_its_pool_runs_leaves_no_process(
     tmp_path: Path, module: str, number: signal.Signals
 ) -> None:
     kept = tmp_path / "kept"
-    command = begun(f"hsm_pool.tools.{module}", "--keep", str(kept))
+    command = start_module(f"hsm_pool.tools.{module}", "--keep", str(kept))
     starting(kept / ("pool" if module == "demo" else "pool-a"))
     assert len(processes_of(kept)) > 2
     command.send_signal(number)

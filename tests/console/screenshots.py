@@ -20,7 +20,7 @@ from tests.console.chromium import chromium, new_page
 from tests.console.sample_data import READER, VAULT
 from tests.support.running_pool import ROOT, RunningPool, make_officers
 
-_LOOKS = {"light": (1280, "light"), "dark": (1280, "dark"), "narrow": (360, "light")}
+_VIEWPORTS = {"light": (1280, "light"), "dark": (1280, "dark"), "narrow": (360, "light")}
 
 
 class _Camera:
@@ -37,7 +37,7 @@ class _Camera:
         print(name, file=sys.stderr)
         if path:
             self.open(path)
-        for look, (width, scheme) in reversed(_LOOKS.items()):
+        for look, (width, scheme) in reversed(_VIEWPORTS.items()):
             self.page.set_viewport_size({"width": width, "height": 800})
             self.page.emulate_media(color_scheme=scheme)
             self.page.screenshot(path=self._output / f"{name}-{look}.png", full_page=True)

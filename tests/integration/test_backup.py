@@ -24,7 +24,7 @@ from hsm_pool.errors import (
 )
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
-from tests.support.interrupted_command import begun
+from tests.support.interrupted_command import start_module
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
@@ -404,7 +404,7 @@ def interrupt_a_restore(location: Path, at: tuple[str, str]) -> None:
     part = location / "part-00000"
     part.rename(location.parent / "part")
     os.mkfifo(part)  # the command blocks on it forever
-    command = begun("hsm_pool.cli", "backup", "restore", "--yes", "--from", str(location), *at)
+    command = start_module("hsm_pool.cli", "backup", "restore", "--yes", "--from", str(location), *at)
 
     def reads() -> int | None:
         try:

@@ -65,7 +65,7 @@ class Case:
     request: Message | bytes | Callable[[], Message]
     error: type[MHSMError]
 
-    def octets(self) -> bytes:
+    def serialize(self) -> bytes:
         request = self.request() if callable(self.request) else self.request
         return request if isinstance(request, bytes) else request.SerializeToString()
 
@@ -861,7 +861,7 @@ def identity_of(method: str) -> str:
 def test_a_bad_request_is_refused_and_changes_nothing(watched: Watched, case: Case) -> None:
     """G8, checked with raw bytes on the wire."""
     before, watched.last = watched.last or watched.snapshot(), []
-    error = refused(lambda: raw(watched.channels[identity_of(case.method)], case.method, case.octets()))
+    error = refused(lambda: raw(watched.channels[identity_of(case.method)], case.method, case.serialize()))
     check_error(error, case.error)
     assert watched.snapshot() == before
     watched.last = before

@@ -27,11 +27,11 @@ from tests.support.ceremony_scripts import (
     Ceremony,
     Participants,
     activate,
-    file_in_force,
-    hold,
+    await_stable_states,
+    current_domain_file,
+    ensure_unlocked,
     lock,
-    settled,
-    unlocked,
+    run_ceremony,
 )
 from tests.support.running_pool import RunningPool, TestOfficer, changes, until
 from tests.support.store_access import StoreAccess
@@ -126,14 +126,14 @@ def test_activation(make_pool: Callable[..., RunningPool], officers: list[TestOf
     killed_at_every_step(participants, "activation", "PROVISIONED")
     for victim in ("child", "partition"):
         responded = killed_in_the_last_step(participants, "activation", victim, draw.uniform(0.0, 0.15))
-        (state,) = set(settled(participants.pool))
+        (state,) = set(await_stable_states(participants.pool))
         assert state != "PROVISIONED" or responded is None, "an activation that was acknowledged is lost"
         if state != "PROVISIONED":
             break
     else:
-        hold(participants, "activation")
+        run_ceremony(participants, "activation")
     # A partition killed right after activation, before a peer has the keys, leaves the pool locked.
-    unlocked(participants)
+    ensure_unlocked(participants)
     with participants.pool.client("administrator") as client:
         proof = client.verify_security_domain(PARTITION)
         for officer in officers[1:]:
@@ -155,7 +155,7 @@ def test_recovery_in_a_new_pool(
     found.file = lost.file
     participants = Participants(found, officers, azure_file)
     killed_at_every_step(participants, name, "PROVISIONED")
-    hold(participants, name)
+    run_ceremony(participants, name)
     found.await_states(["SERVING"] * 3)
     found.down()
 
@@ -169,22 +169,22 @@ def test_unlock(participants: Participants, seed: int, name: str) -> None:
     for victim in ("child", "partition"):
         lock(participants.pool)
         responded = killed_in_the_last_step(participants, name, victim, draw.uniform(0.0, 0.1))
-        states = settled(participants.pool)
+        states = await_stable_states(participants.pool)
         # If the partition dies right after the unlock, before any peer has healed, the keys are gone again.
         assert victim == "partition" or responded is None or states == ["SERVING"] * 3
     lock(participants.pool)
-    hold(participants, name)
+    run_ceremony(participants, name)
     participants.pool.await_states(["SERVING"] * 3)
 
 
 @pytest.mark.parametrize("name", ["verify", "rotate-shares", "new-generation"])
 def test_killed_ceremonies_do_not_affect_a_serving_pool(participants: Participants, name: str) -> None:
     """G1, G4: keys are served throughout, and the current domain stays current."""
-    unlocked(participants)
-    before = file_in_force(participants)
+    ensure_unlocked(participants)
+    before = current_domain_file(participants)
     killed_at_every_step(participants, name, "SERVING")
-    assert file_in_force(participants) == before
-    hold(participants, "verify")
+    assert current_domain_file(participants) == before
+    run_ceremony(participants, "verify")
 
 
 # -- the last step of a change of officers ------------------------------------------------
@@ -226,10 +226,10 @@ def test_a_change_of_officers_is_atomic_when_its_last_step_is_killed(
 
     The child exits with its last response, before the pool is changed, so it cannot be killed any later.
     """
-    unlocked(participants)
+    ensure_unlocked(participants)
     for _ in range(ATTEMPTS_MAX):
         kept = keep_a_key(participants.pool)
-        before, old_officers = file_in_force(participants), participants.officers
+        before, old_officers = current_domain_file(participants), participants.officers
         died = killed_at(participants, name, victim, moment)
         participants.pool.await_states(["SERVING"] * 3)
         for index in range(3):
@@ -242,14 +242,14 @@ def test_a_change_of_officers_is_atomic_when_its_last_step_is_killed(
                 10,
                 "the end of the ceremony child",
             )
-        now = file_in_force(participants)
+        now = current_domain_file(participants)
         changed = now != before
         assert now in {before, died.new_file}
         assert opens(participants, old_officers, before) is not changed
         assert opens(participants, died.new_officers, died.new_file) is changed
         assert changed or not isinstance(died.answer, Ceremony), "a change that was acknowledged is lost"
         if changed:
-            participants.officers_are(died.new_officers)
+            participants.replace_officers(died.new_officers)
         if died.landed:
             break
     else:
@@ -263,12 +263,12 @@ def test_a_change_of_officers_is_atomic_when_its_last_step_is_killed(
 
 def test_a_quorum_of_the_current_officers_unlocks_afterwards(participants: Participants) -> None:
     """G1, G4: both kinds of change can be completed, and then the pool unlocks."""
-    unlocked(participants)
+    ensure_unlocked(participants)
     kept = keep_a_key(participants.pool)
     for name in ("rotate-shares", "new-generation"):
-        hold(participants, name)
+        run_ceremony(participants, name)
         lock(participants.pool)
-        hold(participants, "unlock")
+        run_ceremony(participants, "unlock")
         participants.pool.await_states(["SERVING"] * 3)
         with participants.pool.client() as user:
             user.sign(kept, "ES256", DIGEST)

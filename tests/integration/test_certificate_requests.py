@@ -22,7 +22,7 @@ from hsm_pool.partition.pki import certificate_creation, certificate_files, cert
 from tests.support.rest_client import Reply
 from tests.support.rest_session import RestSession
 from tests.support.running_pool import mhsm
-from tests.unit.partition.pki.external_ca import signed_for
+from tests.unit.partition.pki.external_ca import sign_csr
 from tests.unit.partition.pki.sample_keys import NOW_MS, key
 
 NOW = NOW_MS // 1000
@@ -210,7 +210,7 @@ def test_a_policy_restriction_is_enforced(web, field):
 def test_a_narrower_validity_is_rejected_by_every_request(web, session, field):
     limit, pending = nested(field, REJECTED[field]), Certificate(session)
     web.create()
-    x5c = [signed_for(pending.create(EXTERNAL)["csr"])]
+    x5c = [sign_csr(pending.create(EXTERNAL)["csr"])]
     for reply in (
         web.send("POST", "/create", limit),
         web.import_(**limit),
@@ -259,14 +259,14 @@ def test_a_restriction_is_recognized_in_any_letter_case(web):
 
 def test_a_disabled_request_stays_disabled_after_the_merge(web):
     csr = web.create(EXTERNAL, attributes={"enabled": False})["csr"]
-    web.ok("POST", "/pending/merge", {"x5c": [signed_for(csr)]})
+    web.ok("POST", "/pending/merge", {"x5c": [sign_csr(csr)]})
     assert web.disabled
 
 
 def test_a_pending_key_does_not_become_exportable(web):
     csr = web.create({**EXTERNAL, **nested("key_props.exportable", False)})["csr"]
     assert web.send("PATCH", "/policy", nested("key_props.exportable", True)).status == 409
-    web.ok("POST", "/pending/merge", {"x5c": [signed_for(csr)]})
+    web.ok("POST", "/pending/merge", {"x5c": [sign_csr(csr)]})
     assert not web.exports_key
 
 
@@ -376,7 +376,7 @@ def test_a_partial_issuer_update_keeps_nested_fields(web):
 
 
 def test_a_cancel_does_not_overwrite_a_completed_merge(web, other, before_commit):
-    x5c = [signed_for(web.create(EXTERNAL)["csr"])]
+    x5c = [sign_csr(web.create(EXTERNAL)["csr"])]
     before_commit(ChangeCertificate, lambda: other.ok("POST", "/pending/merge", {"x5c": x5c}))
     assert web.send("PATCH", "/pending", {"cancellation_requested": True}).status == 400
     assert web.ok("GET", "/pending")["status"] == "completed"
@@ -391,7 +391,7 @@ def test_a_version_follows_the_key_properties_at_commit(web, other, before_commi
     if request_kind == "import":
         assert web.import_().status == 200
     elif request_kind == "merge":
-        web.ok("POST", "/pending/merge", {"x5c": [signed_for(csr)]})
+        web.ok("POST", "/pending/merge", {"x5c": [sign_csr(csr)]})
     else:
         web.ok("POST", "/create", {})
     assert not web.exports_key
@@ -422,7 +422,7 @@ def test_deleting_an_issuer_returns_what_was_deleted(web, other, before_commit):
 
 
 def test_deleting_an_operation_returns_what_was_deleted(web, other, before_commit):
-    x5c = [signed_for(web.create(EXTERNAL)["csr"])]
+    x5c = [sign_csr(web.create(EXTERNAL)["csr"])]
     before_commit(ChangeCertificate, lambda: other.ok("POST", "/pending/merge", {"x5c": x5c}))
     assert web.ok("DELETE", "/pending")["status"] == "completed"
     assert web.send("GET", "/pending").status == 404

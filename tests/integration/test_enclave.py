@@ -24,7 +24,7 @@ from hsm_pool.pkcs11.gcm import decrypt_with_iv, encrypt_with_iv
 from mhsm.crypto.v1 import crypto_pb2
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.keys.v1 import keys_pb2
-from tests.support.fabric_access import DRAINED, SERVING, Fabric, assert_bare
+from tests.support.fabric_access import DRAINED, SERVING, Fabric, assert_no_details
 from tests.support.running_pool import RunningPool, changes, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
@@ -242,7 +242,7 @@ def code_of(fabric: Fabric, method: str, data: bytes, **options: object) -> str:
     try:
         fabric.channels[0].unary_unary(method)(data, timeout=60, **options)
     except grpc.RpcError as error:
-        assert_bare(error)
+        assert_no_details(error)
         return str(error.code().name)
     return "OK"
 

@@ -16,7 +16,15 @@ import pytest
 
 from hsm_pool.errors import MHSMError
 from mhsm.keys.v1 import keys_pb2
-from tests.support.fabric_access import DRAINED, Fabric, FloorWatcher, drain_now, history, mhsm_fabric, obeyed
+from tests.support.fabric_access import (
+    DRAINED,
+    Fabric,
+    FloorWatcher,
+    drain_now,
+    history,
+    mhsm_fabric,
+    retry_fabric_command,
+)
 from tests.support.running_pool import RunningPool, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
@@ -73,7 +81,7 @@ def test_a_rolling_restart_under_load_restarts_each_once(pool: RunningPool, fabr
     worker, watcher = threading.Thread(target=work), FloorWatcher(fabric)
     worker.start()
     try:
-        planned = obeyed(pool, "restart", "--all", "--dry-run", "--json")
+        planned = retry_fabric_command(pool, "restart", "--all", "--dry-run", "--json")
         steps = [f"{verb} {index}" for index in range(3) for verb in ("drain", "restart", "resume")]
         assert json.loads(planned.stdout)["steps"] == steps
         assert incarnations(pool) == before, "a dry run does nothing"
@@ -85,8 +93,8 @@ def test_a_rolling_restart_under_load_restarts_each_once(pool: RunningPool, fabr
     assert completed.returncode == 0, completed.stderr
     assert not failed
     assert incarnations(pool) == [number + 1 for number in before]
-    assert watcher.fewest == 2
-    assert watcher.looks > 10
+    assert watcher.min_in_service == 2
+    assert watcher.polls > 10
     entries = history(pool)[entries_before:]
     sent = [f"{e['verb'].lower()} {e['partition']}" for e in entries if e["kind"] == "command"]
     # A drained partition is resumed and drained again if the others' leases expire; count the last time.
@@ -126,7 +134,7 @@ def test_g5_the_controller_is_killed_at_random_points_of_roll_outs(
             assert work_state(pool) == "idle"
     finally:
         watcher.close()
-    assert watcher.fewest == 2
+    assert watcher.min_in_service == 2
     assert all(after > old for after, old in zip(incarnations(pool), before, strict=True))
     counters = [entry["counter"] for entry in history(pool) if entry["kind"] == "command"]
     assert counters == sorted(set(counters))
@@ -215,7 +223,7 @@ def test_failover_names_the_new_holder(pool: RunningPool, fabric: Fabric) -> Non
 
 
 def test_dry_runs_report_what_would_be_rejected(pool: RunningPool, fabric: Fabric) -> None:
-    obeyed(pool, "drain", "0", "--dry-run")
+    retry_fabric_command(pool, "drain", "0", "--dry-run")
     assert fabric.state(0) != DRAINED
     drained = drain_now(pool, 1, "--json")
     assert json.loads(drained.stdout) == {"partition": 1, "state": "DRAINED"}

@@ -127,7 +127,7 @@ class Load:
             thread.join()
         self._watcher.close()
         self._fabric.close()
-        self.least_serving = self._watcher.fewest
+        self.least_serving = self._watcher.min_in_service
 
     def _repeat(self, call: Callable[[Any, int], object]) -> None:
         with self._pool.client() as client:

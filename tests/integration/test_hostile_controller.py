@@ -303,10 +303,10 @@ def test_g5_a_hostile_controller_gets_nothing_and_breaks_nothing(
     finally:
         watcher.close()
     assert hostile.sent >= wanted
-    assert watcher.fewest >= 2, "fewer than two were serving"
+    assert watcher.min_in_service >= 2, "fewer than two were serving"
     # The watcher can miss a drain that a restart follows within milliseconds; the responses show it.
     assert DRAINED in hostile.states, "none was ever drained"
-    assert watcher.looks > 30
+    assert watcher.polls > 30
     assert hostile.states <= {DRAINED, SERVING, *STARTING}
     assert problems(pool) == []
     until(lambda: all(pool.status(index) for index in range(3)), 60, "all partitions respond")

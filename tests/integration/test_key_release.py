@@ -32,7 +32,7 @@ from hsm_pool.partition.audit import query
 from hsm_pool.partition.core.model import KeyOperation
 from mhsm.keys.v1 import keys_pb2
 from security_domain.encoding import decode, encode
-from tests.support.released_keys import opened
+from tests.support.released_keys import unwrap_released_key
 from tests.support.running_pool import SECONDS_MIN, RunningPool, TestOfficer, mhsm
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
@@ -94,7 +94,7 @@ def material_of(response: dict[str, Any]) -> bytes:
     key_hsm = json.loads(decode(response["response"]["key"]["key"]["key_hsm"]))
     assert set(key_hsm) == {"ciphertext", "header", "schema_version"}
     assert key_hsm["header"] == {"alg": "dir", "enc": response["request"]["enc"], "kid": "environment"}
-    return opened(key_hsm["header"]["enc"], ENVIRONMENT, decode(key_hsm["ciphertext"]))
+    return unwrap_released_key(key_hsm["header"]["enc"], ENVIRONMENT, decode(key_hsm["ciphertext"]))
 
 
 def records_of(pool: RunningPool) -> Iterator[dict[str, Any]]:
@@ -308,7 +308,7 @@ def unwrapped(jws_payload: dict[str, Any], name: str, algorithm: str, wrapped: b
     assert jws_payload["request"] == request
     key_hsm = json.loads(decode(jws_payload["response"]["key_hsm"]))
     assert key_hsm["header"] == {"alg": "dir", "enc": "RSA_AES_KEY_WRAP_256", "kid": "environment"}
-    return opened("RSA_AES_KEY_WRAP_256", ENVIRONMENT, decode(key_hsm["ciphertext"]))
+    return unwrap_released_key("RSA_AES_KEY_WRAP_256", ENVIRONMENT, decode(key_hsm["ciphertext"]))
 
 
 @pytest.mark.parametrize(

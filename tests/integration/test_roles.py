@@ -42,7 +42,7 @@ from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
 from mhsm.roles.v1 import roles_pb2
 from mhsm.vaults.v1 import vaults_pb2
-from tests.chaos.faults import await_whole
+from tests.chaos.faults import await_healthy
 from tests.selection import default_cases
 from tests.support.every_method import BUSY, HEALTH, WATCH, described_methods
 from tests.support.fabric_access import Fabric
@@ -576,7 +576,7 @@ def test_revocation_under_chaos(pool: RunningPool, clients: Clients, seed: int, 
             finally:
                 signers.stop()
             assert signers.late(acknowledged) == 0, (number, victim, part, number_of_signal, seed)
-        await_whole(pool)
+        await_healthy(pool)
 
 
 # -- rules of roles ------------------------------------------------------------------------

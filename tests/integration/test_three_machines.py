@@ -14,7 +14,7 @@ import pytest
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts, NoHosts
-from tests.support.fabric_access import done_when_others_serve
+from tests.support.fabric_access import retry_until_others_serve
 from tests.support.retries import report_retry
 from tests.support.running_pool import until
 
@@ -196,7 +196,7 @@ def test_g1_a_machine_that_lost_its_disk_is_replaced_from_the_first_one(machines
     until(lambda: machines.ended(2, *up).returncode == UNREACHABLE, 60, "it stays out without its disk")
     first = str(machines.directory / "machine-0")
     replace = ("-m", "fabric_controller", "replace", "2", "--yes", "--data-dir", first)
-    done_when_others_serve(lambda: machines.ended(0, *replace))
+    retry_until_others_serve(lambda: machines.ended(0, *replace))
     machines.await_all()
     for names in json.loads(machines.run(BRIDGE, "-c", ON_EACH, machines.operator, "kept")):
         assert "kept" in names

@@ -54,7 +54,7 @@ _VAULT = "suites"
 _SECONDS = 1800
 
 
-_OWN_FAULTS = {
+_KNOWN_FAILURES = {
     "test_backup_client_async.TestBackupClientTests::test_backup_restore_sas": (
         "the test asks the result of a check for a member, and Microsoft's client returns None"
     ),
@@ -309,7 +309,7 @@ def _outcomes(report: Path, *, killed: bool) -> Iterator[tuple[str, str, str]]:
         found = next((child for child in case if child.tag in {"failure", "error", "skipped"}), None)
         name = f"{case.get('classname', '').rpartition('tests.')[2]}::{case.get('name')}"
         reason = "" if found is None else (found.get("message") or "").partition("\n")[0]
-        fault = _OWN_FAULTS.get(name.partition("[")[0])
+        fault = _KNOWN_FAILURES.get(name.partition("[")[0])
         if found is None:
             yield name, "passed", ""
         elif fault and "has no attribute 'error'" in reason:

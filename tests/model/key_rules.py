@@ -63,7 +63,7 @@ class KeyRules(Scenario):
         operations = data.draw(st.frozensets(st.sampled_from(sorted(allowed))))
         begins_ms, ends_ms = self.time_ms(not_before_ms) or 0, self.time_ms(expires_ms) or 0
         wanted = Version("", operations, enabled, begins_ms, ends_ms, dict(tags))
-        self.make(
+        self.create_version(
             who,
             partition,
             key,
@@ -74,7 +74,7 @@ class KeyRules(Scenario):
             release=release,
         )
 
-    def make(
+    def create_version(
         self,
         who: str,
         partition: int,
@@ -101,13 +101,13 @@ class KeyRules(Scenario):
             now_ms = response.attributes.created.ToMilliseconds() if response else 0
             return self.reference.create(key, version, must_not_exist=must_not_exist, now_ms=now_ms)
 
-        response, modelled = self.both(
+        response, modelled = self.compare(
             who,
             partition,
             "CreateKey",
             key,
             lambda client: client.create_key(
-                self.spelled(key),
+                self.pool_key_name(key),
                 **kind,
                 key_operations=numbers(wanted.operations),
                 key_attributes=calls.attributes(
@@ -125,9 +125,9 @@ class KeyRules(Scenario):
         if response:
             assert as_reference(response) == modelled
             assert modelled.version_id not in self.types
-            self.note(response, is_ec=is_ec)
+            self.record_version(response, is_ec=is_ec)
 
-    def note(self, response: keys_pb2.Key, *, is_ec: bool) -> None:
+    def record_version(self, response: keys_pb2.Key, *, is_ec: bool) -> None:
         version_id = response.name.rpartition("/")[2]
         self.types[version_id] = is_ec
         self.public[version_id] = response.public_key_der if is_ec else bytes([32])
@@ -176,7 +176,7 @@ class KeyRules(Scenario):
         attributes = calls.attributes(
             enabled=enabled, not_before=moment(not_before_ms), expires=moment(expires_ms)
         )
-        response, modelled = self.both(
+        response, modelled = self.compare(
             who,
             partition,
             "UpdateKey",
@@ -197,7 +197,7 @@ class KeyRules(Scenario):
 
     @rule(who=callers, partition=partitions, key=keys, lasting=st.booleans())
     def set_policy(self, who: str, partition: int, key: str, lasting: bool) -> None:
-        self.both(
+        self.compare(
             who,
             partition,
             "UpdateKeyRotationPolicy",
@@ -205,7 +205,7 @@ class KeyRules(Scenario):
             lambda client: client.update_key_rotation_policy(
                 self.name(key), expiry_time="P90D" if lasting else ""
             ),
-            lambda _: self.reference.set_policy(key, Policy(life_ms=90 * DAY_MS) if lasting else None),
+            lambda _: self.reference.set_policy(key, Policy(lifetime_ms=90 * DAY_MS) if lasting else None),
         )
 
     @rule(who=callers, partition=partitions, key=keys)
@@ -218,16 +218,16 @@ class KeyRules(Scenario):
                 key, as_reference(response).version_id if response else "refused", created_ms
             )
 
-        response, modelled = self.both(
+        response, modelled = self.compare(
             who, partition, "RotateKey", key, lambda client: client.rotate_key(self.name(key)), model
         )
         if response:
             assert as_reference(response) == modelled
-            self.note(response, is_ec=self.types[newest])
+            self.record_version(response, is_ec=self.types[newest])
 
     @rule(who=callers, partition=partitions, key=keys)
     def delete(self, who: str, partition: int, key: str) -> None:
-        self.both(
+        self.compare(
             who,
             partition,
             "DeleteKey",
@@ -252,7 +252,7 @@ class KeyRules(Scenario):
 
     @rule(who=callers, partition=partitions, key=keys)
     def recover(self, who: str, partition: int, key: str) -> None:
-        response, modelled = self.both(
+        response, modelled = self.compare(
             who,
             partition,
             "RecoverDeletedKey",
@@ -265,7 +265,7 @@ class KeyRules(Scenario):
 
     @rule(who=callers, partition=partitions, key=keys)
     def purge(self, who: str, partition: int, key: str) -> None:
-        self.both(
+        self.compare(
             who,
             partition,
             "PurgeDeletedKey",
@@ -286,7 +286,7 @@ class KeyRules(Scenario):
         """Use a version on one partition, then run the inverse operation on another if that is allowed."""
         version_id = self.version_id(key, position)
         name, now_ms = self.name(key, version_id), self.now_ms()
-        response, used = self.both(
+        response, used = self.compare(
             who,
             partition,
             METHOD_OF_OPERATION[operation],
@@ -297,7 +297,7 @@ class KeyRules(Scenario):
         inverse = {"SIGN": "VERIFY", "ENCRYPT": "DECRYPT", "WRAP_KEY": "UNWRAP_KEY"}.get(operation)
         if response is not None and inverse:
             versioned = self.name(key, used.version_id)
-            taken, _ = self.both(
+            taken, _ = self.compare(
                 who,
                 other,
                 METHOD_OF_OPERATION[inverse],
@@ -313,7 +313,7 @@ class KeyRules(Scenario):
     def release(self, who: str, partition: int, key: str, position: int, level: int) -> None:
         """Exactly the requested version is released, and only to an environment that its policy names."""
         version_id = self.version_id(key, position)
-        response, released = self.both(
+        response, released = self.compare(
             who,
             partition,
             "ReleaseKey",
@@ -331,7 +331,7 @@ class KeyRules(Scenario):
     @rule(who=callers, partition=partitions, key=keys, position=positions)
     def get(self, who: str, partition: int, key: str, position: int) -> None:
         version_id = self.version_id(key, position)
-        response, modelled = self.both(
+        response, modelled = self.compare(
             who,
             partition,
             "GetKey",
@@ -344,7 +344,7 @@ class KeyRules(Scenario):
 
     @rule(who=callers, partition=partitions, key=keys)
     def list_versions(self, who: str, partition: int, key: str) -> None:
-        response, modelled = self.both(
+        response, modelled = self.compare(
             who,
             partition,
             "ListKeyVersions",
@@ -358,7 +358,7 @@ class KeyRules(Scenario):
     @rule(who=callers, partition=partitions)
     def list_all(self, who: str, partition: int) -> None:
         """List active and deleted keys; both are sorted by name and show each key's newest version."""
-        listed, active = self.both(
+        listed, active = self.compare(
             who,
             partition,
             "ListKeys",
@@ -366,7 +366,7 @@ class KeyRules(Scenario):
             lambda client: [key for key in client.list_keys() if self.prefix in key.name],
             lambda _: self.reference.active,
         )
-        deleted, gone = self.both(
+        deleted, gone = self.compare(
             who,
             partition,
             "ListDeletedKeys",

@@ -18,7 +18,7 @@ from mhsm.crypto.v1 import crypto_pb2
 from mhsm.keys.v1 import keys_pb2
 from security_domain.encoding import decode, encode
 from tests.model.reference import ReleaseRule, Version
-from tests.support.released_keys import opened
+from tests.support.released_keys import unwrap_released_key
 from tests.support.role_tables import METHODS
 
 DIGEST = hashlib.sha256(b"to be signed").digest()
@@ -129,7 +129,7 @@ class Environments:
         jws = client.release_key(name, self._tokens.get(level, "no token"))
         response = json.loads(decode(jws.split(".")[1]))
         key_hsm = json.loads(decode(response["response"]["key"]["key"]["key_hsm"]))
-        material = opened(key_hsm["header"]["enc"], self._key, decode(key_hsm["ciphertext"]))
+        material = unwrap_released_key(key_hsm["header"]["enc"], self._key, decode(key_hsm["ciphertext"]))
         if response["response"]["key"]["key"]["kty"] == "oct":
             return response["request"]["kid"], bytes([len(material)])
         public = serialization.load_der_private_key(material, None).public_key()

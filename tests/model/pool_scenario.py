@@ -61,13 +61,13 @@ class Scenario(RuleBasedStateMachine):
     def time_ms(self, drawn: int | None) -> int | None:
         return self.soon_ms if drawn == SOON else drawn
 
-    def spelled(self, key: str) -> str:
+    def pool_key_name(self, key: str) -> str:
         """Return a key's name in the pool; every third is in upper case, as names are case-insensitive."""
         self.request_count += 1
         return self.prefix + (key.upper() if self.request_count % 3 == 0 else key)
 
     def name(self, key: str, version_id: str = "") -> str:
-        return f"keys/{self.spelled(key)}" + (f"/versions/{version_id}" if version_id else "")
+        return f"keys/{self.pool_key_name(key)}" + (f"/versions/{version_id}" if version_id else "")
 
     def scope(self, scope: str) -> str:
         """Return the pool's name for one of the scenario's scopes."""
@@ -78,7 +78,7 @@ class Scenario(RuleBasedStateMachine):
         known = list(self.reference.active.get(key, {}))
         return ["", *known, UNKNOWN_VERSION][position % (len(known) + 2)]
 
-    def both(
+    def compare(
         self,
         who: str,
         partition: int,
@@ -105,6 +105,6 @@ class Scenario(RuleBasedStateMachine):
         assert reason == wanted, (who, method, scope)
         return response, modelled
 
-    def given(self) -> dict[str, Assignment]:
+    def created_assignments(self) -> dict[str, Assignment]:
         """Return the role assignments that the scenario created."""
         return {name: a for name, a in self.reference.assignments.items() if not name.startswith("initial")}

@@ -77,7 +77,7 @@ class Policy:
 
     after_ms: int = 0
     before_expiry_ms: int = 0
-    life_ms: int = 0
+    lifetime_ms: int = 0
 
 
 class ReferencePool:
@@ -96,7 +96,7 @@ class ReferencePool:
         self.deleted: dict[str, dict[str, Version]] = {}
         self.deleted_at: dict[str, int] = {}
         self.policies: dict[str, Policy] = {}
-        self.made_at: dict[str, int] = {}
+        self.created_at: dict[str, int] = {}
         """Creation times by version ID; the caller supplies them, because the model has no clock."""
         self.retention_ms, self.protected = retention_ms, protected
         self.drained: set[int] = set()
@@ -105,17 +105,17 @@ class ReferencePool:
         self.assignments: dict[str, Assignment] = {}
         self._keys_max, self._versions_max, self._partitions = keys_max, versions_max, partitions
 
-    def called(self, key: str) -> str:
+    def canonical_name(self, key: str) -> str:
         """Return the name that a key was created with, given its name in any case."""
         known = (name for name in (*self.active, *self.deleted) if name.lower() == key.lower())
         return next(known, key)
 
     def create(self, key: str, version: Version, *, must_not_exist: bool = False, now_ms: int = 0) -> Version:
         """Add a version, and with it the key if there is none."""
-        key = self.called(key)
+        key = self.canonical_name(key)
         policy = self.policies.get(key)
-        if policy and policy.life_ms and not version.expires_ms:
-            version = replace(version, expires_ms=now_ms + policy.life_ms)
+        if policy and policy.lifetime_ms and not version.expires_ms:
+            version = replace(version, expires_ms=now_ms + policy.lifetime_ms)
         if key in self.deleted or (must_not_exist and key in self.active):
             raise Refused("KEY_EXISTS")
         if len(self.active.get(key, {})) == self._versions_max:
@@ -124,7 +124,7 @@ class ReferencePool:
             raise Refused("LIMIT_EXCEEDED")
         _check_window(version)
         self.active.setdefault(key, {})[version.version_id] = version
-        self.made_at[version.version_id] = now_ms
+        self.created_at[version.version_id] = now_ms
         return version
 
     def find(self, key: str, version_id: str = "") -> Version:
@@ -136,7 +136,7 @@ class ReferencePool:
 
     def versions(self, key: str) -> dict[str, Version]:
         """Return the versions of an active key, oldest first."""
-        key = self.called(key)
+        key = self.canonical_name(key)
         if key in self.deleted:
             raise Refused("KEY_SOFT_DELETED")
         if key not in self.active:
@@ -153,7 +153,7 @@ class ReferencePool:
             if old.release.immutable:
                 raise Refused("RELEASE_POLICY_IMMUTABLE")
         _check_window(version)
-        self.active[self.called(key)][version.version_id] = version
+        self.active[self.canonical_name(key)][version.version_id] = version
         return version
 
     def use(self, key: str, operation: str, now_ms: int, version_id: str = "") -> Version:
@@ -181,7 +181,7 @@ class ReferencePool:
     def set_policy(self, key: str, policy: Policy | None) -> None:
         """Set or remove a key's rotation policy."""
         self.versions(key)
-        key = self.called(key)
+        key = self.canonical_name(key)
         self.policies.pop(key, None)
         if policy:
             self.policies[key] = policy
@@ -189,14 +189,14 @@ class ReferencePool:
     def rotate(self, key: str, version_id: str, now_ms: int) -> Version:
         """Add a version like the newest."""
         newest = self.find(key)
-        if self.called(key) not in self.policies:
+        if self.canonical_name(key) not in self.policies:
             raise Refused("ROTATION_POLICY_MISSING")
         return self.create(
             key, replace(newest, version_id=version_id, not_before_ms=0, expires_ms=0), now_ms=now_ms
         )
 
     def due(self, now_ms: int) -> set[str]:
-        """Return the keys that are to be purged or rotated by now."""
+        """Return the keys that are due for purge or rotation."""
         found = {key for key in self.deleted if now_ms - self.deleted_at[key] >= self.retention_ms}
         for key, policy in self.policies.items():
             versions = self.active.get(key)
@@ -205,7 +205,7 @@ class ReferencePool:
             newest = list(versions.values())[-1]
             if not newest.enabled or now_ms < newest.not_before_ms:
                 continue
-            old = policy.after_ms and now_ms - self.made_at[newest.version_id] >= policy.after_ms
+            old = policy.after_ms and now_ms - self.created_at[newest.version_id] >= policy.after_ms
             early = policy.before_expiry_ms and newest.expires_ms
             if old or (early and newest.expires_ms - now_ms <= policy.before_expiry_ms):
                 found.add(key)
@@ -214,20 +214,20 @@ class ReferencePool:
     def delete(self, key: str, now_ms: int = 0) -> None:
         """Soft-delete a key with all its versions."""
         self.versions(key)
-        key = self.called(key)
+        key = self.canonical_name(key)
         self.deleted[key] = self.active.pop(key)
         self.deleted_at[key] = now_ms
 
     def recover(self, key: str) -> Version:
         """Bring a deleted key back as it was."""
-        key = self.called(key)
+        key = self.canonical_name(key)
         self._check_deleted(key)
         self.active[key] = self.deleted.pop(key)
         return self.find(key)
 
     def purge(self, key: str, now_ms: int = 0) -> None:
         """Permanently remove a deleted key."""
-        key = self.called(key)
+        key = self.canonical_name(key)
         self._check_deleted(key)
         if self.protected and now_ms - self.deleted_at[key] < self.retention_ms:
             raise Refused("PURGE_PROTECTED")

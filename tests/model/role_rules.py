@@ -38,7 +38,7 @@ class RoleRules(Scenario):
     @rule(who=managers, partition=partitions, principal=principals, role=built_in, scope=scopes)
     def assign(self, who: str, partition: int, principal: str, role: str, scope: str) -> None:
         name, given = str(uuid.uuid4()), Assignment(principal, role, scope)
-        self.both(
+        self.compare(
             who,
             partition,
             "CreateRoleAssignment",
@@ -56,11 +56,15 @@ class RoleRules(Scenario):
     @rule(who=managers, partition=partitions, position=positions)
     def revoke(self, who: str, partition: int, position: int) -> None:
         """Revoke one of the scenario's assignments, or one that does not exist."""
-        self.revoke_named(who, partition, [*self.given(), UNKNOWN_GUID][position % (len(self.given()) + 1)])
+        self.revoke_named(
+            who,
+            partition,
+            [*self.created_assignments(), UNKNOWN_GUID][position % (len(self.created_assignments()) + 1)],
+        )
 
     def revoke_named(self, who: str, partition: int, name: str) -> None:
         scope = self.reference.assignments[name].scope if name in self.reference.assignments else "/keys/a"
-        self.both(
+        self.compare(
             who,
             partition,
             "DeleteRoleAssignment",
@@ -75,7 +79,7 @@ class RoleRules(Scenario):
     ) -> None:
         """Create a custom role, or change the actions of one that is assigned."""
         role = self.custom[position % 2]
-        self.both(
+        self.compare(
             who,
             partition,
             "CreateRoleDefinition",
@@ -92,7 +96,7 @@ class RoleRules(Scenario):
     @rule(who=managers, partition=partitions, position=positions)
     def undefine(self, who: str, partition: int, position: int) -> None:
         role = [*self.custom, UNKNOWN_GUID, GUIDS["Crypto User"]][position]
-        self.both(
+        self.compare(
             who,
             partition,
             "DeleteRoleDefinition",
@@ -105,7 +109,7 @@ class RoleRules(Scenario):
     def list_assignments(self, who: str, partition: int, scope: str) -> None:
         """List the assignments at "/" and "/keys" together, or those at one key."""
         whole = {"/", "/keys"}
-        response, _ = self.both(
+        response, _ = self.compare(
             who,
             partition,
             "ListRoleAssignments",
@@ -116,7 +120,7 @@ class RoleRules(Scenario):
         if response is not None:
             wanted = {
                 (name, f"client/{given.principal}", given.role, self.scope(given.scope).lower())
-                for name, given in self.given().items()
+                for name, given in self.created_assignments().items()
                 if given.scope == scope or {given.scope, scope} <= whole
             }
             assert wanted == {

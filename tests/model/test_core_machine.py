@@ -64,7 +64,7 @@ POLICIES: dict[RotationPolicy, Policy | None] = {
     RotationPolicy(time_after_create="P28D"): Policy(after_ms=28 * DAY_MS),
     RotationPolicy(time_after_create="P30D", expiry_time="P28D"): Policy(30 * DAY_MS, 0, 28 * DAY_MS),
     RotationPolicy(time_before_expiry="P2D", expiry_time="P30D"): Policy(0, 2 * DAY_MS, 30 * DAY_MS),
-    RotationPolicy(expiry_time="P90D"): Policy(life_ms=90 * DAY_MS),
+    RotationPolicy(expiry_time="P90D"): Policy(lifetime_ms=90 * DAY_MS),
 }
 
 keys = st.sampled_from(["a", "a", "A", "b", "D", "d", "e-1"])
@@ -110,7 +110,7 @@ class CoreMachine(RuleBasedStateMachine):
 
     # -- both sides ----------------------------------------------------------------------
 
-    def both(self, command: Command, model: Callable[[], object]) -> dispatch.Outcome | None:
+    def compare(self, command: Command, model: Callable[[], object]) -> dispatch.Outcome | None:
         """Apply a command to the core and the model; errors must match, and must change nothing."""
         changes_before = dict(self.overlay.changes)
         scratch = Overlay(self.overlay)
@@ -142,7 +142,7 @@ class CoreMachine(RuleBasedStateMachine):
 
     def version_id(self, key: str, position: int) -> str:
         """Return a version of the key by position, "" for the newest, or one that it does not have."""
-        known = list(self.reference.active.get(self.reference.called(key), {}))
+        known = list(self.reference.active.get(self.reference.canonical_name(key), {}))
         return ["", *known, UNKNOWN_VERSION][position % (len(known) + 2)]
 
     # -- commands ------------------------------------------------------------------------
@@ -185,14 +185,14 @@ class CoreMachine(RuleBasedStateMachine):
             tags=tags,
             must_not_exist=must_not_exist,
         )
-        called = self.reference.called(key)
+        called = self.reference.canonical_name(key)
         if called != key and called in self.reference.active and not must_not_exist:
             # Material sealed for a name in another case would never decrypt, so the service seals it again.
             with pytest.raises(KeyChanged):
                 dispatch.apply(command, Overlay(self.overlay))
             command = replace(command, object_id=oid(called))
         version = Version(version_id, operations, enabled, not_before_ms, expires_ms, dict(tags))
-        self.both(
+        self.compare(
             command,
             lambda: self.reference.create(key, version, must_not_exist=must_not_exist, now_ms=self.now_ms),
         )
@@ -235,11 +235,13 @@ class CoreMachine(RuleBasedStateMachine):
             "tags": tags,
         }
         changes = {name: value for name, value in given.items() if value is not None}
-        self.both(command, lambda: self.reference.update(key, version_id, **changes))
+        self.compare(command, lambda: self.reference.update(key, version_id, **changes))
 
     @rule(key=keys)
     def delete(self, key: str) -> None:
-        outcome = self.both(DeleteKey(self.now_ms, oid(key)), lambda: self.reference.delete(key, self.now_ms))
+        outcome = self.compare(
+            DeleteKey(self.now_ms, oid(key)), lambda: self.reference.delete(key, self.now_ms)
+        )
         if outcome:
             (record,) = outcome.changes.values()
             assert isinstance(record, ObjectRecord)
@@ -247,27 +249,27 @@ class CoreMachine(RuleBasedStateMachine):
 
     @rule(key=keys)
     def recover(self, key: str) -> None:
-        self.both(RecoverDeletedKey(self.now_ms, oid(key)), lambda: self.reference.recover(key))
+        self.compare(RecoverDeletedKey(self.now_ms, oid(key)), lambda: self.reference.recover(key))
 
     @rule(key=keys)
     def purge(self, key: str) -> None:
-        self.both(PurgeDeletedKey(self.now_ms, oid(key)), lambda: self.reference.purge(key, self.now_ms))
+        self.compare(PurgeDeletedKey(self.now_ms, oid(key)), lambda: self.reference.purge(key, self.now_ms))
 
     @rule(key=keys, policy=st.sampled_from(list(POLICIES)))
     def set_policy(self, key: str, policy: RotationPolicy) -> None:
         command = UpdateRotationPolicy(self.now_ms, oid(key), policy)
-        self.both(command, lambda: self.reference.set_policy(key, POLICIES[policy]))
+        self.compare(command, lambda: self.reference.set_policy(key, POLICIES[policy]))
 
     @rule(key=keys)
     def rotate(self, key: str) -> None:
         command = self.rotation(key)
-        self.both(command, lambda: self.reference.rotate(key, command.version_id, self.now_ms))
+        self.compare(command, lambda: self.reference.rotate(key, command.version_id, self.now_ms))
 
     def rotation(self, key: str) -> RotateKey:
         self.created_count += 1
         version_id = f"{self.created_count:032x}"
         sealed = SealedMaterial(1, version_id[:12].encode(), b"sealed")
-        called = self.reference.called(key)
+        called = self.reference.canonical_name(key)
         return RotateKey(self.now_ms, oid(called), version_id, KeyType.OCT, Curve.NONE, 128, b"", sealed)
 
     @rule(holders=st.integers(1, 3), until=st.sampled_from([0, 1, 2, 100]))
@@ -303,7 +305,7 @@ class CoreMachine(RuleBasedStateMachine):
         except MHSMError as error:
             assert error.reason in {"KEY_CHANGED", "DELETED_KEY_NOT_FOUND"}
             return False
-        return self.both(command, model) is not None
+        return self.compare(command, model) is not None
 
     @rule(key=keys)
     def delete_and_recover(self, key: str) -> None:
@@ -318,11 +320,11 @@ class CoreMachine(RuleBasedStateMachine):
     @rule(index=st.integers(0, 2), serving=st.frozensets(st.integers(0, 2), min_size=2))
     def drain(self, index: int, serving: frozenset[int]) -> None:
         command = DrainPartition(index, serving)
-        self.both(command, lambda: self.reference.drain(index, set(serving)))
+        self.compare(command, lambda: self.reference.drain(index, set(serving)))
 
     @rule(index=st.integers(0, 2))
     def resume(self, index: int) -> None:
-        self.both(ResumePartition(index, 1), lambda: self.reference.drained.discard(index))
+        self.compare(ResumePartition(index, 1), lambda: self.reference.drained.discard(index))
 
     @rule()
     def commit(self) -> None:

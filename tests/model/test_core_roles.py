@@ -54,7 +54,7 @@ class RoleMachine(RuleBasedStateMachine):
         self.names: list[tuple[str, str]] = []
         """(name, scope) of each assignment that was asked for."""
 
-    def both(self, command: Command, model: Callable[[], None]) -> None:
+    def compare(self, command: Command, model: Callable[[], None]) -> None:
         """Apply a command to the core and the model; both must give the same error, or none."""
         reason = wanted = ""
         try:
@@ -72,18 +72,18 @@ class RoleMachine(RuleBasedStateMachine):
         name = f"name-{len(self.names)}"
         self.names.append((name, scope))
         command = CreateRoleAssignment(RoleAssignment(name, principal, role, scope))
-        self.both(command, lambda: self.reference.assign(name, Assignment(principal, role, scope)))
+        self.compare(command, lambda: self.reference.assign(name, Assignment(principal, role, scope)))
 
     @rule(data=st.data(), scope=scopes)
     def revoke(self, data: st.DataObject, scope: str) -> None:
         name, at = data.draw(st.sampled_from([*self.names, ("unknown", scope)]))
-        self.both(DeleteRoleAssignment(at, name), lambda: self.reference.revoke(name, at))
+        self.compare(DeleteRoleAssignment(at, name), lambda: self.reference.revoke(name, at))
 
     @rule(data=st.data(), scope=scopes)
     def revoke_elsewhere(self, data: st.DataObject, scope: str) -> None:
         """An assignment is identified by its scope as well as its name."""
         name, _ = data.draw(st.sampled_from([*self.names, ("unknown", scope)]))
-        self.both(DeleteRoleAssignment(scope, name), lambda: self.reference.revoke(name, scope))
+        self.compare(DeleteRoleAssignment(scope, name), lambda: self.reference.revoke(name, scope))
 
     @rule(role=custom, allowed=data_actions, excluded=data_actions)
     def define(self, role: str, allowed: frozenset[str], excluded: frozenset[str]) -> None:
@@ -91,11 +91,11 @@ class RoleMachine(RuleBasedStateMachine):
             role, f"role {role}", "", tuple(sorted(allowed)), tuple(sorted(excluded))
         )
         command = CreateRoleDefinition(record)
-        self.both(command, lambda: self.reference.define(role, allowed, excluded))
+        self.compare(command, lambda: self.reference.define(role, allowed, excluded))
 
     @rule(role=custom)
     def undefine(self, role: str) -> None:
-        self.both(DeleteRoleDefinition(role), lambda: self.reference.undefine(role))
+        self.compare(DeleteRoleDefinition(role), lambda: self.reference.undefine(role))
 
     @rule()
     def commit(self) -> None:

@@ -55,7 +55,7 @@ class PoolMachine(KeyRules, RoleRules):
         self.types, self.public = {}, {}
         # A scenario may omit any rule (swarm testing); without keys and roles it would test little.
         for key, is_ec, tags in (("a", True, {"n": "1"}), ("a", False, {"n": "2"}), ("b", True, {})):
-            self.make("application", 0, key, tags, is_ec=is_ec, release=ReleaseRule(1))
+            self.create_version("application", 0, key, tags, is_ec=is_ec, release=ReleaseRule(1))
         self.define("administrator", 0, 0, ALLOWED["Crypto User"], EXCLUDED)
         self.assign("administrator", 1, "ann", self.custom[0], scope)
 
@@ -74,11 +74,11 @@ class PoolMachine(KeyRules, RoleRules):
         self, partition: int, other: int, principal: str, role: str, scope: str, key: str, operation: str
     ) -> None:
         """Assigning or revoking a role takes effect immediately on other partitions (G2)."""
-        before = set(self.given())
+        before = set(self.created_assignments())
         self.assign("administrator", partition, principal, role, scope)
         self.use(principal, other, partition, key, 0, operation)
         self.get(principal, other, key, 0)
-        for name in set(self.given()) - before:
+        for name in set(self.created_assignments()) - before:
             self.revoke_named("administrator", partition, name)
         self.use(principal, other, partition, key, 0, operation)
         self.get(principal, partition, key, 0)
@@ -96,7 +96,7 @@ class PoolMachine(KeyRules, RoleRules):
         self, who: str, partition: int, other: int, key: str, is_ec: bool, wanted: ReleaseRule, level: int
     ) -> None:
         """Another partition releases a newly created key, under the policy that it was created with (G2)."""
-        self.make("application", partition, key, {}, is_ec=is_ec, release=wanted)
+        self.create_version("application", partition, key, {}, is_ec=is_ec, release=wanted)
         self.release(who, other, key, 0, level)
 
     # -- time ----------------------------------------------------------------------------
@@ -142,7 +142,7 @@ class PoolMachine(KeyRules, RoleRules):
                     self.list_versions("application", partition, key)
         finally:
             administrator = self.clients["administrator", 0]
-            for name, given in self.given().items():
+            for name, given in self.created_assignments().items():
                 administrator.delete_role_assignment(name, self.scope(given.scope))
             for role in self.custom:
                 if role in self.reference.roles:

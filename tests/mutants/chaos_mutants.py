@@ -12,13 +12,11 @@ from tests.mutants.mutant import Mutant
 
 _RUN = "tests/chaos/test_runs.py::test_the_pool_keeps_its_promises"
 _KILLS, _PAUSES, _OPERATORS = f"{_RUN}[kills]", f"{_RUN}[pauses]", f"{_RUN}[operators]"
-_ELSEWHERE = {
-    mutant.name: mutant for module in (guarantee_mutants, name_mutants) for mutant in module.MUTANTS
-}
+_REUSED = {mutant.name: mutant for module in (guarantee_mutants, name_mutants) for mutant in module.MUTANTS}
 
 
 def _seen_by_chaos(name: str, run: str) -> Mutant:
-    return replace(_ELSEWHERE[name], name=f"chaos detects that {name}", tests=(run,), fails_with="")
+    return replace(_REUSED[name], name=f"chaos detects that {name}", tests=(run,), fails_with="")
 
 
 MUTANTS: tuple[Mutant, ...] = (

@@ -21,7 +21,7 @@ _RESPONSES = "tests/unit/partition/api/grpc/test_responses.py"
 _PROCESSES = "tests/unit/node/supervision/test_processes.py"
 _SERVICES = "tests/unit/partition/api/grpc/test_plane_services.py"
 _FABRIC_PLANE = "tests/unit/partition/api/grpc/test_fabric_plane.py"
-_LEFT_BEHIND = "tests/unit/node/supervision/test_admission.py"
+_NODE_ADMISSION = "tests/unit/node/supervision/test_admission.py"
 _FLOOR = "tests/unit/partition/store/test_floor.py"
 _RELEASE = "tests/unit/partition/core/keys/test_key_release.py"
 _KEY_ATTESTATION = "tests/unit/partition/attestation/test_key_attestation.py"
@@ -278,7 +278,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/node/supervision/partition_admission.py",
         "        _remove_older(directory, users)\n",
         "",
-        (f"{_LEFT_BEHIND}::test_only_the_newest_two_replaced_directories_are_retained",),
+        (f"{_NODE_ADMISSION}::test_only_the_newest_two_replaced_directories_are_retained",),
     ),
     Mutant(
         "a quarantined partition does not surrender its lease",

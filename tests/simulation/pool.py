@@ -44,7 +44,7 @@ CHECKER = 99
 LEASE_SECONDS_MAX = limits.LEASE_SECONDS * (1 + limits.CLOCK_RATE_ERROR)
 VERBS = ("sign", "get", "update", "create", "delete", "recover", "purge")
 WEIGHTS = (10, 4, 8, 4, 3, 3, 1)
-HEALING_SECONDS = 60.0
+RECOVERY_SECONDS = 60.0
 """Virtual time in which a pool without faults must serve again."""
 
 
@@ -168,11 +168,11 @@ class Pool:
         return [*clients, self._inject_faults]
 
     def _until(self, condition: Callable[[], bool], what: str) -> None:
-        ends_at = self.scheduler.now + HEALING_SECONDS
+        ends_at = self.scheduler.now + RECOVERY_SECONDS
         while not condition():
             if self.scheduler.now > ends_at:
                 partitions = "\n".join(f"  {partition}" for partition in self.partitions)
-                raise Failure(f"without any fault, {what} within {HEALING_SECONDS:.0f} s\n{partitions}")
+                raise Failure(f"without any fault, {what} within {RECOVERY_SECONDS:.0f} s\n{partitions}")
             self.scheduler.sleep(0.05)
 
     def _heal(self) -> None:

@@ -73,7 +73,7 @@ class Participants:
         restore_blob = make_restore_blob(document.parse(self.azure_file), pairs, certificate)
         return client.upload_restore_blob(PARTITION, begun.attempt_id, restore_blob)
 
-    def officers_are(self, new: list[TestOfficer]) -> None:
+    def replace_officers(self, new: list[TestOfficer]) -> None:
         """Record the new officers and fetch the new security-domain files, after a change of officers."""
         self.officers = self.pool.officers = new
         with self.pool.client("administrator") as client:
@@ -120,7 +120,7 @@ class Participants:
         raise AssertionError(name)
 
 
-def hold(participants: Participants, name: str) -> Ceremony:
+def run_ceremony(participants: Participants, name: str) -> Ceremony:
     """Run a ceremony to completion."""
     script = participants.script(name)
     with participants.pool.client("administrator") as client:
@@ -129,11 +129,11 @@ def hold(participants: Participants, name: str) -> Ceremony:
             now = step(client, now)
         assert now.complete
     if script.new_officers:
-        participants.officers_are(script.new_officers)
+        participants.replace_officers(script.new_officers)
     return begun
 
 
-def settled(pool: RunningPool) -> list[str]:
+def await_stable_states(pool: RunningPool) -> list[str]:
     """Wait until all partitions are in the same stable state, and return the states."""
 
     def same() -> list[str] | None:
@@ -153,7 +153,7 @@ def activate(pool: RunningPool, officers: list[TestOfficer]) -> bytes:
     return proof.azure_security_domain_file
 
 
-def file_in_force(participants: Participants) -> bytes:
+def current_domain_file(participants: Participants) -> bytes:
     """Return the security-domain file of the pool."""
     with participants.pool.client("administrator") as client:
         proof = client.verify_security_domain(PARTITION)
@@ -163,13 +163,13 @@ def file_in_force(participants: Participants) -> bytes:
 
 def lock(pool: RunningPool) -> None:
     """Bring the pool to LOCKED from its current state."""
-    if settled(pool) != ["LOCKED"] * 3:
+    if await_stable_states(pool) != ["LOCKED"] * 3:
         pool.kill_everything()
         pool.await_states(["LOCKED"] * 3)
 
 
-def unlocked(participants: Participants) -> None:
+def ensure_unlocked(participants: Participants) -> None:
     """Bring an active pool to SERVING."""
-    if settled(participants.pool) == ["LOCKED"] * 3:
-        hold(participants, "unlock")
+    if await_stable_states(participants.pool) == ["LOCKED"] * 3:
+        run_ceremony(participants, "unlock")
     participants.pool.await_states(["SERVING"] * 3)

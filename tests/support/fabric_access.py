@@ -86,7 +86,7 @@ class Fabric:
         try:
             getattr(self.stubs[index], verb)(request, timeout=60)
         except grpc.RpcError as error:
-            assert_bare(error)
+            assert_no_details(error)
             return str(error.code().name)
         return "OK"
 
@@ -123,7 +123,7 @@ def in_process_fabric(pool: Any) -> Fabric:
     return Fabric(SimpleNamespace(connection=connection))
 
 
-def assert_bare(error: grpc.RpcError) -> None:
+def assert_no_details(error: grpc.RpcError) -> None:
     """Assert that an error on the fabric plane carries nothing but its status code."""
     if error.code() is not grpc.StatusCode.UNAVAILABLE:  # the gRPC client may generate this one
         assert not error.details()
@@ -146,7 +146,7 @@ def mhsm_fabric(pool: RunningPool, *arguments: str, seconds: float = 200) -> sub
     return completed
 
 
-def obeyed(pool: RunningPool, *arguments: str) -> subprocess.CompletedProcess[str]:
+def retry_fabric_command(pool: RunningPool, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Retry mhsm-fabric until it succeeds; most commands fail while a lease has briefly expired."""
 
     def done() -> subprocess.CompletedProcess[str] | None:
@@ -158,15 +158,15 @@ def obeyed(pool: RunningPool, *arguments: str) -> subprocess.CompletedProcess[st
 
 def drain_now(pool: RunningPool, index: int, *options: str) -> subprocess.CompletedProcess[str]:
     """Drain a partition with mhsm-fabric, as soon as both others have leases."""
-    return obeyed(pool, "drain", str(index), *options)
+    return retry_fabric_command(pool, "drain", str(index), *options)
 
 
 def replace_now(pool: RunningPool, index: int, *options: str) -> None:
     """Replace a dead partition with mhsm-fabric, as soon as both others have leases."""
-    done_when_others_serve(lambda: mhsm_fabric(pool, "replace", str(index), *options))
+    retry_until_others_serve(lambda: mhsm_fabric(pool, "replace", str(index), *options))
 
 
-def done_when_others_serve(run: Callable[[], subprocess.CompletedProcess[str]]) -> None:
+def retry_until_others_serve(run: Callable[[], subprocess.CompletedProcess[str]]) -> None:
     """Retry a command that replaces a partition until both others have leases.
 
     The store may have lost its leader along with the disk; the others then have no lease until it elects a
@@ -206,8 +206,8 @@ class FloorWatcher:
         self._thread = threading.Thread(target=self._run)
         self._drained: set[int] = set()
         self._held_lease: dict[int, int] = {}
-        self.fewest = 3
-        self.looks = 0
+        self.min_in_service = 3
+        self.polls = 0
         self._thread.start()
 
     def close(self) -> None:
@@ -220,7 +220,7 @@ class FloorWatcher:
             out = self._out(range(3))
             if len(out) > 1:
                 out &= self._out(sorted(index for index, _, _ in out))
-            self.fewest = min(self.fewest, 3 - len(out))
+            self.min_in_service = min(self.min_in_service, 3 - len(out))
 
     def _out(self, indices: Iterable[int]) -> set[tuple[int, int, int]]:
         """Return the out-of-service partitions as (index, incarnation, applied sequence)."""
@@ -232,7 +232,7 @@ class FloorWatcher:
                 if index in self._drained:
                     out.add((index, 0, 0))
                 continue
-            self.looks += 1
+            self.polls += 1
             if status.state == DRAINED:
                 self._drained.add(index)
                 self._held_lease.pop(index, None)

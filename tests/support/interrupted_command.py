@@ -6,7 +6,7 @@ import subprocess
 import sys
 
 
-def begun(*arguments: str) -> subprocess.Popen[str]:
+def start_module(*arguments: str) -> subprocess.Popen[str]:
     """Start a module of the product with its arguments."""
     return subprocess.Popen(
         ["env", "--default-signal=INT,HUP", sys.executable, "-m", *arguments],

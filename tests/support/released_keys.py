@@ -61,7 +61,7 @@ HASHES = {
 }
 
 
-def opened(algorithm: str, private: rsa.RSAPrivateKey, wrapped: bytes) -> bytes:
+def unwrap_released_key(algorithm: str, private: rsa.RSAPrivateKey, wrapped: bytes) -> bytes:
     """Unwrap a key as specified in PKCS #11 v3.0, 2.1.21, without any of the product's code."""
     size, hashed = private.key_size // 8, HASHES[algorithm]
     one_time = private.decrypt(wrapped[:size], padding.OAEP(padding.MGF1(hashed), hashed, None))

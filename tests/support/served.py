@@ -59,7 +59,7 @@ class Served:
         read_sets.validate(self.replica.snapshot.state, mutation.read_set)
         return mutation.encode_reply(self.do(mutation.command))
 
-    def hold(
+    def store_key(
         self,
         key_id: str,
         material: KeyMaterial,

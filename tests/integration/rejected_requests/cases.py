@@ -20,7 +20,7 @@ from security_domain.encoding import encode
 from tests.support.rest_client import Reply
 from tests.support.rest_session import RestSession
 from tests.support.role_tables import GUIDS
-from tests.unit.partition.pki.external_ca import signed_for
+from tests.unit.partition.pki.external_ca import sign_csr
 from tests.unit.partition.pki.sample_keys import NOW_MS, key
 
 VAULT = "kv1"
@@ -278,7 +278,7 @@ def _delete_operation(context: Context) -> Valid:
 @case(IN_VAULT, "POST", "/certificates/<name>/pending/merge")
 def _merge(context: Context) -> Valid:
     names, csr = _pending(context)
-    return Valid(names, {"x5c": [signed_for(csr)], "attributes": CERTIFICATE_ATTRIBUTES, "tags": TAGS})
+    return Valid(names, {"x5c": [sign_csr(csr)], "attributes": CERTIFICATE_ATTRIBUTES, "tags": TAGS})
 
 
 @case(IN_VAULT, "PUT", "/certificates/contacts")

@@ -46,7 +46,7 @@ EXIT_CODES = {
 }
 
 
-pytestmark = pytest.mark.usefixtures("whole_tries")
+pytestmark = pytest.mark.usefixtures("no_attempt_timeouts")
 
 
 def run(servers: Servers, *arguments: str, text: str | None = None) -> Result:

@@ -28,7 +28,7 @@ from hsm_pool.partition.core.model import Curve, KeyType
 from mhsm.keys.v1 import keys_pb2
 from tests.unit.client.protocol_server import POOL_ID, Script, Servers
 
-pytestmark = pytest.mark.usefixtures("whole_tries")
+pytestmark = pytest.mark.usefixtures("no_attempt_timeouts")
 
 
 def run(servers: Servers, *arguments: str) -> Result:

@@ -43,7 +43,7 @@ def no_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def whole_tries(no_hurry: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def no_attempt_timeouts(no_hurry: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Never let a short deadline expire during an attempt, which would raise a different error."""
     monkeypatch.setattr(hedged_call, "_ATTEMPT_SECONDS_MIN", 60.0)
 

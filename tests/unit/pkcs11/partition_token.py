@@ -66,7 +66,7 @@ class PartitionPool(Methods):
 
 
 class PartitionTokens:
-    """Takes the place of ``Tokens``."""
+    """Replaces ``Tokens``."""
 
     def __init__(self, directory: Path) -> None:
         self.pool = PartitionPool()

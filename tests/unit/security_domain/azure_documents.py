@@ -17,7 +17,7 @@ def content() -> list[Item]:
     return [Item(tag, Secret(plaintext)) for tag, plaintext in CONTENT.items()]
 
 
-def revealed(opened: list[Item]) -> dict[str, bytes]:
+def plaintexts_of(opened: list[Item]) -> dict[str, bytes]:
     """Return tags and plaintexts, in order."""
     return {item.tag: item.plaintext.reveal() for item in opened}
 

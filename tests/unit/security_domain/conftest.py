@@ -10,7 +10,7 @@ from tests.unit.security_domain.helpers import self_signed
 
 
 @pytest.fixture(scope="session")
-def ten() -> list[TestOfficer]:
+def ten_officers() -> list[TestOfficer]:
     """Ten officers, generated for this run."""
     keys = [rsa.generate_private_key(65537, 2048) for _ in range(10)]
     return [TestOfficer(self_signed(key, f"officer-{index}"), key) for index, key in enumerate(keys)]

@@ -1,4 +1,4 @@
-"""What the tests of the security domain share: certificates of any key, domains, submissions."""
+"""Helpers for the security domain tests: certificates of any key, domains, submissions."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def self_signed(
 def create(
     officers: list[TestOfficer], required: int, generation: int = 1, pool_id: str = POOL
 ) -> domain.NewDomain:
-    """Make a security domain for these officers."""
+    """Create a security domain for these officers."""
     return domain.create(pool_id, generation, [o.certificate_der for o in officers], required)
 
 
@@ -56,7 +56,7 @@ def submit_all(file: bytes, officers: Iterable[TestOfficer]) -> Recovery:
     return recovery
 
 
-def own_words(file: bytes, officer: TestOfficer) -> str:
+def mnemonic_of(file: bytes, officer: TestOfficer) -> str:
     """Return the words of an officer's share."""
     return open_own_share(container.parse(file), officer.key)[1]
 
@@ -77,7 +77,7 @@ def all_error_text(error: BaseException) -> str:
     return "\n".join(texts)
 
 
-def quotes(text: str, words: str) -> bool:
+def leaks_mnemonic(text: str, words: str) -> bool:
     """Return whether a string contains two consecutive words of a share."""
     split = words.split()
     return any(f"{first} {second}" in text for first, second in itertools.pairwise(split))

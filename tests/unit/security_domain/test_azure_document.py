@@ -25,7 +25,7 @@ from security_domain.errors import (
 from security_domain.officers import parse_officer
 from security_domain.secret import Secret
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.azure_documents import CONTENT, content, create_document, revealed
+from tests.unit.security_domain.azure_documents import CONTENT, content, create_document, plaintexts_of
 
 
 def share_of(parsed: document.Document, officer: TestOfficer) -> Secret:
@@ -40,33 +40,35 @@ def open_as(data: bytes, officers: list[TestOfficer]) -> list[Item]:
 
 
 @pytest.mark.parametrize(("required", "total"), [(2, 3), (3, 3), (3, 4), (2, 10), (10, 10)])
-def test_every_quorum_opens_and_one_fewer_does_not(ten: list[TestOfficer], required: int, total: int) -> None:
+def test_every_quorum_opens_and_one_fewer_does_not(
+    ten_officers: list[TestOfficer], required: int, total: int
+) -> None:
     """G4 through the whole file: keys, tokens, shares, items, in their order."""
-    parsed = document.parse(create_document(ten[:total], required))
-    shares = [share_of(parsed, officer) for officer in ten[:total]]
+    parsed = document.parse(create_document(ten_officers[:total], required))
+    shares = [share_of(parsed, officer) for officer in ten_officers[:total]]
     for quorum in itertools.combinations(shares, required):
         opened = document.open_items(parsed, quorum)
-        assert list(revealed(opened).items()) == list(CONTENT.items())
+        assert list(plaintexts_of(opened).items()) == list(CONTENT.items())
         with pytest.raises(QuorumMissing):
             document.open_items(parsed, quorum[1:])
 
 
-def test_a_document_claiming_a_smaller_quorum_does_not_open(ten: list[TestOfficer]) -> None:
+def test_a_document_claiming_a_smaller_quorum_does_not_open(ten_officers: list[TestOfficer]) -> None:
     """G4: the quorum is in the polynomial, not in the field."""
-    fields = json.loads(create_document(ten[:4], 3))
+    fields = json.loads(create_document(ten_officers[:4], 3))
     fields["SharedKeys"]["required"] = 2
-    for pair in itertools.combinations(ten[:4], 2):
+    for pair in itertools.combinations(ten_officers[:4], 2):
         with pytest.raises(InvalidFile, match=tokens.REFUSED):
             open_as(canonical(fields), list(pair))
 
 
-def test_forged_foreign_and_repeated_shares_are_refused(ten: list[TestOfficer]) -> None:
+def test_forged_foreign_and_repeated_shares_are_refused(ten_officers: list[TestOfficer]) -> None:
     """G4: the error does not reveal what is wrong with a well-formed share."""
-    parsed, other = (document.parse(create_document(ten[:3], 2)) for _ in range(2))
-    good = share_of(parsed, ten[0])
+    parsed, other = (document.parse(create_document(ten_officers[:3], 2)) for _ in range(2))
+    good = share_of(parsed, ten_officers[0])
     forged = [
         sharing.make_share([[256, 256]] * 32, 2),
-        share_of(other, ten[1]),
+        share_of(other, ten_officers[1]),
         sharing.split(Secret(bytes(32)), 2, 3)[2],
     ]
     for wrong in forged:
@@ -78,10 +80,10 @@ def test_forged_foreign_and_repeated_shares_are_refused(ten: list[TestOfficer]) 
             document.open_items(parsed, [good, malformed])
 
 
-def test_every_forgery_of_one_byte_is_the_same_error(ten: list[TestOfficer]) -> None:
+def test_every_forgery_of_one_byte_is_the_same_error(ten_officers: list[TestOfficer]) -> None:
     """Including sums that exceed a byte: no error reveals anything about the other officers' shares."""
-    parsed = document.parse(create_document(ten[:3], 2))
-    good, second = (share_of(parsed, officer) for officer in ten[:2])
+    parsed = document.parse(create_document(ten_officers[:3], 2))
+    good, second = (share_of(parsed, officer) for officer in ten_officers[:2])
     value = sharing.parse_share(second)[1][0]
     for change in range(1, sharing.FIELD):
         word = 2 << 9 | (value + change) % sharing.FIELD
@@ -90,26 +92,26 @@ def test_every_forgery_of_one_byte_is_the_same_error(ten: list[TestOfficer]) -> 
         assert str(caught.value) == tokens.REFUSED
 
 
-def test_a_share_opens_with_its_officers_key_only(ten: list[TestOfficer]) -> None:
-    parsed = document.parse(create_document(ten[:3], 2))
-    own = parse_officer(ten[0].certificate_der).thumbprint
+def test_a_share_opens_with_its_officers_key_only(ten_officers: list[TestOfficer]) -> None:
+    parsed = document.parse(create_document(ten_officers[:3], 2))
+    own = parse_officer(ten_officers[0].certificate_der).thumbprint
     with pytest.raises(InvalidFile, match=tokens.REFUSED):
-        document.open_share(parsed, ten[1].key, own)
+        document.open_share(parsed, ten_officers[1].key, own)
     with pytest.raises(InvalidOfficers):
-        share_of(parsed, ten[3])
+        share_of(parsed, ten_officers[3])
 
 
 @pytest.mark.parametrize("plaintext", [b"", bytes(63), bytes(64), bytes(65)], ids=len)
-def test_a_decrypted_value_must_be_a_valid_share(ten: list[TestOfficer], plaintext: bytes) -> None:
-    fields = json.loads(create_document(ten[:3], 2))
-    token = tokens.wrap(ten[0].key.public_key(), Secret(plaintext), "any")
+def test_a_decrypted_value_must_be_a_valid_share(ten_officers: list[TestOfficer], plaintext: bytes) -> None:
+    fields = json.loads(create_document(ten_officers[:3], 2))
+    token = tokens.wrap(ten_officers[0].key.public_key(), Secret(plaintext), "any")
     fields["SharedKeys"]["enc_shares"][0]["enc_key"] = token
     with pytest.raises(InvalidShare):
-        share_of(document.parse(canonical(fields)), ten[0])
+        share_of(document.parse(canonical(fields)), ten_officers[0])
 
 
-def test_serialization_matches_azure(ten: list[TestOfficer]) -> None:
-    data = create_document(ten[:3], 2)
+def test_serialization_matches_azure(ten_officers: list[TestOfficer]) -> None:
+    data = create_document(ten_officers[:3], 2)
     fields = json.loads(data)
     assert json.dumps(fields, separators=(",", ":")).encode() == data
     assert list(fields) == ["EncData", "SharedKeys", "version"]
@@ -121,8 +123,8 @@ def test_serialization_matches_azure(ten: list[TestOfficer]) -> None:
         assert document.parse(other) == document.parse(data)
 
 
-def test_no_two_files_are_alike(ten: list[TestOfficer]) -> None:
-    one, two = (json.loads(create_document(ten[:3], 2)) for _ in range(2))
+def test_no_two_files_are_alike(ten_officers: list[TestOfficer]) -> None:
+    one, two = (json.loads(create_document(ten_officers[:3], 2)) for _ in range(2))
     for first, second in zip(one["EncData"]["data"], two["EncData"]["data"], strict=True):
         assert first["compact_jwe"].split(".")[2:] != second["compact_jwe"].split(".")[2:]
     wrapped = [share["enc_key"] for fields in (one, two) for share in fields["SharedKeys"]["enc_shares"]]
@@ -130,7 +132,7 @@ def test_no_two_files_are_alike(ten: list[TestOfficer]) -> None:
     masters = set()
     for fields in (one, two):
         parsed = document.parse(canonical(fields))
-        masters.add(sharing.combine([share_of(parsed, officer) for officer in ten[:2]], 2).reveal())
+        masters.add(sharing.combine([share_of(parsed, officer) for officer in ten_officers[:2]], 2).reveal())
     assert len(masters) == 2
 
 
@@ -150,15 +152,17 @@ def test_no_two_files_are_alike(ten: list[TestOfficer]) -> None:
     ],
 )
 def test_items_out_of_bounds_are_refused(
-    ten: list[TestOfficer], content_of: Callable[[], list[Item]]
+    ten_officers: list[TestOfficer], content_of: Callable[[], list[Item]]
 ) -> None:
     with pytest.raises(InvalidFile):
-        document.make(content_of(), [officer.certificate_der for officer in ten[:3]], 2)
+        document.make(content_of(), [officer.certificate_der for officer in ten_officers[:3]], 2)
 
 
 @pytest.mark.parametrize(("total", "required"), [(2, 2), (3, 1), (3, 4), (0, 2), (11, 2)])
-def test_officers_out_of_bounds_are_refused(ten: list[TestOfficer], total: int, required: int) -> None:
-    certificates = [officer.certificate_der for officer in (*ten, ten[0])[:total]]
+def test_officers_out_of_bounds_are_refused(
+    ten_officers: list[TestOfficer], total: int, required: int
+) -> None:
+    certificates = [officer.certificate_der for officer in (*ten_officers, ten_officers[0])[:total]]
     with pytest.raises(InvalidOfficers):
         document.make(content(), certificates, required)
 
@@ -202,8 +206,10 @@ def _set(path: str, value: object) -> Callable[[Any], None]:
         ("SharedKeys/enc_shares/0/enc_key", 1),
     ],
 )
-def test_documents_out_of_bounds_are_refused(ten: list[TestOfficer], path: str, value: object) -> None:
-    fields = json.loads(create_document(ten[:3], 2))
+def test_documents_out_of_bounds_are_refused(
+    ten_officers: list[TestOfficer], path: str, value: object
+) -> None:
+    fields = json.loads(create_document(ten_officers[:3], 2))
     _set(path, value)(fields)
     with pytest.raises(InvalidFile):
         document.parse(canonical(fields))
@@ -221,18 +227,20 @@ def test_documents_out_of_bounds_are_refused(ten: list[TestOfficer], path: str, 
     ids=str,
 )
 def test_other_algorithms_are_refused_without_any_key(
-    ten: list[TestOfficer], header: dict[str, object]
+    ten_officers: list[TestOfficer], header: dict[str, object]
 ) -> None:
     """No secret is needed to detect a share that Azure's own code would mishandle."""
-    fields = json.loads(create_document(ten[:3], 2))
+    fields = json.loads(create_document(ten_officers[:3], 2))
     share = fields["SharedKeys"]["enc_shares"][0]
     share["enc_key"] = ".".join([encode(canonical(header)), *share["enc_key"].split(".")[1:]])
     with pytest.raises(InvalidFile):
         document.parse(canonical(fields))
 
 
-def test_two_shares_for_one_certificate_and_repeated_fields_are_refused(ten: list[TestOfficer]) -> None:
-    data = create_document(ten[:3], 2)
+def test_two_shares_for_one_certificate_and_repeated_fields_are_refused(
+    ten_officers: list[TestOfficer],
+) -> None:
+    data = create_document(ten_officers[:3], 2)
     fields = json.loads(data)
     fields["SharedKeys"]["enc_shares"][1] = fields["SharedKeys"]["enc_shares"][0]
     for wrong in (
@@ -250,15 +258,15 @@ def test_two_shares_for_one_certificate_and_repeated_fields_are_refused(ten: lis
 
 
 @pytest.fixture(scope="module")
-def untouched(ten: list[TestOfficer]) -> bytes:
+def untouched(ten_officers: list[TestOfficer]) -> bytes:
     """A document, 2 of 3."""
-    return create_document(ten[:3], 2)
+    return create_document(ten_officers[:3], 2)
 
 
 @given(data=st.data())
 @settings(max_examples=100, deadline=None)
 def test_modified_bytes_raise_only_typed_errors(
-    ten: list[TestOfficer], untouched: bytes, data: st.DataObject
+    ten_officers: list[TestOfficer], untouched: bytes, data: st.DataObject
 ) -> None:
     """Any modification yields the same items or a SecurityDomainError."""
     content = bytearray(untouched)
@@ -267,13 +275,13 @@ def test_modified_bytes_raise_only_typed_errors(
         inserted = data.draw(st.binary(max_size=3) | st.sampled_from([b'"', b".", b"{", b"[", b"\\u0000"]))
         content[at : at + data.draw(st.integers(0, 40))] = inserted
     with contextlib.suppress(SecurityDomainError):
-        assert revealed(open_as(bytes(content), ten[:2])) == CONTENT
+        assert plaintexts_of(open_as(bytes(content), ten_officers[:2])) == CONTENT
 
 
 @given(data=st.data())
 @settings(max_examples=60, deadline=None)
 def test_modified_values_raise_only_typed_errors(
-    ten: list[TestOfficer], untouched: bytes, data: st.DataObject
+    ten_officers: list[TestOfficer], untouched: bytes, data: st.DataObject
 ) -> None:
     """As above, with any value replaced by arbitrary JSON."""
     fields: Any = json.loads(untouched)
@@ -291,4 +299,4 @@ def test_modified_values_raise_only_typed_errors(
         at = at[key]
     at[key] = data.draw(values)
     with contextlib.suppress(SecurityDomainError):
-        assert revealed(open_as(json.dumps(fields).encode(), ten[:2])) == CONTENT
+        assert plaintexts_of(open_as(json.dumps(fields).encode(), ten_officers[:2])) == CONTENT

@@ -22,7 +22,7 @@ from security_domain.encoding import canonical, encode
 from security_domain.errors import InvalidFile, InvalidOfficers, QuorumMissing, ShareRefused
 from security_domain.secret import Secret
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.azure_documents import CONTENT, create_document, revealed
+from tests.unit.security_domain.azure_documents import CONTENT, create_document, plaintexts_of
 from tests.unit.security_domain.helpers import self_signed
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)
@@ -35,9 +35,9 @@ def exchange() -> ExchangeKey:
 
 
 @pytest.fixture(scope="module")
-def blob(ten: list[TestOfficer], exchange: ExchangeKey) -> bytes:
+def blob(ten_officers: list[TestOfficer], exchange: ExchangeKey) -> bytes:
     """A restore blob of the first two of three officers."""
-    return blob_of(ten[:3], 2, ten[:2], exchange)
+    return blob_of(ten_officers[:3], 2, ten_officers[:2], exchange)
 
 
 def pairs(officers: list[TestOfficer]) -> list[Any]:
@@ -132,28 +132,28 @@ def test_names_and_validities_out_of_bounds_are_refused(name: str, start: dateti
         transfer_key.make_exchange_key(name, start, end)
 
 
-def test_only_rsa_certificates_are_exchange_certificates(ten: list[TestOfficer]) -> None:
-    parsed = document.parse(create_document(ten[:3], 2))
+def test_only_rsa_certificates_are_exchange_certificates(ten_officers: list[TestOfficer]) -> None:
+    parsed = document.parse(create_document(ten_officers[:3], 2))
     for certificate in (b"", b"0", self_signed(ec.generate_private_key(ec.SECP256R1()), "ec"), bytes(40_000)):
         with pytest.raises(InvalidFile):
-            restore_blob.make_restore_blob(parsed, pairs(ten[:2]), certificate)
+            restore_blob.make_restore_blob(parsed, pairs(ten_officers[:2]), certificate)
 
 
 def test_every_quorum_makes_a_blob_that_the_exchange_key_opens(
-    ten: list[TestOfficer], exchange: ExchangeKey
+    ten_officers: list[TestOfficer], exchange: ExchangeKey
 ) -> None:
     """G4: all orders of all quorums of 3 of 4; officers beyond the quorum change nothing."""
-    parsed = document.parse(create_document(ten[:4], 3))
-    for present in (*itertools.permutations(ten[:4], 3), ten[:4]):
+    parsed = document.parse(create_document(ten_officers[:4], 3))
+    for present in (*itertools.permutations(ten_officers[:4], 3), ten_officers[:4]):
         created_blob = restore_blob.make_restore_blob(parsed, pairs(list(present)), exchange.certificate_der)
         opened = restore_blob.open_restore_blob(created_blob, exchange.private_key, exchange.certificate_der)
-        assert list(revealed(opened).items()) == list(CONTENT.items())
+        assert list(plaintexts_of(opened).items()) == list(CONTENT.items())
 
 
-def test_no_blob_without_a_quorum(ten: list[TestOfficer], exchange: ExchangeKey) -> None:
+def test_no_blob_without_a_quorum(ten_officers: list[TestOfficer], exchange: ExchangeKey) -> None:
     """G4: too few, foreign or repeated officers, or keys of others."""
-    parsed = document.parse(create_document(ten[:4], 3))
-    one, two, three, four, foreign = pairs(ten[:5])
+    parsed = document.parse(create_document(ten_officers[:4], 3))
+    one, two, three, four, foreign = pairs(ten_officers[:5])
     for present, error in (
         ([], QuorumMissing),
         ([one, two], QuorumMissing),
@@ -167,25 +167,30 @@ def test_no_blob_without_a_quorum(ten: list[TestOfficer], exchange: ExchangeKey)
         assert refused.value.officer == transfer_key.thumbprint(named[1])
 
 
-def test_a_new_master_key_for_each_blob(ten: list[TestOfficer], exchange: ExchangeKey) -> None:
-    parsed = document.parse(create_document(ten[:3], 2))
+def test_a_new_master_key_for_each_blob(ten_officers: list[TestOfficer], exchange: ExchangeKey) -> None:
+    parsed = document.parse(create_document(ten_officers[:3], 2))
     masters = set()
     for _ in range(2):
-        created_blob = restore_blob.make_restore_blob(parsed, pairs(ten[:2]), exchange.certificate_der)
+        created_blob = restore_blob.make_restore_blob(
+            parsed, pairs(ten_officers[:2]), exchange.certificate_der
+        )
         wrapped = json.loads(created_blob)["WrappedKey"]["enc_key"]
         masters.add(tokens.unwrap(exchange.private_key, wrapped).reveal())
     assert len(masters) == 2
 
 
 def test_a_blob_opens_with_its_exchange_key_only(
-    ten: list[TestOfficer], exchange: ExchangeKey, blob: bytes
+    ten_officers: list[TestOfficer], exchange: ExchangeKey, blob: bytes
 ) -> None:
     same_key = self_signed(exchange.private_key, "another")
-    for key, certificate in ((ten[0].key, ten[0].certificate_der), (exchange.private_key, same_key)):
+    for key, certificate in (
+        (ten_officers[0].key, ten_officers[0].certificate_der),
+        (exchange.private_key, same_key),
+    ):
         with pytest.raises(InvalidFile, match="another exchange certificate"):
             restore_blob.open_restore_blob(blob, key, certificate)
     with pytest.raises(InvalidFile, match=tokens.REFUSED):
-        restore_blob.open_restore_blob(blob, ten[0].key, exchange.certificate_der)
+        restore_blob.open_restore_blob(blob, ten_officers[0].key, exchange.certificate_der)
 
 
 @pytest.mark.parametrize("length", [0, 31, 33, 64])
@@ -231,4 +236,4 @@ def test_a_modified_blob_raises_only_invalid_file(
         opened = restore_blob.open_restore_blob(
             bytes(content), exchange.private_key, exchange.certificate_der
         )
-        assert revealed(opened) == CONTENT
+        assert plaintexts_of(opened) == CONTENT

@@ -52,12 +52,12 @@ def create_token(header: dict[str, Any], key: Any) -> str:
     ],
     ids=str,
 )
-def test_only_one_kind_of_wrapped_key_opens(ten: list[TestOfficer], changes: dict[str, Any]) -> None:
+def test_only_one_kind_of_wrapped_key_opens(ten_officers: list[TestOfficer], changes: dict[str, Any]) -> None:
     """PKCS#1 v1.5, SHA-1, other ciphers, compression and unknown headers are refused."""
     header = {"alg": "RSA-OAEP-256", "enc": "A256CBC-HS512", "kid": "any", **changes}
     header = {name: value for name, value in header.items() if value is not None}
-    token = create_token(header, RSAKey.import_key(ten[0].key.public_key()))
-    refused(tokens.unwrap, ten[0].key, token)
+    token = create_token(header, RSAKey.import_key(ten_officers[0].key.public_key()))
+    refused(tokens.unwrap, ten_officers[0].key, token)
 
 
 @pytest.mark.parametrize(
@@ -81,25 +81,25 @@ def test_only_one_kind_of_item_opens(changes: dict[str, Any]) -> None:
     refused(tokens.unseal, ITEM_KEY, token, "item")
 
 
-def test_tokens_decrypt_only_with_the_same_key(ten: list[TestOfficer]) -> None:
-    wrapped = tokens.wrap(ten[0].key.public_key(), PLAINTEXT, "any")
-    assert tokens.unwrap(ten[0].key, wrapped).reveal() == PLAINTEXT.reveal()
-    refused(tokens.unwrap, ten[1].key, wrapped)
+def test_tokens_decrypt_only_with_the_same_key(ten_officers: list[TestOfficer]) -> None:
+    wrapped = tokens.wrap(ten_officers[0].key.public_key(), PLAINTEXT, "any")
+    assert tokens.unwrap(ten_officers[0].key, wrapped).reveal() == PLAINTEXT.reveal()
+    refused(tokens.unwrap, ten_officers[1].key, wrapped)
     sealed = tokens.seal(ITEM_KEY, PLAINTEXT, "item")
     assert tokens.unseal(ITEM_KEY, sealed, "item").reveal() == PLAINTEXT.reveal()
     refused(tokens.unseal, Secret(bytes(64)), sealed, "item")
     refused(tokens.unseal, Secret(bytes(32)), sealed, "item")
     refused(tokens.unseal, ITEM_KEY, wrapped, "any")
-    refused(tokens.unwrap, ten[0].key, sealed)
+    refused(tokens.unwrap, ten_officers[0].key, sealed)
 
 
 @pytest.mark.parametrize("length", [0, 1, 8, 15, 16, 31, 33, 48, 64])
-def test_a_tag_of_another_length_is_refused(ten: list[TestOfficer], length: int) -> None:
+def test_a_tag_of_another_length_is_refused(ten_officers: list[TestOfficer], length: int) -> None:
     """Azure's command line skips the check of such a tag; this library must not."""
-    wrapped = tokens.wrap(ten[0].key.public_key(), PLAINTEXT, "any")
+    wrapped = tokens.wrap(ten_officers[0].key.public_key(), PLAINTEXT, "any")
     sealed = tokens.seal(ITEM_KEY, PLAINTEXT, "item")
     for token, opening in (
-        (wrapped, lambda changed: tokens.unwrap(ten[0].key, changed)),
+        (wrapped, lambda changed: tokens.unwrap(ten_officers[0].key, changed)),
         (sealed, lambda changed: tokens.unseal(ITEM_KEY, changed, "item")),
     ):
         *parts, tag = token.split(".")
@@ -107,8 +107,8 @@ def test_a_tag_of_another_length_is_refused(ten: list[TestOfficer], length: int)
 
 
 @pytest.mark.parametrize("part", range(5))
-def test_no_changed_part_opens(ten: list[TestOfficer], part: int) -> None:
-    wrapped = tokens.wrap(ten[0].key.public_key(), PLAINTEXT, "any").split(".")
+def test_no_changed_part_opens(ten_officers: list[TestOfficer], part: int) -> None:
+    wrapped = tokens.wrap(ten_officers[0].key.public_key(), PLAINTEXT, "any").split(".")
     sealed = tokens.seal(ITEM_KEY, PLAINTEXT, "item").split(".")
     for original in (wrapped, sealed):
         data = bytearray(decode(original[part])) or bytearray(b"\0")
@@ -116,7 +116,7 @@ def test_no_changed_part_opens(ten: list[TestOfficer], part: int) -> None:
         for changed in (encode(bytes(data)), original[part] + "=", "*", "W10", "MQ", "\ud800", "\x00"):
             token = ".".join([*original[:part], changed, *original[part + 1 :]])
             if original is wrapped:
-                refused(tokens.unwrap, ten[0].key, token)
+                refused(tokens.unwrap, ten_officers[0].key, token)
             else:
                 refused(tokens.unseal, ITEM_KEY, token, "item")
 

@@ -25,8 +25,8 @@ from tests.support.running_pool import ROOT, TestOfficer
 from tests.unit.security_domain.helpers import (
     all_error_text,
     create,
-    own_words,
-    quotes,
+    leaks_mnemonic,
+    mnemonic_of,
     self_signed,
     submit_all,
 )
@@ -35,14 +35,14 @@ Fields = dict[str, Any]
 
 
 @pytest.fixture(scope="module")
-def file(ten: list[TestOfficer]) -> bytes:
-    return create(ten[:3], 2).file
+def file(ten_officers: list[TestOfficer]) -> bytes:
+    return create(ten_officers[:3], 2).file
 
 
 @pytest.fixture(scope="module")
-def other(ten: list[TestOfficer]) -> Fields:
+def other(ten_officers: list[TestOfficer]) -> Fields:
     """Another security domain of the same pool, officers and generation."""
-    return json.loads(create(ten[:3], 2).file)
+    return json.loads(create(ten_officers[:3], 2).file)
 
 
 def test_a_file_is_read_as_it_was_written(file: bytes) -> None:
@@ -57,18 +57,18 @@ def test_a_file_is_read_as_it_was_written(file: bytes) -> None:
     ["payload", "recovery_public_key", "backup_public_key", "owner_public_key", "key_check_value"],
 )
 def test_a_field_of_another_domain_is_noticed(
-    ten: list[TestOfficer], file: bytes, other: Fields, name: str
+    ten_officers: list[TestOfficer], file: bytes, other: Fields, name: str
 ) -> None:
     """G4: everything but the ciphertext is authenticated by it."""
     changed = {**json.loads(file), name: other[name]}
     with pytest.raises(InvalidFile, match="was changed"):
-        submit_all(canonical(changed), ten[:2])
+        submit_all(canonical(changed), ten_officers[:2])
 
 
 @pytest.mark.parametrize("name", ["certificate", "thumbprint", "share_jwe", "share_commitment"])
 @pytest.mark.parametrize("position", [0, 2])
 def test_a_field_of_another_officer_or_domain_is_noticed(
-    ten: list[TestOfficer], file: bytes, other: Fields, name: str, position: int
+    ten_officers: list[TestOfficer], file: bytes, other: Fields, name: str, position: int
 ) -> None:
     """G4: also in the entry of an officer who submits nothing (position 2)."""
     sources = [json.loads(file)["officers"][1], other["officers"][position]]
@@ -78,7 +78,7 @@ def test_a_field_of_another_officer_or_domain_is_noticed(
             continue
         changed["officers"][position][name] = source[name]
         with pytest.raises(SecurityDomainError):
-            submit_all(canonical(changed), ten[:2])
+            submit_all(canonical(changed), ten_officers[:2])
 
 
 def put(name: str, value: object) -> Callable[[Fields], None]:
@@ -157,7 +157,7 @@ def test_wrong_fields_are_refused_by_parsing(file: bytes, change: Callable[[Fiel
 
 @pytest.mark.parametrize("name", ["pool_id", "generation", "required", "created"])
 def test_a_plausible_header_of_another_domain_does_not_open(
-    ten: list[TestOfficer], file: bytes, name: str
+    ten_officers: list[TestOfficer], file: bytes, name: str
 ) -> None:
     """G4: even a holder of a quorum of shares detects the changed header."""
     plausible = {
@@ -169,19 +169,19 @@ def test_a_plausible_header_of_another_domain_does_not_open(
     changed = canonical({**json.loads(file), name: plausible[name]})
     assert container.parse(changed)
     with pytest.raises(SecurityDomainError):
-        submit_all(changed, ten[:3])
+        submit_all(changed, ten_officers[:3])
 
 
 @settings(max_examples=150, deadline=None)
 @given(data=st.data())
-def test_no_modified_byte_opens(ten: list[TestOfficer], file: bytes, data: st.DataObject) -> None:
+def test_no_modified_byte_opens(ten_officers: list[TestOfficer], file: bytes, data: st.DataObject) -> None:
     """G4, property test: any single byte of the file."""
     at = data.draw(st.integers(0, len(file) - 1))
     changed = bytearray(file)
     changed[at] ^= data.draw(st.integers(1, 255))
     with pytest.raises(SecurityDomainError) as refused:
-        submit_all(bytes(changed), ten[:2])
-    assert not quotes(all_error_text(refused.value), own_words(file, ten[0]))
+        submit_all(bytes(changed), ten_officers[:2])
+    assert not leaks_mnemonic(all_error_text(refused.value), mnemonic_of(file, ten_officers[0]))
 
 
 def test_only_the_canonical_encoding_is_parsed(file: bytes) -> None:
@@ -232,21 +232,21 @@ def test_arbitrary_bytes_are_rejected(data: bytes) -> None:
         container.parse(data)
 
 
-def test_a_secret_text_that_is_not_json_is_not_quoted(ten: list[TestOfficer], file: bytes) -> None:
+def test_a_secret_text_that_is_not_json_is_not_quoted(ten_officers: list[TestOfficer], file: bytes) -> None:
     """G3: parsers tend to include unparsable input in their errors."""
     parsed = container.parse(file)
-    words = own_words(file, ten[0])
+    words = mnemonic_of(file, ten_officers[0])
     for text in (words, '{"mnemonic":"' + words, words + "\ud800"):
         data = text.encode(errors="surrogatepass")
-        token = wrap_to_officer(ten[0].key.public_key(), parsed.officers[0].thumbprint, data)
+        token = wrap_to_officer(ten_officers[0].key.public_key(), parsed.officers[0].thumbprint, data)
         changed = json.loads(file)
         changed["officers"][0]["share_jwe"] = token
         with pytest.raises(SecurityDomainError) as refused:
-            own_words(canonical(changed), ten[0])
-        assert not quotes(all_error_text(refused.value), words)
+            mnemonic_of(canonical(changed), ten_officers[0])
+        assert not leaks_mnemonic(all_error_text(refused.value), words)
 
 
-def test_a_share_with_mismatched_metadata_is_rejected(ten: list[TestOfficer], file: bytes) -> None:
+def test_a_share_with_mismatched_metadata_is_rejected(ten_officers: list[TestOfficer], file: bytes) -> None:
     """G4: a share's metadata must match the file that contains it."""
     parsed = container.parse(file)
     right = {
@@ -255,7 +255,7 @@ def test_a_share_with_mismatched_metadata_is_rejected(ten: list[TestOfficer], fi
         "index": 1,
         "required": 2,
         "total": 3,
-        "mnemonic": own_words(file, ten[0]),
+        "mnemonic": mnemonic_of(file, ten_officers[0]),
     }
     wrong: Fields = {"pool_id": "f" * 32, "generation": 2, "index": 2, "required": 3, "total": 4}
     variants = [{**right, name: value} for name, value in wrong.items()]
@@ -263,13 +263,13 @@ def test_a_share_with_mismatched_metadata_is_rejected(ten: list[TestOfficer], fi
     for share, refused in [(right, False), *((variant, True) for variant in variants)]:
         changed = json.loads(file)
         changed["officers"][0]["share_jwe"] = wrap_to_officer(
-            ten[0].key.public_key(), parsed.officers[0].thumbprint, canonical(share)
+            ten_officers[0].key.public_key(), parsed.officers[0].thumbprint, canonical(share)
         )
         if refused:
             with pytest.raises(SecurityDomainError):
-                own_words(canonical(changed), ten[0])
+                mnemonic_of(canonical(changed), ten_officers[0])
         else:
-            assert own_words(canonical(changed), ten[0]) == right["mnemonic"]
+            assert mnemonic_of(canonical(changed), ten_officers[0]) == right["mnemonic"]
 
 
 IN_HEADER = {
@@ -281,10 +281,10 @@ IN_HEADER = {
 
 @pytest.mark.parametrize("lie", [*IN_HEADER, "pool_id", "generation", "root", "nothing"])
 def test_a_payload_that_contradicts_its_header_is_refused(
-    ten: list[TestOfficer], file: bytes, lie: str
+    ten_officers: list[TestOfficer], file: bytes, lie: str
 ) -> None:
     """G3, G4: even if the file's author sealed the contradiction with their own keys."""
-    key = shares.combine([own_words(file, officer) for officer in ten[:2]], 2)
+    key = shares.combine([mnemonic_of(file, officer) for officer in ten_officers[:2]], 2)
     parsed = container.parse(file)
     payload = json.loads(open_payload(key, parsed.payload, parsed.header()))
     if lie in IN_HEADER:
@@ -297,18 +297,18 @@ def test_a_payload_that_contradicts_its_header_is_refused(
     ciphertext = AESGCM(key.reveal()).encrypt(nonce, canonical(payload), parsed.header())
     changed = dataclasses.replace(parsed, payload=nonce + ciphertext).serialise()
     if lie == "nothing":
-        assert submit_all(changed, ten[:2])
+        assert submit_all(changed, ten_officers[:2])
     else:
         with pytest.raises(InvalidFile):
-            submit_all(changed, ten[:2])
+            submit_all(changed, ten_officers[:2])
 
 
-def test_the_file_holds_no_share(ten: list[TestOfficer], file: bytes) -> None:
+def test_the_file_holds_no_share(ten_officers: list[TestOfficer], file: bytes) -> None:
     """G3: it contains no share words or values, let alone officers' private keys."""
     assert [len(segments(entry)) for entry in container.parse(file).officers] == [5] * 3, "not compact JWEs"
-    for officer in ten[:3]:
-        words = own_words(file, officer)
-        assert not quotes(file.decode(), words)
+    for officer in ten_officers[:3]:
+        words = mnemonic_of(file, officer)
+        assert not leaks_mnemonic(file.decode(), words)
         for entry in container.parse(file).officers:
             assert words.encode() not in entry.share_jwe.encode()
             assert all(b" ".join(words.encode().split()[4:6]) not in decode(part) for part in segments(entry))
@@ -318,10 +318,10 @@ def segments(entry: container.OfficerEntry) -> list[str]:
     return entry.share_jwe.split(".")
 
 
-def test_officers_with_one_key_are_refused_in_a_file(ten: list[TestOfficer], file: bytes) -> None:
+def test_officers_with_one_key_are_refused_in_a_file(ten_officers: list[TestOfficer], file: bytes) -> None:
     """G4: otherwise one officer could be two of a quorum."""
     changed = json.loads(file)
-    renewed = self_signed(ten[0].key, "renewed")
+    renewed = self_signed(ten_officers[0].key, "renewed")
     changed["officers"][1].update(certificate=encode(renewed), thumbprint=parse_officer(renewed).thumbprint)
     with pytest.raises(InvalidFile, match="same key"):
         container.parse(canonical(changed))

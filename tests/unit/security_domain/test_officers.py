@@ -19,14 +19,14 @@ PASSPHRASE = b"a passphrase of this test"
 @pytest.mark.parametrize(
     ("pick", "required"),
     [
-        (lambda ten: ten[:2], 2),
-        (lambda ten: [*ten, ten[0]], 2),
-        (lambda ten: ten[:3], 1),
-        (lambda ten: ten[:3], 0),
-        (lambda ten: ten[:3], -1),
-        (lambda ten: ten[:3], 4),
-        (lambda ten: ten, 11),
-        (lambda ten: [ten[0], ten[1], ten[0]], 2),
+        (lambda ten_officers: ten_officers[:2], 2),
+        (lambda ten_officers: [*ten_officers, ten_officers[0]], 2),
+        (lambda ten_officers: ten_officers[:3], 1),
+        (lambda ten_officers: ten_officers[:3], 0),
+        (lambda ten_officers: ten_officers[:3], -1),
+        (lambda ten_officers: ten_officers[:3], 4),
+        (lambda ten_officers: ten_officers, 11),
+        (lambda ten_officers: [ten_officers[0], ten_officers[1], ten_officers[0]], 2),
     ],
     ids=[
         "two officers",
@@ -40,13 +40,13 @@ PASSPHRASE = b"a passphrase of this test"
     ],
 )
 def test_officers_and_quorum_are_checked(
-    ten: list[TestOfficer], pick: Callable[[list[TestOfficer]], list[TestOfficer]], required: int
+    ten_officers: list[TestOfficer], pick: Callable[[list[TestOfficer]], list[TestOfficer]], required: int
 ) -> None:
     with pytest.raises(InvalidOfficers):
-        create(pick(ten), required)
+        create(pick(ten_officers), required)
 
 
-def test_unacceptable_certificates_are_refused(ten: list[TestOfficer]) -> None:
+def test_unacceptable_certificates_are_refused(ten_officers: list[TestOfficer]) -> None:
     """RSA of 2048 bits or more, each key once, a certificate of bounded size."""
     refused = {
         "1024 bits": self_signed(rsa.generate_private_key(65537, 1024), "short"),
@@ -54,22 +54,22 @@ def test_unacceptable_certificates_are_refused(ten: list[TestOfficer]) -> None:
         "P-384": self_signed(ec.generate_private_key(ec.SECP384R1()), "curve"),
         "no certificate": b"no certificate",
         "nothing": b"",
-        "cut short": ten[2].certificate_der[:-1],
-        "more behind it": ten[2].certificate_der + b"\x00",
-        "key used twice": self_signed(ten[0].key, "the same key in another certificate"),
-        "too large": self_signed(ten[2].key, "large", padding_bytes=officers.CERTIFICATE_BYTES_MAX),
+        "cut short": ten_officers[2].certificate_der[:-1],
+        "more behind it": ten_officers[2].certificate_der + b"\x00",
+        "key used twice": self_signed(ten_officers[0].key, "the same key in another certificate"),
+        "too large": self_signed(ten_officers[2].key, "large", padding_bytes=officers.CERTIFICATE_BYTES_MAX),
     }
     for name, bad in refused.items():
         with pytest.raises(InvalidOfficers):
-            domain.create(POOL, 1, [ten[0].certificate_der, ten[1].certificate_der, bad], 2)
+            domain.create(POOL, 1, [ten_officers[0].certificate_der, ten_officers[1].certificate_der, bad], 2)
             pytest.fail(name)
 
 
-def test_ten_of_the_largest_certificates_fit_into_a_file(ten: list[TestOfficer]) -> None:
+def test_ten_of_the_largest_certificates_fit_into_a_file(ten_officers: list[TestOfficer]) -> None:
     """What is created can be read: the bounds of certificate and file agree."""
     large = [
         TestOfficer(self_signed(officer.key, "large", officers.CERTIFICATE_BYTES_MAX - 1000), officer.key)
-        for officer in ten
+        for officer in ten_officers
     ]
     new = create(large, 10)
     assert len(new.file) < container.FILE_BYTES_MAX
@@ -89,10 +89,12 @@ def test_ten_of_the_largest_certificates_fit_into_a_file(ten: list[TestOfficer])
         ("p", 1_000_001),
     ],
 )
-def test_an_unreadable_domain_is_not_created(ten: list[TestOfficer], pool_id: str, generation: int) -> None:
+def test_an_unreadable_domain_is_not_created(
+    ten_officers: list[TestOfficer], pool_id: str, generation: int
+) -> None:
     """G8: it is rejected at creation, not when it is needed."""
     with pytest.raises(InvalidFile):
-        create(ten[:3], 2, generation, pool_id)
+        create(ten_officers[:3], 2, generation, pool_id)
 
 
 def test_generated_officers_are_acceptable() -> None:
@@ -111,7 +113,7 @@ def test_junk_is_refused_as_a_certificate_and_as_a_key(pem: bytes) -> None:
         officers.load_private_key(pem)
 
 
-def test_a_private_key_is_stored_under_a_passphrase(ten: list[TestOfficer]) -> None:
+def test_a_private_key_is_stored_under_a_passphrase(ten_officers: list[TestOfficer]) -> None:
     """G3: the passphrase is asked for only when it is needed, and nothing opens without it."""
     asked = []
 
@@ -119,7 +121,7 @@ def test_a_private_key_is_stored_under_a_passphrase(ten: list[TestOfficer]) -> N
         asked.append(1)
         return PASSPHRASE
 
-    key = ten[0].key
+    key = ten_officers[0].key
     plain, encrypted = officers.save_private_key(key), officers.save_private_key(key, PASSPHRASE)
     assert officers.load_private_key(plain, ask).private_numbers() == key.private_numbers()
     assert not asked

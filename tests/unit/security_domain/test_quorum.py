@@ -32,18 +32,18 @@ from tests.unit.security_domain.helpers import (
     all_error_text,
     context_of,
     create,
-    own_words,
-    quotes,
+    leaks_mnemonic,
+    mnemonic_of,
     submit_all,
 )
 
 
 @pytest.mark.parametrize(("required", "total"), [(t, n) for n in range(3, 6) for t in range(2, n + 1)])
 def test_every_quorum_opens_and_no_smaller_set_does(
-    ten: list[TestOfficer], required: int, total: int
+    ten_officers: list[TestOfficer], required: int, total: int
 ) -> None:
     """G4, exhaustively for small (t, n)."""
-    officers = ten[:total]
+    officers = ten_officers[:total]
     new = create(officers, required)
     sealed = seal_pool_keys(new.recovery_public_key, POOL, 1, 1, MESSAGE)
     for chosen in itertools.combinations(officers, required):
@@ -55,24 +55,24 @@ def test_every_quorum_opens_and_no_smaller_set_does(
 
 @settings(max_examples=25, deadline=None)
 @given(data=st.data())
-def test_any_quorum_of_any_size_opens(ten: list[TestOfficer], data: st.DataObject) -> None:
+def test_any_quorum_of_any_size_opens(ten_officers: list[TestOfficer], data: st.DataObject) -> None:
     """G4, by property for all 2 <= t <= n, 3 <= n <= 10, in any order of submission."""
     total = data.draw(st.integers(3, 10))
     required = data.draw(st.integers(2, total))
     chosen = data.draw(st.permutations(range(total)))
-    new = create(ten[:total], required)
+    new = create(ten_officers[:total], required)
     sealed = seal_pool_keys(new.recovery_public_key, POOL, 1, 1, MESSAGE)
-    recovery = submit_all(new.file, [ten[i] for i in chosen[:required]])
+    recovery = submit_all(new.file, [ten_officers[i] for i in chosen[:required]])
     assert recovery.unseal_pool_keys(sealed, 1) == MESSAGE
-    fewer = submit_all(new.file, [ten[i] for i in chosen[: required - 1]])
+    fewer = submit_all(new.file, [ten_officers[i] for i in chosen[: required - 1]])
     with pytest.raises(QuorumMissing):
         fewer.unseal_pool_keys(sealed, 1)
 
 
-def test_fewer_shares_than_the_quorum_do_not_combine_in_any_way(ten: list[TestOfficer]) -> None:
+def test_fewer_shares_than_the_quorum_do_not_combine_in_any_way(ten_officers: list[TestOfficer]) -> None:
     """G4: even when the submission protocol is bypassed, the share words do not yield the key."""
-    new = create(ten[:3], 3)
-    words = [own_words(new.file, officer) for officer in ten[:3]]
+    new = create(ten_officers[:3], 3)
+    words = [mnemonic_of(new.file, officer) for officer in ten_officers[:3]]
     with pytest.raises(InvalidShare):
         shares.combine(words[:2], 2)
     with pytest.raises(InvalidShare):
@@ -84,12 +84,12 @@ def test_fewer_shares_than_the_quorum_do_not_combine_in_any_way(ten: list[TestOf
 
 @pytest.mark.parametrize(("required", "total"), [(t, n) for n in range(3, 6) for t in range(2, n + 1)])
 def test_shares_that_claim_a_lower_threshold_give_nothing(
-    ten: list[TestOfficer], required: int, total: int
+    ten_officers: list[TestOfficer], required: int, total: int
 ) -> None:
     """G4: t-1 officers rewrite the threshold in their words, checksum included."""
-    new = create(ten[:total], required)
+    new = create(ten_officers[:total], required)
     domain = container.parse(new.file)
-    parsed = [shares.parse(own_words(new.file, officer), required) for officer in ten[:total]]
+    parsed = [shares.parse(mnemonic_of(new.file, officer), required) for officer in ten_officers[:total]]
     lowered = [dataclasses.replace(share, member_threshold=required - 1).mnemonic() for share in parsed]
     for chosen in itertools.combinations(lowered, required - 1):
         with pytest.raises((InvalidShare, InvalidFile)):  # a wrong digest; no digest exists at 1
@@ -127,32 +127,32 @@ def forged_words(file: bytes, officers: list[TestOfficer], recovery: Recovery) -
 
 def altered_value(file: bytes, officers: list[TestOfficer], recovery: Recovery) -> bytes:
     """The officer's own share with another value: identifier, index and checksum all fit."""
-    own: Share = shares.parse(own_words(file, officers[1]), 2)
+    own: Share = shares.parse(mnemonic_of(file, officers[1]), 2)
     altered = dataclasses.replace(own, value=os.urandom(32)).mnemonic()
     return second_officer_seals(altered, file, officers, recovery)
 
 
 def colleagues_words(file: bytes, officers: list[TestOfficer], recovery: Recovery) -> bytes:
     """An officer submits the share of another one."""
-    return second_officer_seals(own_words(file, officers[2]), file, officers, recovery)
+    return second_officer_seals(mnemonic_of(file, officers[2]), file, officers, recovery)
 
 
 def missing_word(file: bytes, officers: list[TestOfficer], recovery: Recovery) -> bytes:
     """A share that lacks its last word."""
-    cut = own_words(file, officers[1]).rsplit(" ", 1)[0]
+    cut = mnemonic_of(file, officers[1]).rsplit(" ", 1)[0]
     return second_officer_seals(cut, file, officers, recovery)
 
 
 def other_generations_words(file: bytes, officers: list[TestOfficer], recovery: Recovery) -> bytes:
     """The officer's right share of a later generation, in a submission to this one."""
-    later = own_words(create(officers, 2, generation=2).file, officers[1])
+    later = mnemonic_of(create(officers, 2, generation=2).file, officers[1])
     return second_officer_seals(later, file, officers, recovery)
 
 
 def another_signer(file: bytes, officers: list[TestOfficer], recovery: Recovery) -> bytes:
     """Another person signs in the officer's name."""
     thumbprint = container.parse(file).officers[1].thumbprint
-    words = own_words(file, officers[1])
+    words = mnemonic_of(file, officers[1])
     return seal_submission(context_of(recovery), thumbprint, officers[2].key, words)
 
 
@@ -191,9 +191,11 @@ SUBMISSION_IS_WRONG = [another_signer, stale_attempt, another_exchange_key, anot
 
 
 @pytest.mark.parametrize("forge", [*SHARE_IS_WRONG, *SUBMISSION_IS_WRONG, truncated])
-def test_a_bad_submission_is_refused_and_changes_nothing(ten: list[TestOfficer], forge: Forgery) -> None:
+def test_a_bad_submission_is_refused_and_changes_nothing(
+    ten_officers: list[TestOfficer], forge: Forgery
+) -> None:
     """G4: forged, foreign, stale, truncated: refused, the officer named, accepted shares stay."""
-    officers = ten[:3]
+    officers = ten_officers[:3]
     new = create(officers, 2)
     sealed = seal_pool_keys(new.recovery_public_key, POOL, 1, 1, MESSAGE)
     recovery = Recovery(new.file, ATTEMPT)
@@ -207,7 +209,7 @@ def test_a_bad_submission_is_refused_and_changes_nothing(ten: list[TestOfficer],
     assert refused.value.officer == ("" if forge is truncated else second_officer)
     assert refused.value.officer in str(refused.value)
     for officer in officers:
-        assert not quotes(all_error_text(refused.value), own_words(new.file, officer))
+        assert not leaks_mnemonic(all_error_text(refused.value), mnemonic_of(new.file, officer))
     with pytest.raises(QuorumMissing):
         recovery.unseal_pool_keys(sealed, 1)
     with pytest.raises(SubmissionRefused, match="before") as again:
@@ -218,52 +220,54 @@ def test_a_bad_submission_is_refused_and_changes_nothing(ten: list[TestOfficer],
     assert recovery.unseal_pool_keys(sealed, 1) == MESSAGE
 
 
-def test_one_officer_cannot_count_twice(ten: list[TestOfficer]) -> None:
+def test_one_officer_cannot_count_twice(ten_officers: list[TestOfficer]) -> None:
     """G4: not with the same submission, and not with a fresh one of the same share."""
-    new = create(ten[:3], 2)
-    recovery = submit_all(new.file, ten[:1])
-    fresh = make_submission(new.file, ten[0].key, ATTEMPT, recovery.exchange_public_key)
+    new = create(ten_officers[:3], 2)
+    recovery = submit_all(new.file, ten_officers[:1])
+    fresh = make_submission(new.file, ten_officers[0].key, ATTEMPT, recovery.exchange_public_key)
     with pytest.raises(SubmissionRefused, match="before"):
         recovery.submit(fresh)
     with pytest.raises(QuorumMissing):
         recovery.unseal_pool_keys(b"", 1)
 
 
-def test_a_foreign_officer_has_no_share(ten: list[TestOfficer]) -> None:
-    new = create(ten[:3], 2)
+def test_a_foreign_officer_has_no_share(ten_officers: list[TestOfficer]) -> None:
+    new = create(ten_officers[:3], 2)
     recovery = Recovery(new.file, ATTEMPT)
     with pytest.raises(InvalidShare):
-        make_submission(new.file, ten[5].key, ATTEMPT, recovery.exchange_public_key)
-    foreign = create(ten[3:6], 2)
+        make_submission(new.file, ten_officers[5].key, ATTEMPT, recovery.exchange_public_key)
+    foreign = create(ten_officers[3:6], 2)
     with pytest.raises(SubmissionRefused, match="not from an officer"):
-        recovery.submit(make_submission(foreign.file, ten[3].key, ATTEMPT, recovery.exchange_public_key))
+        recovery.submit(
+            make_submission(foreign.file, ten_officers[3].key, ATTEMPT, recovery.exchange_public_key)
+        )
 
 
-def test_an_attempt_accepts_a_bounded_number_of_submissions(ten: list[TestOfficer]) -> None:
-    new = create(ten[:3], 2)
+def test_an_attempt_accepts_a_bounded_number_of_submissions(ten_officers: list[TestOfficer]) -> None:
+    new = create(ten_officers[:3], 2)
     recovery = Recovery(new.file, ATTEMPT)
     for _ in range(SUBMISSIONS_MAX):
         with pytest.raises(SubmissionRefused, match="malformed"):
             recovery.submit(b"{}")
-    good = make_submission(new.file, ten[0].key, ATTEMPT, recovery.exchange_public_key)
+    good = make_submission(new.file, ten_officers[0].key, ATTEMPT, recovery.exchange_public_key)
     with pytest.raises(SubmissionRefused, match="accepts at most"):
         recovery.submit(good)
 
 
-def test_a_complete_attempt_accepts_no_more_submissions(ten: list[TestOfficer]) -> None:
-    new = create(ten[:3], 2)
-    recovery = submit_all(new.file, ten[:2])
-    third = make_submission(new.file, ten[2].key, ATTEMPT, recovery.exchange_public_key)
+def test_a_complete_attempt_accepts_no_more_submissions(ten_officers: list[TestOfficer]) -> None:
+    new = create(ten_officers[:3], 2)
+    recovery = submit_all(new.file, ten_officers[:2])
+    third = make_submission(new.file, ten_officers[2].key, ATTEMPT, recovery.exchange_public_key)
     with pytest.raises(SubmissionRefused, match="complete"):
         recovery.submit(third)
 
 
-def test_each_sharing_of_a_domain_has_its_own_number(ten: list[TestOfficer]) -> None:
+def test_each_sharing_of_a_domain_has_its_own_number(ten_officers: list[TestOfficer]) -> None:
     """G4: when a domain is reshared to other officers, the number tells the current file from old ones."""
-    first = create(ten[:3], 2)
-    recovery, required = submit_all(first.file, ten[:2]), 3
+    first = create(ten_officers[:3], 2)
+    recovery, required = submit_all(first.file, ten_officers[:2]), 3
     seen = [container.parse(first.file)]
-    for officers in (ten[3:6], ten[6:10]):
+    for officers in (ten_officers[3:6], ten_officers[6:10]):
         certificates = [officer.certificate_der for officer in officers]
         file, following = recovery.next_phase(certificates, required)
         seen.append(container.parse(file))
@@ -278,13 +282,13 @@ def test_each_sharing_of_a_domain_has_its_own_number(ten: list[TestOfficer]) -> 
     assert len({one.recovery_public_key for one in seen}) == 1
 
 
-def test_sealed_pool_keys_open_under_their_own_names_only(ten: list[TestOfficer]) -> None:
+def test_sealed_pool_keys_open_under_their_own_names_only(ten_officers: list[TestOfficer]) -> None:
     """G6: keys of another pool, generation, epoch or security domain are rejected, as is any changed byte."""
-    new = create(ten[:3], 2)
-    recovery = submit_all(new.file, ten[:2])
+    new = create(ten_officers[:3], 2)
+    recovery = submit_all(new.file, ten_officers[:2])
     sealed = seal_pool_keys(new.recovery_public_key, POOL, 1, 7, MESSAGE)
     assert recovery.unseal_pool_keys(sealed, 7) == MESSAGE
-    stranger = create(ten[:3], 2).recovery_public_key
+    stranger = create(ten_officers[:3], 2).recovery_public_key
     refused = [
         seal_pool_keys(new.recovery_public_key, "f" * 32, 1, 7, MESSAGE),
         seal_pool_keys(new.recovery_public_key, POOL, 2, 7, MESSAGE),

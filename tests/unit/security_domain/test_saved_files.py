@@ -49,10 +49,10 @@ TEXT_SPELLINGS: dict[str, Spelling] = {
     ids=[*TEXT_SPELLINGS, "indented", "other order"],
 )
 def test_a_reformatted_security_domain_file_is_canonicalized(
-    ten: list[TestOfficer], spelling: Spelling
+    ten_officers: list[TestOfficer], spelling: Spelling
 ) -> None:
     """G4: canonicalizing restores the exact file, so fingerprint words and signatures still match."""
-    file = create(ten[:3], 2).file
+    file = create(ten_officers[:3], 2).file
     found = saved_json.canonicalize(spelling(file))
     assert found == file
     assert container.parse(found).serialise() == file
@@ -108,9 +108,9 @@ def issued(name: str, key: rsa.RSAPrivateKey, issuer: str, issuer_key: rsa.RSAPr
 
 
 @pytest.fixture(scope="module")
-def chain(ten: list[TestOfficer]) -> list[x509.Certificate]:
+def chain(ten_officers: list[TestOfficer]) -> list[x509.Certificate]:
     """A root CA, an intermediate CA and an officer."""
-    root, middle, officer = (one.key for one in ten[:3])
+    root, middle, officer = (one.key for one in ten_officers[:3])
     return [
         issued("root", root, "root", root),
         issued("middle", middle, "root", root),
@@ -151,10 +151,10 @@ def test_the_root_of_a_chain_is_the_one_that_nobody_in_it_issued(chain: list[x50
 
 
 def test_a_file_with_unrelated_certificates_is_rejected(
-    ten: list[TestOfficer], chain: list[x509.Certificate]
+    ten_officers: list[TestOfficer], chain: list[x509.Certificate]
 ) -> None:
     """The intended one is not guessed, and the error names both."""
-    stranger = issued("stranger", ten[3].key, "stranger", ten[3].key)
+    stranger = issued("stranger", ten_officers[3].key, "stranger", ten_officers[3].key)
     with pytest.raises(InvalidOfficers, match=r"2 certificates.*CN=officer; CN=stranger") as refused:
         officers.certificate_der(chain[2].public_bytes(PEM) + stranger.public_bytes(PEM))
     assert "only that certificate" in refused.value.remedy
@@ -188,9 +188,9 @@ def test_a_private_key_is_the_same_in_every_file(chain: list[x509.Certificate]) 
 
 
 def test_a_public_key_is_the_same_in_every_file(
-    ten: list[TestOfficer], chain: list[x509.Certificate]
+    ten_officers: list[TestOfficer], chain: list[x509.Certificate]
 ) -> None:
-    key = ten[2].key.public_key()
+    key = ten_officers[2].key.public_key()
     spki, pkcs1 = serialization.PublicFormat.SubjectPublicKeyInfo, serialization.PublicFormat.PKCS1
     ssh = key.public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH)
     for file in (
@@ -204,10 +204,10 @@ def test_a_public_key_is_the_same_in_every_file(
 
 
 def test_a_file_of_the_wrong_kind_is_identified_in_the_error(
-    ten: list[TestOfficer], chain: list[x509.Certificate]
+    ten_officers: list[TestOfficer], chain: list[x509.Certificate]
 ) -> None:
     """The error says what the file contains, so that its owner can fix it."""
-    key, certificate = ten[2].key, chain[2].public_bytes(PEM)
+    key, certificate = ten_officers[2].key, chain[2].public_bytes(PEM)
     pem = key.private_bytes(PEM, PKCS8, PLAIN)
     store = pkcs12.serialize_key_and_certificates(b"officer", key, chain[2], None, PLAIN)
     encrypted = key.private_bytes(PEM, PKCS8, serialization.BestAvailableEncryption(b"a passphrase"))
@@ -219,7 +219,7 @@ def test_a_file_of_the_wrong_kind_is_identified_in_the_error(
         (key_files.private_key, certificate, "holds a certificate, not a private key"),
         (key_files.private_key, encrypted, "encrypted: its passphrase is needed"),
         (key_files.private_key, store, "PKCS#12"),
-        (key_files.private_key, pem + ten[1].key.private_bytes(PEM, PKCS8, PLAIN), "2 private keys"),
+        (key_files.private_key, pem + ten_officers[1].key.private_bytes(PEM, PKCS8, PLAIN), "2 private keys"),
         (key_files.private_key, b'{"kty": "EC"}', "holds JSON"),
         (key_files.public_key, pem, "holds a private key, not a public key"),
     ):

@@ -21,7 +21,7 @@ from security_domain.officers import parse_officer
 from security_domain.secret import Secret
 from security_domain.wrapping import OneTimeKey, open_payload, unwrap_by_officer, wrap_to_officer
 from tests.support.running_pool import TestOfficer
-from tests.unit.security_domain.helpers import all_error_text, quotes
+from tests.unit.security_domain.helpers import all_error_text, leaks_mnemonic
 
 ACCEPTED: dict[str, Any] = {"alg": "RSA-OAEP-256", "enc": "A256GCM"}
 
@@ -43,46 +43,48 @@ ACCEPTED: dict[str, Any] = {"alg": "RSA-OAEP-256", "enc": "A256GCM"}
     ],
     ids=str,
 )
-def test_only_one_kind_of_jwe_opens(ten: list[TestOfficer], changes: dict[str, Any]) -> None:
+def test_only_one_kind_of_jwe_opens(ten_officers: list[TestOfficer], changes: dict[str, Any]) -> None:
     """PKCS#1 v1.5, SHA-1, other ciphers, compression and unknown headers are refused."""
-    officer = parse_officer(ten[0].certificate_der)
+    officer = parse_officer(ten_officers[0].certificate_der)
     header = {**ACCEPTED, "kid": officer.thumbprint, **changes}
     header = {name: value for name, value in header.items() if value is not None}
     used = [str(header[name]) for name in ("alg", "enc", "zip") if name in header]
     token = jwe.encrypt_compact(header, b"{}", RSAKey.import_key(officer.public_key), algorithms=used)
     with pytest.raises(InvalidShare):
-        unwrap_by_officer(ten[0].key, officer.thumbprint, token)
+        unwrap_by_officer(ten_officers[0].key, officer.thumbprint, token)
 
 
-def test_a_short_tag_is_refused(ten: list[TestOfficer]) -> None:
+def test_a_short_tag_is_refused(ten_officers: list[TestOfficer]) -> None:
     """A well-known client skips the check of a tag that has another length."""
-    officer = parse_officer(ten[0].certificate_der)
+    officer = parse_officer(ten_officers[0].certificate_der)
     token = wrap_to_officer(officer.public_key, officer.thumbprint, b"{}")
-    assert unwrap_by_officer(ten[0].key, officer.thumbprint, token) == b"{}"
+    assert unwrap_by_officer(ten_officers[0].key, officer.thumbprint, token) == b"{}"
     *parts, tag = token.split(".")
     for length in (0, 1, 4, 8, 12, 15):
         with pytest.raises(InvalidShare):
             unwrap_by_officer(
-                ten[0].key, officer.thumbprint, ".".join([*parts, encode(decode(tag)[:length])])
+                ten_officers[0].key, officer.thumbprint, ".".join([*parts, encode(decode(tag)[:length])])
             )
     with pytest.raises(InvalidShare):
-        unwrap_by_officer(ten[1].key, officer.thumbprint, token)
+        unwrap_by_officer(ten_officers[1].key, officer.thumbprint, token)
 
 
 @pytest.mark.parametrize("part", range(5))
-def test_no_changed_part_of_a_jwe_opens(ten: list[TestOfficer], part: int) -> None:
-    officer = parse_officer(ten[0].certificate_der)
+def test_no_changed_part_of_a_jwe_opens(ten_officers: list[TestOfficer], part: int) -> None:
+    officer = parse_officer(ten_officers[0].certificate_der)
     parts = wrap_to_officer(officer.public_key, officer.thumbprint, b"{}").split(".")
     data = bytearray(decode(parts[part]))
     data[-1] ^= 1
     for changed in (encode(bytes(data)), "", "*", "W10", "MQ", "\ud800"):
         with pytest.raises(InvalidShare):
             unwrap_by_officer(
-                ten[0].key, officer.thumbprint, ".".join([*parts[:part], changed, *parts[part + 1 :]])
+                ten_officers[0].key,
+                officer.thumbprint,
+                ".".join([*parts[:part], changed, *parts[part + 1 :]]),
             )
     for token in ("", ".", "a.b", "x" * 5000):
         with pytest.raises(InvalidShare):
-            unwrap_by_officer(ten[0].key, officer.thumbprint, token)
+            unwrap_by_officer(ten_officers[0].key, officer.thumbprint, token)
 
 
 def test_a_one_time_key_seals_once() -> None:
@@ -144,7 +146,7 @@ def test_damaged_words_are_refused_and_not_quoted(damage: Callable[[list[str]], 
         shares.parse(" ".join(damage(words)), 2)
     text = all_error_text(refused.value)
     assert "unicorn" not in text
-    assert not quotes(text, " ".join(words))
+    assert not leaks_mnemonic(text, " ".join(words))
 
 
 def test_shares_of_two_splits_of_one_key_do_not_mix() -> None:

@@ -10,7 +10,7 @@ IDENTITY = Identity("c", "k", "ca")
 
 
 def node(directory: Path, incarnation: int) -> NodeSettings:
-    """Return the settings of a node whose partition and member have left something behind."""
+    """Return the settings of a node with leftover files from its partition and etcd member."""
     for name in ("partition", "store"):
         (directory / name).mkdir(mode=0o700)
         (directory / name / "left-behind").write_text(name)

@@ -11,7 +11,7 @@ from hsm_pool.partition.pki import certificates
 from tests.unit.partition.pki.sample_keys import NOW_MS, key
 
 
-def signed_for(csr_base64: str) -> str:
+def sign_csr(csr_base64: str) -> str:
     """Return a certificate for the key of a CSR, in base64."""
     public_key = x509.load_der_x509_csr(base64.b64decode(csr_base64)).public_key()
     policy = certificate_policy.of_document({"x509_props": {"subject": "CN=merged"}})

@@ -19,7 +19,7 @@ YEAR_MS = 365 * 24 * 3600 * 1000
 
 
 def key(kind: str = "EC", number: int = 0) -> PrivateKey:
-    """Return a key, the same for the same arguments."""
+    """Return a key, cached by its arguments."""
     return _key(kind, number)
 
 

@@ -61,7 +61,7 @@ def test_oversized_batch_is_rejected_before_its_items_are_read(
     """G8: a message can hold 150,000 empty items; processing them would delay lease renewal by seconds."""
     served = Served()
     served.give(WHO, "Crypto User", "/")
-    served.hold("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
+    served.store_key("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
     partition: Any = SimpleNamespace(serving=lambda: served.serving)
     nothing = cast("Any", None)
     service = CryptoService(Crypto(partition), nothing, nothing)
@@ -121,7 +121,7 @@ def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.Mo
     """G2 regression: a paused partition returned a key that others had since deleted and purged."""
     served = Served()
     served.give(WHO, "Crypto User", "/")
-    served.hold("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
+    served.store_key("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
     settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving, settings=settings)))
     monkeypatch.setattr(backups, "_domain", lambda: Domain(settings.pool_id, 1))

@@ -84,7 +84,9 @@ def forge(
     return dict(transaction.puts)
 
 
-def resigned(keys: PoolKeys, puts: Puts, epoch: int, change: Callable[[record_pb2.LogEntry], None]) -> Puts:
+def with_recomputed_macs(
+    keys: PoolKeys, puts: Puts, epoch: int, change: Callable[[record_pb2.LogEntry], None]
+) -> Puts:
     """Return a transaction with a modified log entry and MACs recomputed for an epoch."""
     (slot,) = [key for key in puts if key.startswith(chain.LOG_PREFIX)]
     entry = record_pb2.LogEntry.FromString(puts[slot])

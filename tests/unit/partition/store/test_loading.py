@@ -36,7 +36,7 @@ from tests.unit.partition.store.store_history import (
     forge,
     header_of,
     pool_of,
-    resigned,
+    with_recomputed_macs,
 )
 
 Changes = dict[RecordName, Record | None]
@@ -332,9 +332,9 @@ def test_head_entry_and_pool_record_are_of_one_epoch() -> None:
 
     honest = forge(history.old, branch, {POOL: pool_of(1)})
     puts = {**honest, chain.record_key(opaque_id): value, chain.HEADER_KEY: header_of(2)}
-    pool_differs = resigned(history.old, puts, 1, change)
-    head_differs = resigned(history.new, forge(history.old, branch), 2, lambda _: None)
-    entry_differs = resigned(history.new, puts, 2, change)
+    pool_differs = with_recomputed_macs(history.old, puts, 1, change)
+    head_differs = with_recomputed_macs(history.new, forge(history.old, branch), 2, lambda _: None)
+    entry_differs = with_recomputed_macs(history.new, puts, 2, change)
     for puts in (pool_differs, head_differs, entry_differs):
         with pytest.raises(Tampered, match="transaction 3 does not use the pool's active key version"):
             read_table(copy_of(history.new, 1), {**branch.store, **puts}, None)

@@ -37,8 +37,8 @@ from tests.unit.partition.store.store_history import (
     forge,
     header_of,
     pool_of,
-    resigned,
     revision_of,
+    with_recomputed_macs,
 )
 
 
@@ -133,7 +133,7 @@ def test_a_mac_under_an_old_epoch_is_refused(
         entry.epoch = entry_epoch
 
     keys = copy_of(history.new, 2)
-    refuse(history, resigned(keys, forge(keys, history), head_epoch, change), "epoch")
+    refuse(history, with_recomputed_macs(keys, forge(keys, history), head_epoch, change), "epoch")
 
 
 def test_a_record_sealed_under_an_old_epoch_is_refused(history: StoreHistory) -> None:
@@ -149,7 +149,7 @@ def test_a_record_sealed_under_an_old_epoch_is_refused(history: StoreHistory) ->
         entry.changes[0].new_digest = chain.value_digest(value)
         entry.table_digest = table
 
-    puts = resigned(history.new, {**puts, name: value}, 2, change)
+    puts = with_recomputed_macs(history.new, {**puts, name: value}, 2, change)
     with pytest.raises(Tampered, match="with key version 1, which is not valid at its position"):
         history.replica().apply(revision_of(puts))
 
@@ -172,7 +172,7 @@ def test_a_transaction_without_its_audit_records_is_refused(history: StoreHistor
     def change(entry: record_pb2.LogEntry) -> None:
         entry.sealed_audit = value
 
-    puts = resigned(keys, forge(keys, history), 2, change)
+    puts = with_recomputed_macs(keys, forge(keys, history), 2, change)
     refuse(history, puts, "audit records|with key version 1")
 
 
@@ -225,7 +225,7 @@ def test_history_of_an_old_epoch_cannot_be_rewritten(history: StoreHistory) -> N
         entry.transaction_id = os.urandom(16)
 
     slot = chain.log_key(2)
-    forged = resigned(history.old, {slot: history.store[slot]}, 1, change)[slot]
+    forged = with_recomputed_macs(history.old, {slot: history.store[slot]}, 1, change)[slot]
     with pytest.raises(Tampered, match="does not match its digest in the chain"):
         replica.load(8, {**history.store, slot: forged}, known)
 

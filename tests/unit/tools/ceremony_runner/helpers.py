@@ -1,4 +1,4 @@
-"""What the tests of ceremonies share: an administrator without a pool, plans, and the real command."""
+"""Helpers for the ceremony tests: an administrator without a pool, plans, and the real command."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def ceremony(*arguments: str, cwd: Path | None = None) -> subprocess.CompletedPr
 
 
 def entry_fields(plan: Plan, number: int, values: dict[str, str], **changed: Any) -> dict[str, Any]:
-    """Return what the runner would record of a step that is done."""
+    """Return the transcript fields of a completed step."""
     step = plan.fill_steps(values)[number - 1]
 
     def evidence(paths: Sequence[str]) -> list[dict[str, str]]:

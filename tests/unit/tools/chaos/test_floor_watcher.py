@@ -46,7 +46,7 @@ def fewest(partitions: ScriptedPartitions) -> int:
         until(lambda: partitions.looks > 30, 30, "it looks")
     finally:
         watcher.close()
-    return watcher.fewest
+    return watcher.min_in_service
 
 
 @pytest.mark.parametrize("serving", [{0, 1, 2}, {0, 2}, {1}, set()])

@@ -38,7 +38,7 @@ class Stream:
         served.do(CreateVault(VaultRecord("kv1", 1, role_based=False, policies=(policy,))))
         served.give(WHO, "Crypto User", "/")
         for key_id in ("a", "kv1/keys/a"):
-            served.hold(key_id, generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
+            served.store_key(key_id, generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
         self.counted: list[str] = []
         self.log = AuditLog(directory, "spiffe://pool/partition/0", 0)
         nothing = cast("Any", None)

@@ -37,9 +37,9 @@ from tests.support.released_keys import (
     NOW,
     SIGNER,
     newest,
-    opened,
     policy,
     token,
+    unwrap_released_key,
 )
 from tests.support.states import MutableState
 from tests.unit.node.provisioning.whole_settings import IDENTITY
@@ -238,14 +238,14 @@ def test_only_the_environment_opens_what_was_wrapped_to_it(algorithm: str, size:
     """G3: unwrapping with another algorithm fails, and no two wraps are equal."""
     secret = bytes(range(256)) * 5
     wrapped = key_transport.wrap(algorithm, ENVIRONMENT.public_key(), SecretBytes(secret[:size]))
-    assert opened(algorithm, ENVIRONMENT, wrapped) == secret[:size]
+    assert unwrap_released_key(algorithm, ENVIRONMENT, wrapped) == secret[:size]
     assert secret[:16] not in wrapped
     again = key_transport.wrap(algorithm, ENVIRONMENT.public_key(), SecretBytes(secret[:size]))
     assert again[:256] != wrapped[:256]
     assert again[256:] != wrapped[256:]
     for other in set(HASHES) - {algorithm}:
         with pytest.raises(ValueError, match="ecryption failed"):
-            opened(other, ENVIRONMENT, wrapped)
+            unwrap_released_key(other, ENVIRONMENT, wrapped)
 
 
 def test_only_known_algorithms_wrap() -> None:

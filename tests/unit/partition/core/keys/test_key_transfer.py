@@ -160,7 +160,7 @@ class Exchange:
             serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
         imported = import_pkcs8(SecretBytes(pkcs8))
-        version = self.served.hold("kek", imported, (KeyOperation.IMPORT,))
+        version = self.served.store_key("kek", imported, (KeyOperation.IMPORT,))
         sent = blob(f"keys/kek/versions/{version.version_id}", ciphertext(EXCHANGE.public_key(), SECRET))
         self.sent = sent
 

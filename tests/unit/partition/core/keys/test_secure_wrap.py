@@ -169,7 +169,7 @@ def test_secure_unwrap_returns_only_32_byte_keys(size: int, tmp_path: Path) -> N
     served, attester = Served(), TestPool(tmp_path).nodes[0].attester
     served.give("client/somebody", "Crypto User", "/")
     material = generate(KeyType.OCT, Curve.NONE, 256)
-    served.hold("a", material, BOTH, policy())
+    served.store_key("a", material, BOTH, policy())
     partition: Any = SimpleNamespace(serving=lambda: served.serving, attester=attester)
     wraps = SecureWraps(partition, AttestationVerifier([authority], lambda: NOW))
     call = call_of("client/somebody", "/mhsm.crypto.v1.CryptoService/SecureUnwrapKey")
