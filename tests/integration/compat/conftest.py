@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from hsm_pool import limits
+from hsm_pool.partition.services.compat import compatibility
 from tests.in_process.pool import InProcessPool
-from tests.support.running_pool import TestOfficer
+from tests.support.running_pool import SECONDS_MIN, TestOfficer
 
 if TYPE_CHECKING:
     from tests.integration.compat.programs import Azure
@@ -31,6 +32,9 @@ def connected(make_api_pool: Callable[..., InProcessPool], officers: list[TestOf
 
     with pytest.MonkeyPatch.context() as patch, pool.client("administrator") as administrator:
         patch.setattr(socket, "getaddrinfo", resolve_vaults)
+        # By default, a partition skips a peer that takes a second to respond. These tests need every peer.
+        patch.setattr(compatibility, "_REPORT_SECONDS", SECONDS_MIN)
+        patch.setattr(compatibility, "_SHARE_SECONDS", SECONDS_MIN)
         azure = Azure(pool, administrator)
         with azure.session:
             yield azure

@@ -19,9 +19,10 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.common.compat_rules import RULES
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.services.compat import budgets
+from hsm_pool.partition.store.leases import system_time_ms
 from tests.integration.compat.programs import CASES, EC_POLICY, JSON, VALUE, Azure, Case, WrongResult
 from tests.support.rest_client import RestClient
-from tests.support.running_pool import mhsm
+from tests.support.running_pool import mhsm, until
 
 pytestmark = pytest.mark.slow
 SECRETS_OFFICER = "b86a8fe4-44ce-4948-aee5-eccb2c155cd7"
@@ -181,6 +182,8 @@ def test_the_report_merges_partitions_and_is_the_same_on_every_api(azure: Azure)
         azure.secrets(partition, api_version="2099-01-01").set_secret("db-password", VALUE)
 
     make_mistake(0)
+    first_ms = system_time_ms()
+    until(lambda: system_time_ms() > first_ms, 60, "the next millisecond")  # the resolution of ``since``
     since = datetime.now(UTC)
     make_mistake(1)
     make_mistake(2)
