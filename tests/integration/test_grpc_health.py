@@ -14,6 +14,7 @@ import grpc
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from hsm_pool import limits
 from hsm_pool.client.channels import credentials
 from hsm_pool.errors import InvalidField, KeyNotUsable
 from hsm_pool.partition.services.pipeline import call as call_module
@@ -36,6 +37,14 @@ pytestmark = pytest.mark.slow
 
 STATUS = "/mhsm.pool.v1.PoolService/GetPartitionStatus"
 SERVING, NOT_SERVING = health_pb2.HealthCheckResponse.SERVING, health_pb2.HealthCheckResponse.NOT_SERVING
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _long_send_timeout():
+    """Prevent the partitions from cancelling a Watch stream when the test process stalls during a send."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(limits, "HEALTH_SEND_SECONDS_MAX", SECONDS)
+        yield
 
 
 def watch(channel, **options):
