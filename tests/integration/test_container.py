@@ -8,6 +8,7 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import re
 import socket
 import ssl
 import subprocess
@@ -131,6 +132,8 @@ def grant(**fields: str) -> str:
 
 ASSERTION = {"client_assertion_type": "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"}
 UNSIGNED = "eyJhbGciOiJub25lIn0.e30."
+JWT_HEADER = re.compile(r"eyJ[\w-]*\.")
+"""Includes the dot, because a random base64url public key can contain "eyJ"."""
 GRANTS = [
     (LOGIN, f"/{TENANT}/oauth2/v2.0/token"),
     (LOGIN, f"/{TENANT}/oauth2/token"),
@@ -196,12 +199,12 @@ ENDPOINTS = [
 
 
 def test_no_endpoint_returns_a_token_or_credential_without_a_secret(pool: MhsmContainer) -> None:
-    forbidden = (SECRET, "eyJ", "access_token", "PRIVATE KEY", '"d":', "hello")
+    forbidden = (SECRET, "access_token", "PRIVATE KEY", '"d":', "hello")
     wrong = []
     for host, method, path, body, expected in ENDPOINTS:
         for headers in ({}, {"Authorization": f"Bearer {UNSIGNED}", "X_IDENTITY_HEADER": "development"}):
             status, text = send(pool, host, method, path, body, **headers)
-            if status != expected or any(word in text for word in forbidden):
+            if status != expected or JWT_HEADER.search(text) or any(word in text for word in forbidden):
                 wrong.append((host, method, path, body, status))
     assert wrong == []
 
