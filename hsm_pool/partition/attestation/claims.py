@@ -63,7 +63,7 @@ class Claims:
     """
     debug_status: DebugStatus
     boot_count: int
-    """Number of times the partition has started, also called its incarnation."""
+    """The partition's incarnation: a number that increases each time the partition starts."""
     software_name: str
     software_version: str
     product_id: int
