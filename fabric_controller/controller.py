@@ -106,7 +106,7 @@ def _is_printable(value: Any) -> bool:
 
 
 def running_controller(data_directory: Path) -> dict[str, Any] | None:
-    """Return the running controller's details from its status file, or None if the file has none.
+    """Return the details that the controller last wrote to its status file, or None if the file has none.
 
     The result has the controller's ``user_id`` and ``hardening`` measures. ``alive`` is true if the file was
     updated recently, and ``last_seen`` is the time of the last update (UTC). The process ID is omitted

@@ -326,7 +326,8 @@ def _attempt(
 ) -> Decision:
     """Decide whether to send a command now (Act), wait before retrying it (Wait) or give up (Halt).
 
-    The result is Halt if the partition rejected the previous attempt, or if no retries are left.
+    The result is Halt if the partition rejected the firmware in the previous attempt, or if no retries are
+    left. Other errors are retried.
     """
     partition = view.index
     earlier = [attempt for attempt in work.attempts if (attempt.verb, attempt.partition) == (verb, partition)]

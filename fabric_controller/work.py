@@ -93,7 +93,7 @@ Goal = RollOut | Replacement
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """The record of one maintenance command that the controller sent to a partition.
+    """The record of one maintenance command that the controller or an operator sent to a partition.
 
     ``code`` is the gRPC status code of the call, or None if no result has been recorded yet.
     """

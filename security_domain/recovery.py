@@ -106,7 +106,7 @@ class Recovery:
 
     @property
     def exchange_public_key(self) -> bytes:
-        """The 32-byte X25519 public key to which officers encrypt their shares in this ceremony run."""
+        """The 32-byte X25519 public key to which officers encrypt their shares, new for each attempt."""
         return self._context.exchange_public_key
 
     @property

@@ -714,8 +714,8 @@ class Methods:
 
         Args:
             request_id: The idempotency key.
-            on_progress: If the reset takes more than a few seconds, this function is called with the number
-                of objects that remain to be reset.
+            on_progress: If the reset takes more than a few seconds, this function is called with the
+                approximate number of objects that are still in the pool.
         """
         call, sent = testing_calls.reset(request_id), 0
         while remaining := self._run(call):

@@ -152,8 +152,8 @@ def set_baseline(
 def reset(request_id: str | None = None) -> Call[int]:
     """Build a Reset call, which returns a test pool to its saved state.
 
-    One call may do only part of the work. Its result is the approximate number of objects that remain to be
-    reset, so repeat the call until the result is 0.
+    One call may do only part of the work. The result is 0 if the reset is complete. Otherwise it is the
+    approximate number of objects that are still in the pool, and the call must be repeated.
     """
     request = message(testing_pb2.ResetRequest, request_id=request_id_or_new(request_id))
     return _call("Reset", request, "mutation", lambda response: int(response.remaining_objects))

@@ -79,7 +79,8 @@ def new_hsm(name: str, group: str, body: JsonFields, now: int) -> ManagedHsm:
 def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHsm:
     """Return a copy of a Managed HSM resource with the changes in a request body applied.
 
-    If ``merge`` is true (PATCH), omitted fields keep their values. Otherwise (PUT), they are reset.
+    If ``merge`` is true (PATCH), omitted fields keep their values. Otherwise (PUT), an omitted SKU, identity,
+    network setting or set of tags is reset. Properties that can be set only at creation never change.
 
     Raises:
         InvalidField: The request is invalid, or changes a property that can be set only at creation.

@@ -17,7 +17,7 @@ _CALL_SECONDS = 1.0
 
 
 def incarnation(settings: NodeSettings) -> int:
-    """Return how many times the partition has started (its incarnation number), or 0 if it never has."""
+    """Return the partition's incarnation number, which increases at each start, or 0 if it never started."""
     path = Path(settings.incarnation_file)
     return int(path.read_text()) if path.exists() else 0
 

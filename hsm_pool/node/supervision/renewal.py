@@ -5,8 +5,9 @@ environment is replaced, the agent can no longer start any program. Its parent (
 not confined and can restart it.
 
 When an agent exits, its partition and its etcd member stop too. To keep the pool available, the agent exits
-only if its partition is already down and all other etcd members respond. The agents also take turns, based on
-the clock, so that two etcd members never stop at the same time.
+only if its partition is already down. If its etcd member is running, it also waits until all other members
+respond and it is its turn. The agents take turns, based on the clock, so that two etcd members never stop at
+the same time.
 """
 
 from __future__ import annotations

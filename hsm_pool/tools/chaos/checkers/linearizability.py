@@ -106,7 +106,7 @@ def check(history: Iterable[Operation], model: Model, limit_seconds: float = 10.
     """Check whether a history is linearizable, by checking the operations on each key separately.
 
     The verdict is INVALID if any key's operations are not linearizable. Otherwise it is UNKNOWN if the check
-    timed out for any key, and VALID if it did not.
+    reached its time or memory limit for any key, and VALID if it did not.
     """
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for operation in history:

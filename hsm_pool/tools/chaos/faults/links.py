@@ -14,7 +14,7 @@ _ENDS: Final = {**{index: f"host {index}" for index in PARTITIONS}, BRIDGE: "the
 """Display names of the link endpoints."""
 _LATE_SECONDS: Final = (0.05, 0.5)
 _CORRUPTED_ONE_IN: Final = 10
-"""One in this many packets is corrupted. At this rate every connection breaks, but some calls succeed."""
+"""One in this many packets is corrupted. Every connection breaks eventually, but some calls succeed."""
 
 
 def _needs_hosts(pool: PoolUnderTest) -> str:
