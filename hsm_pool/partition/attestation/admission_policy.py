@@ -29,6 +29,7 @@ AUTHORITY = "urn:mhsm-pool-simulator:platform-and-owner"
 It stands for evidence that verifies under both of a pool's root CAs: the platform root and the owner root.
 Evidence that verifies under only one of them is rejected.
 """
+_LABEL = "admission policy"
 
 
 def default_document(
@@ -73,8 +74,8 @@ def own_policy(path: Path) -> ReleasePolicy | None:
     try:
         text = decode(document)
     except UnreadableFile as error:
-        raise InvalidField(f"release policy: {error}", field="release_policy") from None
-    return release_policy.parse(text, release_policy.ADMISSION_OPERATORS)
+        raise InvalidField(f"{_LABEL}: {error}", field="release_policy") from None
+    return release_policy.parse(text, release_policy.ADMISSION_OPERATORS, label=_LABEL)
 
 
 def default_policy(
@@ -82,7 +83,7 @@ def default_policy(
 ) -> ReleasePolicy:
     """Return the default policy for attestation evidence: :func:`default_document` in parsed form."""
     document = default_document(security_version_floor, measurements)
-    return release_policy.parse(document, release_policy.ADMISSION_OPERATORS)
+    return release_policy.parse(document, release_policy.ADMISSION_OPERATORS, label=_LABEL)
 
 
 def load(path: Path | None, measurements: frozenset[bytes] = frozenset()) -> ReleasePolicy:

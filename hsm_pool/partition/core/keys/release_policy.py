@@ -79,26 +79,30 @@ class ReleasePolicy:
     authorities: tuple[Authority, ...]
 
 
-def parse(document: bytes | str, operators: frozenset[str] = AZURE_OPERATORS) -> ReleasePolicy:
+def parse(
+    document: bytes | str, operators: frozenset[str] = AZURE_OPERATORS, *, label: str = "release policy"
+) -> ReleasePolicy:
     """Parse and validate a key release policy.
 
     Args:
         document: JSON in UTF-8, at most RELEASE_POLICY_BYTES_MAX bytes.
         operators: The comparison operators that the policy may use, such as ``equals``.
+        label: What error messages call the policy.
 
     Raises:
         InvalidField: The document is malformed or exceeds a limit. The message names the invalid field.
     """
+    parser = _Parser(operators, label)
     data = document if isinstance(document, bytes) else document.encode(errors="replace")
     if len(data) > limits.RELEASE_POLICY_BYTES_MAX:
-        raise _invalid(f"must not exceed {limits.RELEASE_POLICY_BYTES_MAX} bytes", "")
+        raise parser.invalid(f"must not exceed {limits.RELEASE_POLICY_BYTES_MAX} bytes", "")
     try:
         value = json.loads(
             data.decode(), object_pairs_hook=_reject_duplicates, parse_constant=_reject_constant
         )
     except (ValueError, RecursionError):
-        raise _invalid("must be valid JSON with no duplicate fields", "") from None
-    return _Parser(operators).policy(value)
+        raise parser.invalid("must be valid JSON with no duplicate fields", "") from None
+    return parser.policy(value)
 
 
 def same_authority(name: str, other: str) -> bool:
@@ -169,21 +173,27 @@ def _at_least(found: Any, wanted: Any) -> bool:
 class _Parser:
     """Parses one release policy, and enforces the limit on its total number of conditions."""
 
-    def __init__(self, operators: frozenset[str]) -> None:
+    def __init__(self, operators: frozenset[str], label: str) -> None:
         self._operators = operators
+        self._label = label
         self._count = 0
+
+    def invalid(self, text: str, where: str) -> InvalidField:
+        """Return the error for the field at the path ``where``, or for the whole policy if that is empty."""
+        prefix = f"{self._label}, {where}" if where else self._label
+        return InvalidField(f"{prefix}: {text}", field="release_policy")
 
     def policy(self, value: Any) -> ReleasePolicy:
         if not isinstance(value, dict) or set(value) != {"version", "anyOf"}:
-            raise _invalid('must be an object with exactly the fields "version" and "anyOf"', "")
+            raise self.invalid('must be an object with exactly the fields "version" and "anyOf"', "")
         if value["version"] != VERSION:
-            raise _invalid(f'must be "{VERSION}"', "version")
+            raise self.invalid(f'must be "{VERSION}"', "version")
         entries = self._list(value["anyOf"], "anyOf")
         return ReleasePolicy(tuple(self._authority(entry, f"anyOf[{i}]") for i, entry in enumerate(entries)))
 
     def _authority(self, value: Any, where: str) -> Authority:
         if not isinstance(value, dict) or set(value) not in ({"authority", "allOf"}, {"authority", "anyOf"}):
-            raise _invalid(
+            raise self.invalid(
                 'must be an object with an "authority" field and exactly one of "allOf" and "anyOf"', where
             )
         name = self._text(value["authority"], f"{where}.authority")
@@ -191,7 +201,9 @@ class _Parser:
 
     def _group(self, value: dict[str, Any], where: str, depth: int) -> AllOf | AnyOf:
         if depth > limits.RELEASE_POLICY_DEPTH_MAX:
-            raise _invalid(f"must not be nested deeper than {limits.RELEASE_POLICY_DEPTH_MAX} levels", where)
+            raise self.invalid(
+                f"must not be nested deeper than {limits.RELEASE_POLICY_DEPTH_MAX} levels", where
+            )
         ((name, items),) = value.items()
         where = f"{where}.{name}"
         found = self._list(items, where)
@@ -200,35 +212,35 @@ class _Parser:
 
     def _condition(self, value: Any, where: str, depth: int) -> Condition:
         if not isinstance(value, dict):
-            raise _invalid("must be an object", where)
+            raise self.invalid("must be an object", where)
         if set(value) in ({"allOf"}, {"anyOf"}):
             return self._group(value, where, depth)
         operator = next(iter(set(value) - {"claim"}), "")
         if set(value) != {"claim", operator} or operator not in self._operators:
-            raise _invalid(
+            raise self.invalid(
                 f'must have a "claim" field and one of these operators: {", ".join(sorted(self._operators))}',
                 where,
             )
         wanted = value[operator]
         if not isinstance(wanted, str | int | float | bool):
-            raise _invalid("must be a string, a number, true or false", f"{where}.{operator}")
+            raise self.invalid("must be a string, a number, true or false", f"{where}.{operator}")
         if operator == GREATER_OR_EQUALS and not _is_number(wanted):
-            raise _invalid("must be a number", f"{where}.{operator}")
+            raise self.invalid("must be a number", f"{where}.{operator}")
         return ClaimCondition(self._text(value["claim"], f"{where}.claim"), operator, wanted)
 
     def _list(self, value: Any, where: str) -> list[Any]:
         if not isinstance(value, list) or not value:
-            raise _invalid("must be a nonempty array", where)
+            raise self.invalid("must be a nonempty array", where)
         self._count += len(value)
         if self._count > limits.RELEASE_POLICY_CONDITIONS_MAX:
-            raise _invalid(
+            raise self.invalid(
                 f"the policy must not have more than {limits.RELEASE_POLICY_CONDITIONS_MAX} conditions", where
             )
         return value
 
     def _text(self, value: Any, where: str) -> str:
         if not isinstance(value, str) or not 1 <= len(value) <= limits.RELEASE_POLICY_NAME_LENGTH_MAX:
-            raise _invalid(
+            raise self.invalid(
                 f"must be a string of 1 to {limits.RELEASE_POLICY_NAME_LENGTH_MAX} characters", where
             )
         return value
@@ -243,8 +255,3 @@ def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
 
 def _reject_constant(name: str) -> Any:
     raise ValueError(f"{name} is not a valid JSON number")
-
-
-def _invalid(text: str, where: str) -> InvalidField:
-    place = f"release policy, {where}" if where else "release policy"
-    return InvalidField(f"{place}: {text}", field="release_policy")

@@ -232,3 +232,19 @@ def test_a_broken_policy_file_admits_nobody(tmp_path: Path) -> None:
         file.write_bytes(content)
         with pytest.raises(InvalidField):
             admission.load(file)
+
+
+@pytest.mark.parametrize(
+    ("content", "prefix"),
+    [(b"\xff\xfe\x00", ": "), (b"{", ": "), (b"{}", ": "), (b'{"version": "2", "anyOf": []}', ", version: ")],
+    ids=["not text", "not JSON", "no fields", "invalid field"],
+)
+def test_an_error_names_the_kind_of_policy(tmp_path: Path, content: bytes, prefix: str) -> None:
+    file = tmp_path / "policy.json"
+    file.write_bytes(content)
+    with pytest.raises(InvalidField) as raised:
+        admission.load(file)
+    assert raised.value.message.startswith(f"admission policy{prefix}")
+    with pytest.raises(InvalidField) as raised:
+        release_policy.parse(content)
+    assert raised.value.message.startswith(f"release policy{prefix}")
