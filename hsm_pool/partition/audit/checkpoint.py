@@ -93,7 +93,11 @@ class Checkpoint:
             CheckpointInvalid: The two checkpoints are not numbered consecutively, this one does not contain
                 the digest of ``before``, or it covers fewer records.
         """
-        if self.number != before.number + 1:
+        if self.number <= before.number:
+            raise CheckpointInvalid(
+                f"checkpoint {self.number} follows {before.number}: checkpoint numbers must increase"
+            )
+        if self.number > before.number + 1:
             raise CheckpointInvalid(
                 f"checkpoint {self.number} follows {before.number}: the checkpoints between them were dropped"
             )

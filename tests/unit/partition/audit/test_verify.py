@@ -11,6 +11,7 @@ import pytest
 
 from hsm_pool.common.audit_export import PEERS_AFTER
 from hsm_pool.partition.audit import files
+from hsm_pool.partition.audit.checkpoint import FIRST_PREVIOUS, Checkpoint, CheckpointInvalid
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.audit.verify import Report, Verifier
 from tests.unit.partition.audit.logs import Honest, ThreeLogs, owner_root, verify
@@ -147,6 +148,20 @@ def test_a_dropped_checkpoint_is_detected(copied: Path, honest: Honest, number: 
     _change(path, drop)
     report = verify(copied, honest.pool_id)
     assert not report.ok
+
+
+@pytest.mark.parametrize(
+    ("number", "problem"),
+    [
+        (4, "checkpoint numbers must increase"),
+        (5, "checkpoint numbers must increase"),
+        (7, "the checkpoints between them were dropped"),
+    ],
+)
+def test_only_a_gap_in_the_numbers_is_reported_as_dropped_checkpoints(number: int, problem: str) -> None:
+    before = Checkpoint("log", 1, bytes(32), 5, FIRST_PREVIOUS)
+    with pytest.raises(CheckpointInvalid, match=f"^checkpoint {number} follows 5: {problem}$"):
+        Checkpoint("log", 1, bytes(32), number, before.digest).check_follows(before)
 
 
 def test_all_checkpoints_dropped_is_detected(copied: Path, honest: Honest) -> None:
