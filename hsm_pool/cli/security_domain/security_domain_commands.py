@@ -173,7 +173,9 @@ def _fingerprint_inputs(ceremony: security_domain_pb2.Ceremony) -> dict[str, byt
 @common_options
 def cancel(attempt_file: Path | None, partition: int | None, **common: Any) -> None:
     """Cancel a ceremony. All submitted shares are discarded and nothing changes."""
-    if (attempt_file is None) == (partition is None):
+    if attempt_file is not None and partition is not None:
+        raise click.UsageError("give --attempt or --partition, not both")
+    if attempt_file is None and partition is None:
         raise click.UsageError("one of --attempt and --partition is needed")
     attempt = read_attempt(attempt_file) if attempt_file else None
     if attempt_file and attempt:

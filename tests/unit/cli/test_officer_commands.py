@@ -122,6 +122,15 @@ def test_submit_share_shows_the_officers_of_a_new_generation(workspace: Workspac
     assert words(workspace.officers[3].certificate_der) not in result.stderr.split("this share is")[1]
 
 
+def test_cancel_rejects_an_attempt_file_together_with_a_partition(tmp_path: Path) -> None:
+    file = tmp_path / "attempt.json"
+    file.touch()
+    options = ["--attempt", str(file), "--partition", "0", "--data-dir", str(tmp_path)]
+    result = CliRunner().invoke(mhsm, ["security-domain", "cancel", *options])
+    assert result.exit_code == 2
+    assert "give --attempt or --partition, not both" in result.stderr
+
+
 def test_an_encrypted_key_without_a_terminal_is_a_usage_error(workspace: Workspace) -> None:
     """Python prints no raw warning, and no passphrase is read from an input that would echo it."""
     files = ("--security-domain", "domain-1", "--officer-key", "encrypted.key", "--output", "submission")
