@@ -75,7 +75,8 @@ def run(
     if seed_file and not temporary:
         raise click.UsageError("--seed-file needs --temporary; to seed a permanent pool, use mhsm apply")
     if (strict is not None or strict_except) and not temporary:
-        raise click.UsageError("--strict needs --temporary; for a permanent pool, use mhsm up --strict")
+        option = "--strict-except" if strict is None else "--strict" if strict else "--no-strict"
+        raise click.UsageError(f"{option} needs --temporary; for a permanent pool, use mhsm up {option}")
     if shutil.which(command[0]) is None:
         exists = "/" in command[0] and Path(command[0]).exists()
         problem, code = ("not executable", _NOT_EXECUTABLE) if exists else ("command not found", _NOT_FOUND)

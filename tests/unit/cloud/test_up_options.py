@@ -65,3 +65,12 @@ def test_damaged_settings_are_named(directory):
 )
 def test_invalid_options_of_run_are_usage_errors(arguments):
     assert mhsm("run", *arguments, "--", "true", check=False).returncode == 2
+
+
+@pytest.mark.parametrize(
+    "arguments", [("--strict",), ("--no-strict",), ("--strict-except", "throttling")], ids=" ".join
+)
+def test_run_names_the_strict_option_that_needs_a_temporary_pool(arguments):
+    result, option = mhsm("run", *arguments, "--", "true", check=False), arguments[0]
+    assert result.returncode == 2
+    assert f"{option} needs --temporary; for a permanent pool, use mhsm up {option}\n" in result.stderr
