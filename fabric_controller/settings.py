@@ -75,7 +75,9 @@ def _fields(value: Any, names: set[str], where: str) -> dict[str, Any]:
         raise SettingsError(f"{where}: must be an object")
     unknown, missing = sorted(set(value) - names), sorted(names - set(value))
     if unknown or missing:
-        raise SettingsError(f"{where}: unknown fields {unknown}, missing fields {missing}")
+        problems = {"unknown": unknown, "missing": missing}
+        text = ", ".join(f"{problem} fields {fields}" for problem, fields in problems.items() if fields)
+        raise SettingsError(f"{where}: {text}")
     return value
 
 

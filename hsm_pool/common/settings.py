@@ -472,7 +472,9 @@ def _decode(kind: Any, value: Any, where: str) -> Any:
         needed = {field.name for field in dataclasses.fields(kind) if field.default is dataclasses.MISSING}
         unknown, missing = set(value) - set(hints), needed - set(value)
         if unknown or missing:
-            raise ValueError(f"{where}: unknown fields {sorted(unknown)}, missing fields {sorted(missing)}")
+            problems = {"unknown": sorted(unknown), "missing": sorted(missing)}
+            text = ", ".join(f"{problem} fields {names}" for problem, names in problems.items() if names)
+            raise ValueError(f"{where}: {text}")
         given = {name: hint for name, hint in hints.items() if name in value}
         return kind(**{name: _decode(hint, value[name], f"{where}.{name}") for name, hint in given.items()})
     if origin is tuple:

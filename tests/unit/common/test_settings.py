@@ -141,10 +141,7 @@ def test_store_member_and_firmware_may_be_absent_and_are_then_null(tmp_path: Pat
 def test_a_missing_field_is_refused(refused: Callable[[str, Any], str], file: str, place: FieldPath) -> None:
     document = _document(file)
     del _holder(document, place)[place[-1]]
-    assert (
-        refused(file, document)
-        == f"{_text(file, place[:-1])}: unknown fields [], missing fields ['{place[-1]}']"
-    )
+    assert refused(file, document) == f"{_text(file, place[:-1])}: missing fields ['{place[-1]}']"
 
 
 def test_a_field_that_older_pools_lack_is_optional(tmp_path: Path) -> None:
@@ -167,10 +164,7 @@ def test_an_external_key_manager_is_a_host_name(refused: Callable[[str, Any], st
 def test_an_unknown_field_is_refused(refused: Callable[[str, Any], str], file: str, place: FieldPath) -> None:
     document = _document(file)
     _holder(document, (*place, ""))["recoverable_day"] = 7
-    assert (
-        refused(file, document)
-        == f"{_text(file, place)}: unknown fields ['recoverable_day'], missing fields []"
-    )
+    assert refused(file, document) == f"{_text(file, place)}: unknown fields ['recoverable_day']"
 
 
 @every_path

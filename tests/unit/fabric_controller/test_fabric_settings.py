@@ -109,6 +109,23 @@ def test_g8_refused(name: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("changes", "message"),
+    [
+        (["unknown key"], "unknown fields ['pool_name']"),
+        (["missing pool"], "missing fields ['pool_id']"),
+        (["unknown key", "missing pool"], "unknown fields ['pool_name'], missing fields ['pool_id']"),
+    ],
+)
+def test_the_error_lists_only_the_problems_that_were_found(changes: list[str], message: str) -> None:
+    settings = copy.deepcopy(VALID)
+    for name in changes:
+        REFUSED[name](settings)
+    with pytest.raises(SettingsError) as raised:
+        parse(json.dumps(settings))
+    assert str(raised.value).partition(": ")[2] == message
+
+
+@pytest.mark.parametrize(
     "text",
     [
         "",
