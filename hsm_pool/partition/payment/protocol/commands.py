@@ -239,6 +239,7 @@ _OFFSET_NOTES: Final = (
     "The IBM 3624 method derives a PIN from the validation data with a PIN verification key (PVK). The "
     "offset is the digit-by-digit difference between the cardholder's PIN and that derived PIN."
 )
+_SEE_OFFSET_NOTES: Final = "See [DE](#de) for how the offset is calculated."
 
 
 def _verify_offset(code: str, kind: str) -> Command:
@@ -247,7 +248,7 @@ def _verify_offset(code: str, kind: str) -> Command:
         *(_ACCOUNT, _TABLE, _VALIDATION_DATA, _OFFSET, LMK),
     )
     title = f"Verify a PIN under a {kind} with an IBM 3624 offset"
-    return Command(code, title, request, notes=_OFFSET_NOTES, warning=Code.WARNING)
+    return Command(code, title, request, notes=_SEE_OFFSET_NOTES, warning=Code.WARNING)
 
 
 def _verify_pvv(code: str, kind: str) -> Command:
@@ -584,7 +585,7 @@ _COMMANDS: Final = (
         "Derive a PIN from an IBM 3624 offset",
         (key("pvk"), _OFFSET, _CHECK_LENGTH, _ACCOUNT, _TABLE, _VALIDATION_DATA, LMK),
         (_pin_under_lmk(),),
-        notes=_OFFSET_NOTES,
+        notes=_SEE_OFFSET_NOTES,
         warning=Code.WARNING,
     ),
     Command(
