@@ -54,7 +54,11 @@ def backup_group() -> None:
 )
 @as_administrator
 def create(output: str, partition: int, **common: Any) -> None:
-    """Take a full backup. To resume an interrupted backup, run the command again with the same --output."""
+    """Take a full backup. To resume an interrupted backup, run the command again with the same --output.
+
+    The backup contains the pool's keys and roles, its vaults with their contents, and the Payment HSM's local
+    master keys (LMKs).
+    """
     with connect(common) as pool, interruptible(), progress_bars(common) as progress:
         try:
             backup = backups.take(pool, open_location(output), progress, partition)
@@ -100,7 +104,11 @@ def check(location: str, **common: Any) -> None:
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @as_administrator
 def restore(location: str, yes: bool, **common: Any) -> None:
-    """Replace ALL keys of this pool with those of a backup. Run it again to resume after an interruption."""
+    """Replace ALL keys of this pool with those of a backup. Run it again to resume after an interruption.
+
+    Roles and vaults are replaced too. If the backup contains Payment HSM local master keys (LMKs), they
+    replace the pool's LMKs.
+    """
     source = backups.locate(location)
     with connect(common) as pool:
         found = pool.call(backup_calls.check_restore(backups.manifest_of(source)))
