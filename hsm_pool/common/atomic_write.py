@@ -28,13 +28,17 @@ def write_atomically(path: Path, content: bytes, mode: int = 0o600) -> None:
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
-    if not hasattr(os, "O_DIRECTORY"):  # Windows cannot open a directory
-        return
-    directory = os.open(path.parent, os.O_RDONLY)
+    if hasattr(os, "O_DIRECTORY"):  # Windows cannot open a directory
+        fsync_path(path.parent)
+
+
+def fsync_path(path: Path) -> None:
+    """Flush a file's content, or a directory's entries, to disk so that they survive a power failure."""
+    descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(directory)
+        os.fsync(descriptor)
     finally:
-        os.close(directory)
+        os.close(descriptor)
 
 
 def remove_temporary_files(directory: Path) -> None:

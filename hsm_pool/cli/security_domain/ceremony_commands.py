@@ -25,6 +25,7 @@ from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.client import audit_calls
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.tools.ceremony_runner import transcript, verification
 from hsm_pool.tools.ceremony_runner.display import show_parameters, show_plan, show_step
 from hsm_pool.tools.ceremony_runner.interaction import (
@@ -185,7 +186,7 @@ def _run(
 
     def write(content: bytes) -> None:
         write_new(output_file, content)
-        transcript.sync_directory(output_file.parent)
+        fsync_path(output_file.parent)
 
     before = _active_attempts(connection)
     outcome = Runner(plan, steps, console, interaction).run(

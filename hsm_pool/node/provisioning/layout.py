@@ -28,6 +28,7 @@ from hsm_pool.client.data_directory import (
 from hsm_pool.client.development_client import object_id
 from hsm_pool.common import development_authority
 from hsm_pool.common import settings as settings_module
+from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.common.settings import (
     AttestationAuthority,
     FirmwareSettings,
@@ -197,14 +198,14 @@ def provision(directory: Path, new: NewPool, machines: Machines | None = None) -
     try:
         pool_id = _Builder(building, directory, new, machines).build()
         with ThreadPoolExecutor(_CONCURRENT_SYNCS) as threads:  # concurrent syncs share journal commits
-            list(threads.map(_sync, [building, *building.rglob("*")]))
+            list(threads.map(fsync_path, [building, *building.rglob("*")]))
         if directory.exists():
             directory.rmdir()
         building.rename(directory)
     except BaseException:
         shutil.rmtree(building, ignore_errors=True)
         raise
-    _sync(directory.parent)
+    fsync_path(directory.parent)
     return pool_id
 
 
@@ -620,11 +621,3 @@ class _Builder:
             "data_directory": str(self._final / base),
         }
         self._write_json(f"{base}/fabric.json", fabric)
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -23,6 +23,7 @@ from typing import Literal, TypeVar
 import structlog
 
 from hsm_pool import limits
+from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.errors import AuditUnavailable
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.files import Header
@@ -263,20 +264,13 @@ class AuditLog:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             os.fsync(descriptor)
             temporary.rename(path)
-            self._sync_directory()
+            fsync_path(self.directory)
         except OSError:
             os.close(descriptor)
             for partial in (temporary, path):
                 partial.unlink(missing_ok=True)
             raise
         self.file, self._file, self._offset = path, descriptor, len(header)
-
-    def _sync_directory(self) -> None:
-        descriptor = os.open(self.directory, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
 
     def _rotate(self) -> None:
         """Start a new record file. If that fails, for example on a full disk, keep using the current file."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 import importlib.util
 import io
 import json
-import os
 import re
 import shutil
 import struct
@@ -18,6 +17,7 @@ import zlib
 from dataclasses import asdict, dataclass
 from pathlib import Path, PurePosixPath
 
+from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.measurement import MANIFEST, PACKAGES, files_of, measure
 from security_domain.encoding import canonical
@@ -153,12 +153,13 @@ def unpack(content: bytes, directory: Path) -> tuple[Manifest, bytes]:
         with archive:
             _extract(archive, building)
         manifest, measurement = inspect_unpacked(building)
-        _sync(building)
+        for path in [*building.rglob("*"), building]:
+            fsync_path(path)
         building.rename(directory)
     except BaseException:
         shutil.rmtree(building, ignore_errors=True)
         raise
-    _sync(directory.parent, deep=False)
+    fsync_path(directory.parent)
     return manifest, measurement
 
 
@@ -221,12 +222,3 @@ def _content(archive: zipfile.ZipFile, entry: zipfile.ZipInfo) -> bytes:
     if len(content) != entry.file_size:
         raise FirmwareRefused(f"the image is damaged: {entry.filename}")
     return content
-
-
-def _sync(directory: Path, *, deep: bool = True) -> None:
-    for path in [*(directory.rglob("*") if deep else ()), directory]:
-        descriptor = os.open(path, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)

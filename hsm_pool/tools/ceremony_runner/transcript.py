@@ -26,6 +26,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.tools.ceremony_runner.plan import Plan
 from security_domain import fingerprints, key_files
 from security_domain.encoding import canonical, encode
@@ -167,7 +168,7 @@ class Journal:
         self.entries: list[dict[str, Any]] = []
         self._descriptor = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         self._write({"header": header})
-        sync_directory(self.path.parent)
+        fsync_path(self.path.parent)
 
     def begin(self, index: int) -> None:
         """Write to the journal that a step is starting.
@@ -208,7 +209,7 @@ class Journal:
         """Remove the journal, after the transcript has been written."""
         self.path.unlink()
         os.close(self._descriptor)
-        sync_directory(self.path.parent)
+        fsync_path(self.path.parent)
 
     def _write(self, line: Mapping[str, Any]) -> None:
         data = canonical(line) + b"\n"
@@ -220,15 +221,6 @@ class Journal:
 def journal_path(output: Path) -> Path:
     """Return the path of the journal file that records a ceremony until its transcript is written."""
     return output.with_name(output.name + JOURNAL_SUFFIX)
-
-
-def sync_directory(directory: Path) -> None:
-    """Sync a directory to disk, so that file creations and deletions in it survive a power failure."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def administrator_uri(pool_id: str) -> str:

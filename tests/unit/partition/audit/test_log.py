@@ -118,10 +118,10 @@ def test_partially_created_file_is_discarded(tmp_path: Path, monkeypatch: pytest
     """The log continues in the previous file. The next start used to mistake this for truncation."""
     log = AuditLog(tmp_path, IDENTITY, 0, file_bytes=2_000)
 
-    def busy() -> None:
+    def busy(_: Path) -> None:
         raise OSError(errno.EMFILE, "too many open files")
 
-    monkeypatch.setattr(log, "_sync_directory", busy)
+    monkeypatch.setattr("hsm_pool.partition.audit.log.fsync_path", busy)
     for _ in range(20):
         log.append(_record())
     log.close()
