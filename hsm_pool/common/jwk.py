@@ -14,7 +14,7 @@ from joserfc.jwk import ECKey, OctKey
 from hsm_pool.common.algorithms import RSA_SIZES_BITS
 from hsm_pool.common.key_kinds import KeyOperation
 from hsm_pool.errors import InvalidField
-from security_domain import rsa_keys, saved_json
+from security_domain import encoding, rsa_keys, saved_json
 from security_domain.errors import UnreadableFile
 
 _KINDS: Mapping[str, type[ECKey | OctKey]] = {"EC": ECKey, "OCT": OctKey}
@@ -141,7 +141,7 @@ def _number(name: str, value: object) -> str:
         raise _import_error(f"{name} must be a base64url string") from None
     if len(data.lstrip(b"\0")) > _NUMBER_BYTES_MAX:
         raise _import_error(f"{name} must be at most {_NUMBER_BYTES_MAX} bytes")
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+    return encoding.encode(data)
 
 
 def _curve(value: object) -> str:
