@@ -326,7 +326,7 @@ class _Relay(asyncio.Protocol):
 def _respond(client: asyncio.Transport, status: HTTPStatus, message: str) -> None:
     if client.is_closing():
         return
-    body = f"mhsm gateway: {message}\n".encode()
+    body = f"{routes.ERROR_PREFIX}{message}\n".encode()
     head = f"HTTP/1.1 {status.value} {status.phrase}\r\nContent-Type: text/plain\r\nConnection: close\r\n"
     client.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
     client.close()

@@ -14,7 +14,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from hsm_pool import limits
-from hsm_pool.cloud.routes import REJECTIONS_PATH
+from hsm_pool.cloud.routes import ERROR_PREFIX, REJECTIONS_PATH
 
 _RECONNECT_SECONDS: Final = 0.2
 _LINE_BYTES_MAX: Final = 4096
@@ -78,9 +78,10 @@ class _Watcher:
         while stream.fileno() in _readable([stream, stopped]) and (received := stream.recv(_LINE_BYTES_MAX)):
             *lines, pending = (pending[-_LINE_BYTES_MAX:] + received).split(b"\n")
             for line in lines:
-                authority, separator, reason = line.decode(errors="replace").partition(": ")
+                text = line.decode(errors="replace")
+                authority, separator, reason = text.partition(": ")
                 is_new = authority not in self._seen and len(self._seen) < limits.GATEWAY_REPORTED_HOSTS_MAX
-                if separator and is_new and authority != "mhsm gateway":
+                if separator and is_new and not text.startswith(ERROR_PREFIX):
                     self._seen.add(authority)
                     self._report(f"the gateway rejected {authority}: {reason}")
 

@@ -22,6 +22,8 @@ FILE: Final = f"{DIRECTORY}/routes.json"
 """The routing table's path in the data directory. It holds no secret."""
 REJECTIONS_PATH: Final = "/rejections"
 """The gateway's URL path that streams one line for each rejected connection."""
+ERROR_PREFIX: Final = "mhsm gateway: "
+"""The start of the body of each error response from the gateway."""
 MANAGED_IDENTITY_PATH: Final = "/msi/token"
 _HTTPS_PORT: Final = 443
 _AZ_UPDATE_HOST: Final = "azcliprod.blob.core.windows.net"

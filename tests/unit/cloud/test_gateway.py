@@ -225,3 +225,11 @@ def test_each_rejected_host_is_reported_once(running):
         for host in (b"a.test", b"b.test", b"A.test"):
             assert status(running.connect(b"CONNECT %s:443 HTTP/1.1\r\n\r\n" % host)) == 403
     assert [message.split()[3] for message in messages] == ["a.test:443:", "b.test:443:"]
+
+
+def test_an_error_response_to_the_watcher_is_not_reported_as_a_rejected_host(running, monkeypatch):
+    monkeypatch.setattr(limits, "GATEWAY_WATCHERS_MAX", 0)
+    messages = []
+    with rejections.report_rejections(f"http://127.0.0.1:{running.address[1]}", messages.append):
+        pass
+    assert messages == []
