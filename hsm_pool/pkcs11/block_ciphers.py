@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.padding import PKCS7
 
 from hsm_pool import limits
 from hsm_pool.pkcs11.constants import Mechanism, ReturnValue
-from hsm_pool.pkcs11.encoding import AskedMechanism
+from hsm_pool.pkcs11.encoding import RequestedMechanism
 from hsm_pool.pkcs11.refusals import Refused
 from mhsm.crypto.v1 import crypto_pb2
 
@@ -31,7 +31,7 @@ class Blocks:
     """
 
     def __init__(
-        self, pool: Pool, key: str, algorithm: str, mechanism: AskedMechanism, *, encrypts: bool
+        self, pool: Pool, key: str, algorithm: str, mechanism: RequestedMechanism, *, encrypts: bool
     ) -> None:
         self._pool, self._key, self._algorithm, self._encrypts = pool, key, algorithm, encrypts
         self._pads = mechanism.number == Mechanism.AES_CBC_PAD

@@ -8,7 +8,7 @@ from hsm_pool import limits
 from hsm_pool.pkcs11 import operations, restrictions
 from hsm_pool.pkcs11.application import Application, Session
 from hsm_pool.pkcs11.constants import MechanismFlag, ReturnValue
-from hsm_pool.pkcs11.encoding import EMPTY, AskedMechanism, Space
+from hsm_pool.pkcs11.encoding import EMPTY, RequestedMechanism, Space
 from hsm_pool.pkcs11.mechanisms import require_mechanism
 from hsm_pool.pkcs11.objects import TokenObject
 from hsm_pool.pkcs11.operations import Active, Operation
@@ -18,7 +18,7 @@ RANDOM_BYTES_MAX = 64 * 1024
 
 
 def _begin(
-    session: Session, name: str, mechanism: AskedMechanism, begin: Callable[[], Operation]
+    session: Session, name: str, mechanism: RequestedMechanism, begin: Callable[[], Operation]
 ) -> tuple[()]:
     if mechanism.cancels:
         session.operations.pop(name, None)
@@ -34,7 +34,7 @@ def _begin_with_key(
     application: Application,
     session: int,
     name: str,
-    mechanism: AskedMechanism,
+    mechanism: RequestedMechanism,
     key: int,
     begin: Callable[[Session, TokenObject], Operation],
 ) -> tuple[()]:
@@ -68,7 +68,7 @@ def _run_step(
     return (result,)
 
 
-def digest_init(application: Application, session: int, mechanism: AskedMechanism) -> tuple[()]:
+def digest_init(application: Application, session: int, mechanism: RequestedMechanism) -> tuple[()]:
     """Handle C_DigestInit."""
     own = application.session(session)
     return _begin(own, "digest", mechanism, lambda: operations.start_digest(mechanism))
@@ -92,7 +92,7 @@ def digest_final(application: Application, session: int, space: int) -> tuple[by
     return _run_step(application.session(session), "digest", lambda active: active.finish(space), ends=True)
 
 
-def sign_init(application: Application, session: int, mechanism: AskedMechanism, key: int) -> tuple[()]:
+def sign_init(application: Application, session: int, mechanism: RequestedMechanism, key: int) -> tuple[()]:
     """Handle C_SignInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:
@@ -119,7 +119,7 @@ def sign_final(application: Application, session: int, space: int) -> tuple[byte
     return _run_step(application.session(session), "sign", lambda active: active.finish(space), ends=True)
 
 
-def verify_init(application: Application, session: int, mechanism: AskedMechanism, key: int) -> tuple[()]:
+def verify_init(application: Application, session: int, mechanism: RequestedMechanism, key: int) -> tuple[()]:
     """Handle C_VerifyInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:
@@ -150,7 +150,9 @@ def verify_final(application: Application, session: int, signature: bytes) -> tu
     return ()
 
 
-def encrypt_init(application: Application, session: int, mechanism: AskedMechanism, key: int) -> tuple[()]:
+def encrypt_init(
+    application: Application, session: int, mechanism: RequestedMechanism, key: int
+) -> tuple[()]:
     """Handle C_EncryptInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:
@@ -179,7 +181,9 @@ def encrypt_final(application: Application, session: int, space: int) -> tuple[b
     return _run_step(application.session(session), "encrypt", lambda active: active.finish(space), ends=True)
 
 
-def decrypt_init(application: Application, session: int, mechanism: AskedMechanism, key: int) -> tuple[()]:
+def decrypt_init(
+    application: Application, session: int, mechanism: RequestedMechanism, key: int
+) -> tuple[()]:
     """Handle C_DecryptInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:

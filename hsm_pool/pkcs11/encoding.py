@@ -115,7 +115,7 @@ class Malformed(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class AskedMechanism:
+class RequestedMechanism:
     """The mechanism that a caller requested (CK_MECHANISM), with its integer and byte string parameters."""
 
     number: int
@@ -260,27 +260,27 @@ class Reader:
         """
         return space > 0 or self._data.startswith(bytes(_LENGTH.size), self._at)
 
-    def mechanism(self) -> AskedMechanism:
+    def mechanism(self) -> RequestedMechanism:
         """Read a mechanism and its parameters (p11-kit type code ``M``)."""
         kind = self.length()
         if kind == _NULL:  # NULL cancels the active operation
-            return AskedMechanism(kind)
+            return RequestedMechanism(kind)
         if kind not in _KNOWN:  # its parameters cannot be parsed either
             raise Refused(ReturnValue.MECHANISM_INVALID)
         if kind not in _WITH_PARAMETERS:
             if self._version < MARKED_SINCE:
                 self.text()
-            return AskedMechanism(kind)
+            return RequestedMechanism(kind)
         if self._version >= MARKED_SINCE and not self.byte():
             raise Refused(ReturnValue.MECHANISM_PARAM_INVALID)
         if kind in _PADDED_SIGNATURES:
-            return AskedMechanism(kind, (self.number(), self.number(), self.number()))
+            return RequestedMechanism(kind, (self.number(), self.number(), self.number()))
         if kind == Mechanism.RSA_PKCS_OAEP:
-            return AskedMechanism(kind, (self.number(), self.number(), self.number()), (self.text(),))
+            return RequestedMechanism(kind, (self.number(), self.number(), self.number()), (self.text(),))
         if kind == Mechanism.AES_GCM:
             iv, bits, data = self.text(), self.number(), self.text()
-            return AskedMechanism(kind, (bits, self.number()), (iv, data))
-        return AskedMechanism(kind, (), (self.text(),))
+            return RequestedMechanism(kind, (bits, self.number()), (iv, data))
+        return RequestedMechanism(kind, (), (self.text(),))
 
     def _value(self, kind: int, depth: int) -> Value:
         if kind in _BOOLEANS or (self._version and kind in _VENDOR_BOOLEANS):

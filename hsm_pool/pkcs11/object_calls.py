@@ -11,7 +11,7 @@ from hsm_pool.errors import DecryptionFailed
 from hsm_pool.pkcs11 import public_operations, restrictions
 from hsm_pool.pkcs11.application import SESSION_OBJECT_BYTES_MAX, Application, Session
 from hsm_pool.pkcs11.constants import Attribute, KeyType, MechanismFlag, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.encoding import EMPTY, TEMPLATES, AskedMechanism, Space, Template, Value
+from hsm_pool.pkcs11.encoding import EMPTY, TEMPLATES, RequestedMechanism, Space, Template, Value
 from hsm_pool.pkcs11.key_templates import bytes_attribute, class_of
 from hsm_pool.pkcs11.mechanisms import require_mechanism
 from hsm_pool.pkcs11.objects import TokenObject, size_of, with_defaults
@@ -189,7 +189,7 @@ def find_objects_final(application: Application, session: int) -> tuple[()]:
 
 
 def generate_key(
-    application: Application, session: int, mechanism: AskedMechanism, template: Template
+    application: Application, session: int, mechanism: RequestedMechanism, template: Template
 ) -> tuple[int]:
     """Handle C_GenerateKey."""
     (created,) = _generate(application, session, mechanism, template)
@@ -197,7 +197,7 @@ def generate_key(
 
 
 def generate_key_pair(
-    application: Application, session: int, mechanism: AskedMechanism, public: Template, private: Template
+    application: Application, session: int, mechanism: RequestedMechanism, public: Template, private: Template
 ) -> tuple[int, int]:
     """Handle C_GenerateKeyPair."""
     secret_half, public_half = _generate(application, session, mechanism, public, private)
@@ -205,7 +205,7 @@ def generate_key_pair(
 
 
 def _generate(
-    application: Application, session: int, mechanism: AskedMechanism, *templates: Template
+    application: Application, session: int, mechanism: RequestedMechanism, *templates: Template
 ) -> list[int]:
     own = application.session(session)
     require_mechanism(
@@ -223,7 +223,7 @@ def _generate(
 def wrap_key(
     application: Application,
     session: int,
-    mechanism: AskedMechanism,
+    mechanism: RequestedMechanism,
     wrapping: int,
     handle: int,
     space: int,
@@ -256,7 +256,7 @@ def wrap_key(
 def unwrap_key(
     application: Application,
     session: int,
-    mechanism: AskedMechanism,
+    mechanism: RequestedMechanism,
     handle: int,
     wrapped: bytes,
     template: Template,

@@ -12,7 +12,7 @@ from hsm_pool.common.key_kinds import Curve
 from hsm_pool.pkcs11 import public_operations
 from hsm_pool.pkcs11.block_ciphers import Blocks
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.encoding import EMPTY, AskedMechanism, Space
+from hsm_pool.pkcs11.encoding import EMPTY, RequestedMechanism, Space
 from hsm_pool.pkcs11.gcm import decrypt_with_iv, encrypt_with_iv
 from hsm_pool.pkcs11.mechanisms import DIGESTS, SIGNATURES
 from hsm_pool.pkcs11.objects import CURVES, TokenObject
@@ -171,13 +171,13 @@ class HashingOperation:
         return self._apply(self._hash.finalize())
 
 
-def start_digest(mechanism: AskedMechanism) -> Operation:
+def start_digest(mechanism: RequestedMechanism) -> Operation:
     """Return an operation that hashes a message."""
     kind = DIGESTS[mechanism.number]()
     return HashingOperation(kind, lambda digest: digest, kind.digest_size)
 
 
-def start_sign(signatures: Signatures, key: TokenObject, mechanism: AskedMechanism) -> Operation:
+def start_sign(signatures: Signatures, key: TokenObject, mechanism: RequestedMechanism) -> Operation:
     """Return an operation that signs with a private key in the pool."""
     _check_key_usage(key, Attribute.SIGN, ObjectClass.PRIVATE_KEY)
     return _over_digest(
@@ -185,7 +185,9 @@ def start_sign(signatures: Signatures, key: TokenObject, mechanism: AskedMechani
     )
 
 
-def start_verify(key: TokenObject, mechanism: AskedMechanism, signature: Callable[[], bytes]) -> Operation:
+def start_verify(
+    key: TokenObject, mechanism: RequestedMechanism, signature: Callable[[], bytes]
+) -> Operation:
     """Return an operation that verifies a signature with a public key.
 
     When the operation finishes, it calls ``signature`` to get the signature to verify.
@@ -203,7 +205,7 @@ def start_verify(key: TokenObject, mechanism: AskedMechanism, signature: Callabl
 
 def _over_digest(
     key: TokenObject,
-    mechanism: AskedMechanism,
+    mechanism: RequestedMechanism,
     apply: Callable[[bytes, Pss | None, hashes.HashAlgorithm | None], bytes],
 ) -> Operation:
     """Create a signing or verification operation, which collects its input and then calls ``apply``.
@@ -258,7 +260,7 @@ def _digest_info(digest: bytes, kind: hashes.HashAlgorithm) -> bytes:
     return result
 
 
-def start_encrypt(pool: Pool, key: TokenObject, mechanism: AskedMechanism) -> Operation:
+def start_encrypt(pool: Pool, key: TokenObject, mechanism: RequestedMechanism) -> Operation:
     """Return an operation that encrypts locally with a public key, or in the pool with a secret key."""
     if mechanism.number in {Mechanism.RSA_PKCS, Mechanism.RSA_PKCS_OAEP}:
         _check_key_usage(key, Attribute.ENCRYPT, ObjectClass.PUBLIC_KEY, KeyType.RSA)
@@ -282,7 +284,7 @@ def start_encrypt(pool: Pool, key: TokenObject, mechanism: AskedMechanism) -> Op
     return Blocks(pool, key.key_name, _aes(key, "CBC"), mechanism, encrypts=True)
 
 
-def start_decrypt(pool: Pool, key: TokenObject, mechanism: AskedMechanism) -> Operation:
+def start_decrypt(pool: Pool, key: TokenObject, mechanism: RequestedMechanism) -> Operation:
     """Return an operation that decrypts with a private or secret key in the pool."""
     if mechanism.number in {Mechanism.RSA_PKCS, Mechanism.RSA_PKCS_OAEP}:
         _check_key_usage(key, Attribute.DECRYPT, ObjectClass.PRIVATE_KEY, KeyType.RSA)
@@ -324,7 +326,7 @@ def _open_gcm(pool: Pool, key: TokenObject, iv: bytes, data: bytes, text: bytes)
     return pool.decrypt(key.key_name, _aes(key, "GCM"), sealed)
 
 
-def rsa_algorithm(mechanism: AskedMechanism) -> str:
+def rsa_algorithm(mechanism: RequestedMechanism) -> str:
     """Return the pool's algorithm name for an RSA decryption or unwrap mechanism."""
     if mechanism.number == Mechanism.RSA_PKCS:
         return "RSA1_5"
@@ -335,7 +337,7 @@ def rsa_algorithm(mechanism: AskedMechanism) -> str:
     return name
 
 
-def _gcm(mechanism: AskedMechanism) -> tuple[bytes, bytes]:
+def _gcm(mechanism: RequestedMechanism) -> tuple[bytes, bytes]:
     (iv, data), (_, tag_bits) = mechanism.byte_strings, mechanism.numbers
     fits = (not iv or len(iv) in limits.GCM_CALLER_IV_BYTES) and len(data) <= limits.PAYLOAD_BYTES_MAX
     if tag_bits != 8 * _TAG_BYTES or not fits:

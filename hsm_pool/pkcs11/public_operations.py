@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa, utils
 from cryptography.hazmat.primitives.serialization import load_der_public_key
 
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ReturnValue
-from hsm_pool.pkcs11.encoding import AskedMechanism
+from hsm_pool.pkcs11.encoding import RequestedMechanism
 from hsm_pool.pkcs11.mechanisms import DIGESTS, MASKS
 from hsm_pool.pkcs11.objects import TokenObject
 from hsm_pool.pkcs11.refusals import Refused
@@ -30,7 +30,7 @@ class Pss:
     salt_bytes: int
 
     @classmethod
-    def of(cls, mechanism: AskedMechanism) -> Pss:
+    def of(cls, mechanism: RequestedMechanism) -> Pss:
         """Parse and validate a mechanism's PSS parameters."""
         digest, mask, salt_bytes = mechanism.numbers
         if digest not in DIGESTS or mask not in MASKS or salt_bytes > 512:
@@ -38,7 +38,7 @@ class Pss:
         return cls(DIGESTS[digest](), MASKS[mask](), salt_bytes)
 
 
-def oaep(mechanism: AskedMechanism) -> padding.OAEP:
+def oaep(mechanism: RequestedMechanism) -> padding.OAEP:
     """Return the OAEP padding that a mechanism's parameters describe."""
     digest, mask, source = mechanism.numbers
     (label,) = mechanism.byte_strings
@@ -47,7 +47,7 @@ def oaep(mechanism: AskedMechanism) -> padding.OAEP:
     return padding.OAEP(padding.MGF1(MASKS[mask]()), DIGESTS[digest](), label or None)
 
 
-def encrypt(key: TokenObject, mechanism: AskedMechanism, text: bytes) -> bytes:
+def encrypt(key: TokenObject, mechanism: RequestedMechanism, text: bytes) -> bytes:
     """Encrypt with an RSA key."""
     public = load_der_public_key(key.get_bytes(Attribute.PUBLIC_KEY_INFO))
     assert isinstance(public, rsa.RSAPublicKey)

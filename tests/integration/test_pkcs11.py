@@ -23,7 +23,7 @@ from hsm_pool.cli.tools.pkcs11_commands import client_module
 from hsm_pool.client import calls
 from hsm_pool.partition.audit import query
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.encoding import AskedMechanism
+from hsm_pool.pkcs11.encoding import RequestedMechanism
 from hsm_pool.pkcs11.tokens import LABEL
 from tests.support.pkcs11_caller import (
     P256,
@@ -133,7 +133,7 @@ def audited(pool: RunningPool, client: str) -> set[tuple[str, str]]:
 def test_a_gcm_iv_needs_the_encrypt_permission_and_is_audited(served: Served) -> None:
     """G2, G7."""
     mhsm("client", "create", "encrypter", "--data-dir", str(served.pool.directory))
-    gcm = AskedMechanism(Mechanism.AES_GCM, (96, 128), (bytes(12), b""))
+    gcm = RequestedMechanism(Mechanism.AES_GCM, (96, 128), (bytes(12), b""))
     with served.pool.client("administrator") as administrator, served.pool.client() as owner:
         owner.import_key("gcm", octets=bytes(32))
         call, session = served.program("encrypter")

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_der_publ
 
 from hsm_pool.pkcs11.calls import CALLS, ERROR, Call
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ReturnValue
-from hsm_pool.pkcs11.encoding import AskedMechanism, Reader, Space, Template, encode, length_prefixed
+from hsm_pool.pkcs11.encoding import Reader, RequestedMechanism, Space, Template, encode, length_prefixed
 
 HANDSHAKE = b"PRIVATE-GNOME-KEYRING-PKCS11-PROTOCOL-V-1"
 NOTHING = 0xFFFFFFFF
@@ -179,8 +179,8 @@ def _wanted(kinds: Sequence[int | tuple[int, int]]) -> bytes:
     return struct.pack(">I", len(pairs)) + b"".join(struct.pack(">II", *pair) for pair in pairs)
 
 
-def _mechanism(mechanism: AskedMechanism | int, *, marked: bool) -> bytes:
-    requested = mechanism if isinstance(mechanism, AskedMechanism) else AskedMechanism(mechanism)
+def _mechanism(mechanism: RequestedMechanism | int, *, marked: bool) -> bytes:
+    requested = mechanism if isinstance(mechanism, RequestedMechanism) else RequestedMechanism(mechanism)
     head = struct.pack(">I", requested.number)
     if requested.cancels:
         return head

@@ -11,14 +11,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.pkcs11 import encoding
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass
-from hsm_pool.pkcs11.encoding import AskedMechanism
 from tests.support.pkcs11_caller import P256, SPACE, TEXT, USER, WRITES, Caller, SocketCaller, found, sign
 
 TOKENS = ("managed-hsm", "main")
 LABEL = b"web server"
 """Not a valid key name, so the pool stores it in a tag."""
-GCM_WITHOUT_IV = AskedMechanism(Mechanism.AES_GCM, (0, 128), (b"", b""))
+# Earlier releases name the class AskedMechanism.
+_MECHANISM_CLASS = getattr(encoding, "AskedMechanism", None) or encoding.RequestedMechanism
+GCM_WITHOUT_IV = _MECHANISM_CLASS(Mechanism.AES_GCM, (0, 128), (b"", b""))
 _COMPARED = (Attribute.CLASS, Attribute.LABEL, Attribute.ID, Attribute.TOKEN)
 
 

@@ -67,12 +67,12 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
     The repository uses The Update Framework (TUF). Three of the keys are meant to be kept offline, and two of
     those three must sign the repository's root and targets metadata.
     """
-    from hsm_pool.tools.firmware_repository import Repository, make_keys
+    from hsm_pool.tools.firmware_repository import Repository, generate_keys
 
     refuse_existing(output)
     refuse_existing(keys_output)
     keys_output.mkdir(mode=0o700)
-    make_keys(keys_output)
+    generate_keys(keys_output)
     Repository.create(output, keys_output)
     report(
         {"repository": str(output), "keys": str(keys_output)},

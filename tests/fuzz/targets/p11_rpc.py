@@ -11,7 +11,7 @@ from typing import Any
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.pkcs11.calls import CALLS
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.encoding import AskedMechanism
+from hsm_pool.pkcs11.encoding import RequestedMechanism
 from hsm_pool.pkcs11.server import handle_request
 from tests.fuzz.target import Parser, Target
 from tests.support.pkcs11_caller import BY_NAME, P256, USER, WRITES, Returned, encode_request, make_pair
@@ -22,11 +22,11 @@ _CALLS_PER_TOKEN = 200
 _AES = {Attribute.VALUE_LEN: 32, Attribute.LABEL: b"aes", Attribute.TOKEN: True}
 _GENERAL_ERROR = struct.pack(">II", 0, 1) + b"u" + struct.pack(">Q", ReturnValue.GENERAL_ERROR)
 _MECHANISMS = [
-    AskedMechanism(Mechanism.ECDSA_SHA256),
-    AskedMechanism(Mechanism.AES_GCM, (96, 128), (bytes(12), b"data")),
-    AskedMechanism(Mechanism.AES_CBC_PAD, (), (bytes(16),)),
-    AskedMechanism(Mechanism.RSA_PKCS_OAEP, (Mechanism.SHA256, 2, 1), (b"",)),
-    AskedMechanism(Mechanism.RSA_PKCS_PSS, (Mechanism.SHA256, 2, 32)),
+    RequestedMechanism(Mechanism.ECDSA_SHA256),
+    RequestedMechanism(Mechanism.AES_GCM, (96, 128), (bytes(12), b"data")),
+    RequestedMechanism(Mechanism.AES_CBC_PAD, (), (bytes(16),)),
+    RequestedMechanism(Mechanism.RSA_PKCS_OAEP, (Mechanism.SHA256, 2, 1), (b"",)),
+    RequestedMechanism(Mechanism.RSA_PKCS_PSS, (Mechanism.SHA256, 2, 32)),
 ]
 
 

@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.padding import PKCS7
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.encoding import EMPTY, AskedMechanism, Space
+from hsm_pool.pkcs11.encoding import EMPTY, RequestedMechanism, Space
 from tests.support.pkcs11_caller import SPACE, TEXT, Caller, returned
 
 
@@ -27,7 +27,7 @@ def test_aes_in_parts_of_any_size(call: Caller, session: int, mechanism: Mechani
     }
     key = call("CreateObject", session, template)
     mode = modes.ECB() if mechanism is Mechanism.AES_ECB else modes.CBC(vector)  # noqa: S305
-    requested = AskedMechanism(mechanism, (), () if mechanism is Mechanism.AES_ECB else (vector,))
+    requested = RequestedMechanism(mechanism, (), () if mechanism is Mechanism.AES_ECB else (vector,))
     for length in (0, 15, 16, 17, chosen.randrange(5000), 40_000):
         text = chosen.randbytes(length if mechanism is Mechanism.AES_CBC_PAD else length - length % 16)
         padder, encryptor = PKCS7(128).padder(), Cipher(algorithms.AES256(value), mode).encryptor()
@@ -63,8 +63,8 @@ def test_truncated_or_modified_ciphertexts_are_rejected(call: Caller, session: i
     key = call(
         "GenerateKey", session, Mechanism.AES_KEY_GEN, {Attribute.VALUE_LEN: 16, Attribute.TOKEN: False}
     )
-    padded = AskedMechanism(Mechanism.AES_CBC_PAD, (), (bytes(16),))
-    sealing = AskedMechanism(Mechanism.AES_GCM, (0, 128), (b"", b"data"))
+    padded = RequestedMechanism(Mechanism.AES_CBC_PAD, (), (bytes(16),))
+    sealing = RequestedMechanism(Mechanism.AES_GCM, (0, 128), (b"", b"data"))
     for mechanism, cut in ((padded, 1), (padded, 16), (sealing, 1), (sealing, 30)):
         call("EncryptInit", session, mechanism, key)
         sealed = call("Encrypt", session, TEXT, SPACE)

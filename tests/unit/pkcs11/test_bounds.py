@@ -16,7 +16,7 @@ import pytest
 from hsm_pool import limits
 from hsm_pool.pkcs11 import application, crypto_calls, encoding, server
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.encoding import EMPTY, AskedMechanism
+from hsm_pool.pkcs11.encoding import EMPTY, RequestedMechanism
 from hsm_pool.pkcs11.server import Server
 from tests.support.pkcs11_caller import READS, SPACE, Caller, SocketCaller, returned
 from tests.unit.pkcs11.partition_token import PartitionTokens
@@ -146,7 +146,7 @@ def test_list_lengths_and_value_sizes_are_limited(call: Caller, session: int) ->
 def test_multipart_input_is_limited_when_it_must_be_buffered(call: Caller, session: int) -> None:
     key = call("GenerateKey", session, Mechanism.AES_KEY_GEN, {Attribute.VALUE_LEN: 16})
     for data, refused in ((bytes(SPACE), ReturnValue.MECHANISM_PARAM_INVALID), (b"", ReturnValue.OK)):
-        sealing = AskedMechanism(Mechanism.AES_GCM, (0, 128), (b"", data))
+        sealing = RequestedMechanism(Mechanism.AES_GCM, (0, 128), (b"", data))
         assert returned(call, "EncryptInit", session, sealing, key) is refused
     call("EncryptUpdate", session, bytes(limits.PAYLOAD_BYTES_MAX), SPACE)
     assert returned(call, "EncryptUpdate", session, b"x", SPACE) is ReturnValue.DATA_LEN_RANGE

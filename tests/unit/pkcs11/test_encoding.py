@@ -16,7 +16,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.pkcs11.application import Application
 from hsm_pool.pkcs11.calls import CALLS, Call
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.encoding import AskedMechanism, Malformed, Reader, Space, encode
+from hsm_pool.pkcs11.encoding import Malformed, Reader, RequestedMechanism, Space, encode
 from hsm_pool.pkcs11.refusals import Refused
 from hsm_pool.pkcs11.server import CALL_BYTES_MAX, Connection, Stream, handle_request
 from tests.support.pkcs11_caller import (
@@ -46,17 +46,17 @@ TEMPLATES = st.builds(
     ),
 )
 MECHANISMS = st.one_of(
-    st.sampled_from([Mechanism.SHA256, Mechanism.ECDSA, Mechanism.AES_ECB]).map(AskedMechanism),
-    st.builds(AskedMechanism, st.just(Mechanism.AES_CBC), st.just(()), st.tuples(BYTE_STRINGS)),
-    st.builds(AskedMechanism, st.just(Mechanism.RSA_PKCS_PSS), st.tuples(NUMBERS, NUMBERS, NUMBERS)),
+    st.sampled_from([Mechanism.SHA256, Mechanism.ECDSA, Mechanism.AES_ECB]).map(RequestedMechanism),
+    st.builds(RequestedMechanism, st.just(Mechanism.AES_CBC), st.just(()), st.tuples(BYTE_STRINGS)),
+    st.builds(RequestedMechanism, st.just(Mechanism.RSA_PKCS_PSS), st.tuples(NUMBERS, NUMBERS, NUMBERS)),
     st.builds(
-        AskedMechanism,
+        RequestedMechanism,
         st.just(Mechanism.RSA_PKCS_OAEP),
         st.tuples(NUMBERS, NUMBERS, NUMBERS),
         st.tuples(BYTE_STRINGS),
     ),
     st.builds(
-        AskedMechanism,
+        RequestedMechanism,
         st.just(Mechanism.AES_GCM),
         st.tuples(NUMBERS, NUMBERS),
         st.tuples(BYTE_STRINGS, BYTE_STRINGS),

@@ -17,7 +17,7 @@ from hsm_pool.pkcs11.constants import (
     ObjectClass,
     ReturnValue,
 )
-from hsm_pool.pkcs11.encoding import AskedMechanism, Space
+from hsm_pool.pkcs11.encoding import RequestedMechanism, Space
 from hsm_pool.pkcs11.gcm import decrypt_with_iv, encrypt_with_iv
 from mhsm.crypto.v1.crypto_pb2 import Ciphertext, Plaintext
 from tests.in_process.pool import InProcessPool
@@ -28,8 +28,8 @@ from tests.unit.pkcs11.partition_token import PartitionTokens
 AES = {Attribute.CLASS: ObjectClass.SECRET_KEY, Attribute.KEY_TYPE: KeyType.AES, Attribute.TOKEN: True}
 
 
-def gcm(iv: bytes, aad: bytes = b"", tag_bits: int = 128) -> AskedMechanism:
-    return AskedMechanism(Mechanism.AES_GCM, (8 * len(iv), tag_bits), (iv, aad))
+def gcm(iv: bytes, aad: bytes = b"", tag_bits: int = 128) -> RequestedMechanism:
+    return RequestedMechanism(Mechanism.AES_GCM, (8 * len(iv), tag_bits), (iv, aad))
 
 
 @pytest.mark.parametrize(("key_bytes", "iv_bytes"), [(16, 12), (24, 8), (32, 16), (32, 128)])
@@ -66,7 +66,9 @@ def test_without_an_iv_the_pool_generates_and_prepends_one(call: Caller, session
 
 
 @pytest.mark.parametrize("mechanism", [gcm(bytes(7)), gcm(bytes(129)), gcm(bytes(12), tag_bits=96)])
-def test_other_iv_and_tag_lengths_are_rejected(call: Caller, session: int, mechanism: AskedMechanism) -> None:
+def test_other_iv_and_tag_lengths_are_rejected(
+    call: Caller, session: int, mechanism: RequestedMechanism
+) -> None:
     key = call("CreateObject", session, AES | {Attribute.VALUE: bytes(32)})
     assert returned(call, "EncryptInit", session, mechanism, key) is ReturnValue.MECHANISM_PARAM_INVALID
 

@@ -8,7 +8,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.encoding import EMPTY, AskedMechanism, Space
+from hsm_pool.pkcs11.encoding import EMPTY, RequestedMechanism, Space
 from hsm_pool.pkcs11.objects import encode_integer
 from tests.support.pkcs11_caller import (
     READS,
@@ -98,7 +98,7 @@ def test_a_secret_wrapped_with_a_token_key_can_be_unwrapped(call: Caller, sessio
     came = call("UnwrapKey", session, way, private, wrapped, {})
     assert call("GetAttributeValue", session, came, [Attribute.VALUE])[0] == {Attribute.VALUE: value}
 
-    oaep = AskedMechanism(Mechanism.RSA_PKCS_OAEP, (Mechanism.SHA_1, 1, 0), (b"",))
+    oaep = RequestedMechanism(Mechanism.RSA_PKCS_OAEP, (Mechanism.SHA_1, 1, 0), (b"",))
     for expected, name, *values in (
         (ReturnValue.KEY_HANDLE_INVALID, "WrapKey", way, public, 0, SPACE),
         (ReturnValue.KEY_UNEXTRACTABLE, "WrapKey", way, public, private, SPACE),

@@ -10,11 +10,11 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
-from hsm_pool.pkcs11.encoding import AskedMechanism, Space
+from hsm_pool.pkcs11.encoding import RequestedMechanism, Space
 from tests.support.pkcs11_caller import NOTHING, P256, READS, SPACE, USER, WRITES, Caller, returned
 from tests.unit.pkcs11.partition_token import PIN
 
-CANCELLED = AskedMechanism(NOTHING)
+CANCELLED = RequestedMechanism(NOTHING)
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from hsm_pool.partition.firmware.image import Manifest
 from hsm_pool.partition.firmware.update import FirmwareSource
-from hsm_pool.tools.firmware_repository import Published, Repository, make_keys
+from hsm_pool.tools.firmware_repository import Published, Repository, generate_keys
 
 
 class Publisher:
@@ -16,7 +16,7 @@ class Publisher:
         self.directory = directory / "repository"
         self.keys = directory / "keys"
         self.keys.mkdir()
-        make_keys(self.keys)
+        generate_keys(self.keys)
         self.repository = Repository.create(self.directory, self.keys)
         self.root = self.repository.root()
         self.state = directory / "state"

@@ -18,7 +18,7 @@ from hsm_pool.partition.firmware.bounded_reads import BoundedReads
 from hsm_pool.partition.firmware.image import Manifest
 from hsm_pool.partition.firmware.update import FirmwareSource
 from hsm_pool.tools import firmware_repository as repository_module
-from hsm_pool.tools.firmware_repository import Published, Repository, load_key, make_keys
+from hsm_pool.tools.firmware_repository import Published, Repository, generate_keys, load_key
 from tests.unit.partition.firmware.publisher import Publisher
 
 
@@ -94,7 +94,7 @@ def changed_metadata(publisher: Publisher) -> None:
 def signed_by_strangers(publisher: Publisher) -> None:
     other = publisher.keys.parent / "other"
     other.mkdir()
-    make_keys(other)
+    generate_keys(other)
     path = metadata(publisher, "3.targets.json")
     signed = Metadata.from_file(str(path))
     signed.signatures.clear()
@@ -293,7 +293,7 @@ def test_invalid_publications_are_rejected(publisher: Publisher) -> None:
 def test_nothing_is_overwritten(publisher: Publisher) -> None:
     """G8."""
     with pytest.raises(FileExistsError):
-        make_keys(publisher.keys)
+        generate_keys(publisher.keys)
     with pytest.raises(FileExistsError):
         Repository.create(publisher.directory, publisher.keys)
 
