@@ -106,10 +106,10 @@ class DueWork(PeriodicJob):
         replica = self._replica
         if not replica.is_available() or not replica.is_housekeeper():
             return
-        self._clock_offset_ms = replica.clock_offset_ms
-        now_ms = replica.agreed_object_time_ms()
-        if now_ms is None:
+        real_time_ms = replica.agreed_time_ms()
+        if real_time_ms is None:
             return
+        now_ms = self._add_clock_offset(real_time_ms)
         if boot_time() >= self._skipped_until:
             self._skipped.clear()
             self._skipped_until = boot_time() + _SKIP_SECONDS
@@ -132,8 +132,10 @@ class DueWork(PeriodicJob):
             _log.info("due work", **counts)
         self._purge_vaults(now_ms)
 
-    def run_all(self, now_ms: int, until: Deadline) -> int:
-        """Run all purges, rotations and renewals that are due at ``now_ms``, on the calling thread.
+    def run_all(self, real_time_ms: int, until: Deadline) -> int:
+        """Run all purges, rotations and renewals that are due, on the calling thread.
+
+        ``real_time_ms`` is the current time, without the offset by which a test has advanced the clock.
 
         Unlike the background job, this method works on any partition. Call it on an instance whose background
         thread was not started. No new action starts after the deadline ``until``.
@@ -142,7 +144,7 @@ class DueWork(PeriodicJob):
             The number of actions that are still due. If it is 0, the changes are also visible on all serving
             partitions.
         """
-        self._clock_offset_ms = self._replica.clock_offset_ms
+        now_ms = self._add_clock_offset(real_time_ms)
         while True:
             state = self._replica.snapshot.state
             actions = [action for action in _all_due(state, now_ms) if not self._is_skipped(action)]
@@ -164,6 +166,14 @@ class DueWork(PeriodicJob):
                         self._committer.submit(Mutation(command), Deadline.after(limits.MUTATION_SECONDS_MAX))
             if self._replica.snapshot.state is state:  # all failed, for example because the store is full
                 self._stopping.wait(min(_PASS_SECONDS, until.remaining()))
+
+    def _add_clock_offset(self, real_time_ms: int) -> int:
+        """Return the time at which to look for due actions, and remember the clock offset that it includes.
+
+        The offset is read only once, so that a reset is detected even if the offset changes concurrently.
+        """
+        self._clock_offset_ms = self._replica.clock_offset_ms
+        return real_time_ms + self._clock_offset_ms
 
     def _is_skipped(self, action: DueAction) -> bool:
         return (

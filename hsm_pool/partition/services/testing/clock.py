@@ -57,6 +57,7 @@ class ObjectClock:
         # The background job may do the same work meanwhile. Each action is validated again at commit.
         work = DueWork(serving.replica, serving.committer, self._partition.key_generator)
         with call.deadline.idle():
-            pending = work.run_all(serving.now_ms(), Deadline.after(_WORK_SHARE * call.deadline.remaining()))
+            until = Deadline.after(_WORK_SHARE * call.deadline.remaining())
+            pending = work.run_all(serving.real_time_ms(), until)
         offset_ms = serving.replica.clock_offset_ms
         return ClockReading(serving.real_time_ms() + offset_ms, offset_ms, pending)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from types import SimpleNamespace
 
 import pytest
@@ -35,7 +36,7 @@ def test_failed_rotation_is_retried_after_a_delay(monkeypatch: pytest.MonkeyPatc
         is_available=lambda: True,
         read=lambda decide, _: SimpleNamespace(value=decide(MutableState())),
         is_housekeeper=lambda: True,
-        agreed_object_time_ms=lambda: 1,
+        agreed_time_ms=lambda: 1,
         clock_offset_ms=0,
     )
     monkeypatch.setattr(scheduled_work, "boot_time", lambda: clock[0], raising=False)
@@ -62,7 +63,7 @@ def test_due_work_wakes_a_sleeping_pool_before_it_acts(monkeypatch: pytest.Monke
         is_available=lambda: True,
         is_housekeeper=lambda: True,
         keep_awake=lambda: events.append("woken"),
-        agreed_object_time_ms=lambda: 1,
+        agreed_time_ms=lambda: 1,
         clock_offset_ms=0,
     )
     actions = [PurgeDue(oid("deleted"))] if due else []
@@ -70,3 +71,40 @@ def test_due_work_wakes_a_sleeping_pool_before_it_acts(monkeypatch: pytest.Monke
     monkeypatch.setattr(scheduled_work.vaults, "due", lambda *_: [])
     DueWork(replica, SimpleNamespace(submit=lambda *_: events.append("submitted")), None)._pass()  # type: ignore[arg-type]
     assert events == ["woken"] * due
+
+
+def test_a_reset_cancels_a_rotation_even_if_the_clock_advanced_during_the_pass(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The clock advances while the pass reads the time, and is reset before the rotation reads the key."""
+    newest = SimpleNamespace(object_id=oid("signer"), version_id="0" * 32)
+    events: list[str] = []
+
+    def read_time() -> int:
+        replica.clock_offset_ms = 1_000
+        return 1
+
+    def read_after_reset(decide: Callable[[MutableState], object], _: object) -> SimpleNamespace:
+        events.append("read")
+        return SimpleNamespace(value=decide(MutableState()))
+
+    replica = SimpleNamespace(
+        index=0,
+        snapshot=SimpleNamespace(state=None, keys=SimpleNamespace(pool_id="pool")),
+        lease_remaining=lambda: 1.0,
+        is_available=lambda: True,
+        read=read_after_reset,
+        is_housekeeper=lambda: True,
+        agreed_time_ms=read_time,
+        agreed_object_time_ms=lambda: read_time() + replica.clock_offset_ms,
+        clock_offset_ms=0,
+    )
+    due = [RotationDue(oid("signer"), newest)]
+    monkeypatch.setattr(
+        scheduled_work.core_rotation, "due_work", lambda _, now_ms, __: (due if now_ms > 1_000 else [], None)
+    )
+    monkeypatch.setattr(scheduled_work.core_rotation, "still_due", lambda *_: (None, newest))
+    monkeypatch.setattr(scheduled_work.vaults, "due", lambda *_: [])
+    monkeypatch.setattr(scheduled_work, "rotation", lambda *_: newest)
+    DueWork(replica, SimpleNamespace(submit=lambda *_: events.append("submitted")), None)._pass()  # type: ignore[arg-type]
+    assert events == ["read"]
