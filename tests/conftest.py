@@ -16,9 +16,17 @@ import hypothesis
 import pytest
 import structlog
 
+from hsm_pool.client import calls, channels, hedging
 from hsm_pool.common import logs
 from tests.selection import SHARED_POOLS, module_of, shared_pool_of
-from tests.support.running_pool import ROOT, RunningPool, TestOfficer, make_officers
+from tests.support.running_pool import (
+    CHANNEL_OPTIONS,
+    ROOT,
+    SECONDS_MIN,
+    RunningPool,
+    TestOfficer,
+    make_officers,
+)
 
 if TYPE_CHECKING:
     from tests.in_process.pool import InProcessPool
@@ -141,6 +149,21 @@ def api_pool(make_api_pool: Callable[..., InProcessPool], officers: list[TestOff
     pool = make_api_pool()
     pool.activate(officers, 2)
     return pool
+
+
+@pytest.fixture(scope="module")
+def no_hedging() -> Iterator[None]:
+    """Make the clients in this process wait for a slow partition instead of sending the call to another one.
+
+    A hedged call runs on two partitions, so it is audited twice and matches an injected fault twice.
+    """
+    with pytest.MonkeyPatch.context() as patch:
+        for name in ("INITIAL_DELAY_SECONDS", "DELAY_SECONDS_MIN"):
+            patch.setattr(hedging, name, SECONDS_MIN)
+        for kind in ("read", "crypto"):
+            patch.setitem(calls.ATTEMPT_SECONDS, kind, SECONDS_MIN)
+        patch.setattr(channels, "OPTIONS", CHANNEL_OPTIONS)
+        yield
 
 
 class _SharedPool:

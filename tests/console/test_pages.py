@@ -15,20 +15,32 @@ import requests
 from fabric_controller.cli import cli as mhsm_fabric
 from hsm_pool.cli.main import mhsm
 from hsm_pool.client.errors import PoolClosed
-from hsm_pool.console import objects
+from hsm_pool.console import monitor, objects
 from hsm_pool.console.clients import Clients
 from hsm_pool.errors import PermissionDenied
+from hsm_pool.partition.services.compat import compatibility
 from security_domain import container
 from security_domain.officers import save_private_key
 from tests.console import sample_data, served
 from tests.console.sample_data import READER, VAULT
 from tests.console.served import Visitor, commands_in, text_of
 from tests.support.rest_client import RestClient, token_of
-from tests.support.running_pool import until
+from tests.support.running_pool import SECONDS_MIN, until
 from tests.support.vault_client import VaultClient
+
+pytestmark = pytest.mark.usefixtures("no_hedging")
 
 MARKUP = "<img src=x onerror=alert(1)>"
 IN_VAULT = f"vault={VAULT}"
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _wait_for_slow_partitions():
+    """Keep the overview and the findings from leaving out a partition that responds a second late."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(monitor, "_CALL_SECONDS", SECONDS_MIN)
+        patch.setattr(compatibility, "_REPORT_SECONDS", SECONDS_MIN)
+        yield
 
 
 @pytest.fixture(scope="module")
