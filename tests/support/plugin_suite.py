@@ -8,7 +8,7 @@ import sys
 from datetime import UTC, datetime, timedelta
 
 import pytest
-from azure.core.exceptions import HttpResponseError, ResourceExistsError
+from azure.core.exceptions import HttpResponseError
 from azure.identity import DefaultAzureCredential, ManagedIdentityCredential
 from azure.keyvault.keys import KeyClient
 from azure.keyvault.secrets import SecretClient
@@ -76,7 +76,7 @@ def test_the_clock_and_faults_do_not_outlast_a_test(key_vault, mhsm_clock, mhsm_
 
 def test_each_call_is_listed_once(key_vault, managed_hsm, mhsm_calls):
     SecretClient(key_vault.url, key_vault.credential).set_secret("a", "b")
-    with managed_hsm.client() as client:
+    with managed_hsm.client(partition=1) as client:  # a hedged read would be listed twice
         client.get_secret(f"vaults/{key_vault.name}/secrets/a")
     found = [(call.operation, call.vault, call.name, call.status) for call in mhsm_calls.find()]
     assert found == [("SecretSet", key_vault.name, "a", 200), ("SecretGet", key_vault.name, "a", 200)]
@@ -96,14 +96,12 @@ def test_each_call_is_listed_once(key_vault, managed_hsm, mhsm_calls):
 
 def test_a_mistake(key_vault, pytestconfig):
     """The only test that the summary may name."""
-    secrets = SecretClient(key_vault.url, key_vault.credential)
-    secrets.set_secret("db-password", "hunter2")
-    secrets.begin_delete_secret("db-password")
+    keys = KeyClient(key_vault.url, key_vault.credential)
     if pytestconfig.getoption("mhsm_strict"):
-        with pytest.raises(ResourceExistsError):
-            secrets.purge_deleted_secret("db-password")
+        with pytest.raises(HttpResponseError, match="vault-key-types"):
+            keys.create_oct_key("software")
     else:
-        secrets.purge_deleted_secret("db-password")
+        keys.create_oct_key("software")
 
 
 def loopback_only(event, arguments):
