@@ -34,6 +34,7 @@ from tests.support.rest_client import (
     send,
     upload_body,
 )
+from tests.support.retries import report_retry
 from tests.support.running_pool import RunningPool, TestOfficer, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
@@ -241,6 +242,35 @@ def accepted(client: RestClient, body: dict[str, Any]) -> Reply:
     return reply
 
 
+def poll_during_replacement(
+    pool: RunningPool, client: RestClient, download: Reply, body: dict[str, Any]
+) -> tuple[Reply, Reply]:
+    """Poll a download while partition 1 creates its replacement; return the responses to both requests.
+
+    The child process that creates the replacement is paused during the poll, unless it has already finished.
+    """
+    with ThreadPoolExecutor(1) as threads:
+        late = threads.submit(client.at(1).call, "POST", DOWNLOAD, body)
+
+        def pause_child() -> int | None:
+            with contextlib.suppress(ProcessLookupError):
+                if child := pool.ceremony_child(1):
+                    os.kill(child, signal.SIGSTOP)
+                    return child
+            return None
+
+        (child,) = until(
+            lambda: [found] if (found := pause_child()) or late.done() else None, 30, "the ceremony child"
+        )
+        try:
+            poll = client.at(0).follow(download)
+        finally:
+            if child:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(child, signal.SIGCONT)
+    return poll, late.result()
+
+
 def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
     new_pool: RunningPool, officers: list[TestOfficer], others: list[TestOfficer]
 ) -> None:
@@ -267,16 +297,16 @@ def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
         for begin in (administrator.verify_security_domain, administrator.rotate_key_encryption_key):
             with pytest.raises(NotActivated):
                 begin(partition=0)
-    with ThreadPoolExecutor(1) as threads:
-        # The poll arrives while another partition creates a replacement domain; only the first succeeds.
-        late = threads.submit(client.at(1).call, "POST", DOWNLOAD, download_body(others, 2))
-        child = until(lambda: new_pool.ceremony_child(1), 30, "the child that makes the successor")
-        os.kill(child, signal.SIGSTOP)
-        first = client.at(0).follow(replaced)
-        os.kill(child, signal.SIGCONT)
+    # The poll arrives while another partition creates a replacement domain; only the first succeeds.
+    for required in (2, 3, 2):
+        first, reply = poll_during_replacement(new_pool, client, replaced, download_body(others, required))
+        if reply.status != 202:
+            break
+        refused(first, 400, "CeremonyState")
+        report_retry("poll after the replacement finished first")
+        replaced = reply
     assert (first.status, first.value["status"]) == (200, IN_PROGRESS)
     # If its partition briefly had no lease, the request was retried after the pool became active.
-    reply = late.result()
     refused(reply, 400, reply.code)
     assert reply.code in {"CeremonyState", "AlreadyActivated"}
     assert first.headers["retry-after"] == "1"
