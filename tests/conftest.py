@@ -84,7 +84,7 @@ def pytest_report_header(config: pytest.Config) -> str:
 
 @pytest.fixture(scope="session")
 def full(request: pytest.FixtureRequest) -> bool:
-    """Whether the full counts are wanted."""
+    """Whether the run was started with --full."""
     return bool(request.config.getoption("--full"))
 
 

@@ -37,7 +37,7 @@ from tests.support.pkcs11_caller import (
     attribute,
     certificate_der,
     found,
-    make_pair,
+    generate_key_pair,
     returned,
     sign,
     verify,
@@ -93,7 +93,7 @@ def test_a_program_has_its_clients_permissions_and_is_audited_as_that_client(ser
     mhsm("client", "create", "signer", *data)
     owner, owned = served.program()
     for label in ("roles", "other"):
-        make_pair(owner, owned, label)
+        generate_key_pair(owner, owned, label)
     with served.pool.client("administrator") as administrator:
         role = administrator.create_role_definition("signs", ["keys/read/action", "keys/sign/action"])
         given = administrator.create_role_assignment("client/signer", role.role_definition_id, "/keys/roles")
@@ -151,7 +151,7 @@ def test_listing_before_login_uses_the_public_clients_roles_and_is_audited(serve
     """G2, G7: certificates that are only files are no exception."""
     mhsm("client", "create", "lister", "--data-dir", str(served.pool.directory))
     owner, owned = served.program()
-    make_pair(owner, owned, "listed")
+    generate_key_pair(owner, owned, "listed")
     certificate = {Attribute.CLASS: ObjectClass.CERTIFICATE, Attribute.VALUE: certificate_der()}
     owner("CreateObject", owned, certificate | {Attribute.TOKEN: True, Attribute.LABEL: b"listed"})
     public = Served(served.pool, "--public-client", "lister", socket_name="public.socket")
@@ -174,7 +174,7 @@ def test_listing_before_login_uses_the_public_clients_roles_and_is_audited(serve
 def test_nothing_is_accessible_without_the_right_pin(served: Served) -> None:
     """G2."""
     owner, owned = served.program()
-    _, private = make_pair(owner, owned, "behind-a-pin")
+    _, private = generate_key_pair(owner, owned, "behind-a-pin")
     call = SocketCaller(served.socket)
     session = call("OpenSession", 0, WRITES)
     for pin in (b"", b"wrong", served.pin("application").encode()[:-1]):
@@ -190,7 +190,7 @@ def test_a_key_that_is_disabled_or_deleted_is_refused_at_once(served: Served, de
     """G2: even if the program found the key earlier and is in the middle of an operation."""
     call, session = served.program()
     name = f"short-lived-{deletes}"
-    public, private = make_pair(call, session, name)
+    public, private = generate_key_pair(call, session, name)
     verify(call, session, public, sign(call, session, private))
     call("SignInit", session, Mechanism.ECDSA_SHA256, private)
     with served.pool.client() as client:
@@ -216,7 +216,7 @@ def test_keys_of_vaults_and_of_the_managed_hsm_stay_apart(served: Served) -> Non
             sessions[label] = call("OpenSession", slots[label], WRITES)
             assert returned(call, "GenerateRandom", sessions[label], 8) is ReturnValue.USER_NOT_LOGGED_IN
             call("Login", sessions[label], USER, served.pin("application").encode())
-        keys = {label: make_pair(call, session, "apart")[1] for label, session in sessions.items()}
+        keys = {label: generate_key_pair(call, session, "apart")[1] for label, session in sessions.items()}
         for label, session in sessions.items():
             pair = found(call, session, label=b"apart")
             assert keys[label] in pair
@@ -260,7 +260,7 @@ def test_a_certificate_of_a_vault_is_found_with_its_key(served: Served) -> None:
 def test_a_malformed_message_closes_only_its_own_connection(served: Served) -> None:
     """G8."""
     call, session = served.program()
-    _, private = make_pair(call, session, "beside-a-broken-one")
+    _, private = generate_key_pair(call, session, "beside-a-broken-one")
     for data in (
         b"GET / HTTP/1.1\r\n\r\n",
         struct.pack(">III", 1, 0, 2**32 - 1),
@@ -277,8 +277,8 @@ def test_a_malformed_message_closes_only_its_own_connection(served: Served) -> N
 def test_a_killed_server_leaves_no_session_keys(served: Served) -> None:
     """The next server deletes them, and no other keys."""
     call, session = served.program()
-    make_pair(call, session, "outlives-its-server")
-    make_pair(call, session, "left-by-its-server", lasts=False)
+    generate_key_pair(call, session, "outlives-its-server")
+    generate_key_pair(call, session, "left-by-its-server", lasts=False)
     served.end(signal.SIGKILL)
     with served.pool.client() as client:
 
@@ -322,7 +322,7 @@ class Program:
 
 def test_programs_threads_and_forks_at_once(served: Served) -> None:
     owner, owned = served.program()
-    make_pair(owner, owned, "module")
+    generate_key_pair(owner, owned, "module")
     programs = [Program(served, "module") for _ in range(3)]
     output: list[str] = []
     orders = [threading.Thread(target=lambda one=one: output.append(one("threads"))) for one in programs]
@@ -339,7 +339,7 @@ def test_programs_threads_and_forks_at_once(served: Served) -> None:
 def test_a_program_recovers_after_its_server_was_killed(served: Served) -> None:
     """The module fails every call until the program finalizes and reinitializes it."""
     owner, owned = served.program()
-    make_pair(owner, owned, "survives")
+    generate_key_pair(owner, owned, "survives")
     program = Program(served, "survives")
     assert program("sign") == "done"
     served.end(signal.SIGKILL)

@@ -88,7 +88,7 @@ def returned(call: Callable[..., Any], *values: Any) -> ReturnValue:
     return ReturnValue.OK
 
 
-def make_pair(call: Caller, session: int, label: str, *, lasts: bool = True) -> tuple[int, int]:
+def generate_key_pair(call: Caller, session: int, label: str, *, lasts: bool = True) -> tuple[int, int]:
     """Generate a P-256 key pair."""
     shared = {Attribute.TOKEN: lasts, Attribute.LABEL: label.encode()}
     public, private = call(

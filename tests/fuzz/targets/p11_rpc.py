@@ -14,7 +14,15 @@ from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass
 from hsm_pool.pkcs11.encoding import RequestedMechanism
 from hsm_pool.pkcs11.server import handle_request
 from tests.fuzz.target import Parser, Target
-from tests.support.pkcs11_caller import BY_NAME, P256, USER, WRITES, Returned, encode_request, make_pair
+from tests.support.pkcs11_caller import (
+    BY_NAME,
+    P256,
+    USER,
+    WRITES,
+    Returned,
+    encode_request,
+    generate_key_pair,
+)
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
 
 _CALLS_PER_TOKEN = 200
@@ -40,7 +48,7 @@ class _Token:
         self.session = self.call("OpenSession", 0, WRITES)
         self.call("Login", self.session, USER, PIN)
         self.aes = self.call("GenerateKey", self.session, Mechanism.AES_KEY_GEN, _AES)
-        self.public, self.private = make_pair(self.call, self.session, "pair")
+        self.public, self.private = generate_key_pair(self.call, self.session, "pair")
         self.calls = 0
 
     def begin_operations(self) -> bool:

@@ -75,7 +75,7 @@ class PartitionTokens:
         self._token = Token(0, "", "0")
         self.public_client = ""
 
-    def names_left(self) -> set[str]:
+    def key_names(self) -> set[str]:
         """Return the names of all keys in the pool, including deleted ones."""
         left = [*self.pool.list_keys(), *(one.key for one in self.pool.list_deleted_keys())]
         return {key.name.split("/")[1] for key in left}

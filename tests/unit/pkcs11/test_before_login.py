@@ -13,7 +13,7 @@ from tests.support.pkcs11_caller import (
     attribute,
     certificate_der,
     found,
-    make_pair,
+    generate_key_pair,
     returned,
 )
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
@@ -28,8 +28,8 @@ def tokens(tmp_path_factory: pytest.TempPathFactory) -> PartitionTokens:
     call, _ = program(filled)
     session = call("OpenSession", 0, WRITES)
     call("Login", session, USER, PIN)
-    make_pair(call, session, "public")
-    make_pair(call, session, "of-a-session", lasts=False)
+    generate_key_pair(call, session, "public")
+    generate_key_pair(call, session, "of-a-session", lasts=False)
     private, not_private = STORED | {Attribute.PRIVATE: True}, STORED | {Attribute.PRIVATE: False}
     call(
         "GenerateKeyPair",

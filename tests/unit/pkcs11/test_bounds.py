@@ -120,7 +120,7 @@ def test_session_and_object_counts_are_limited(
     call("CreateObject", session, DATA)
     monkeypatch.setattr(application, bound, 1)
     assert returned(call, name, *values) is refused
-    assert "too-many" not in tokens.names_left()
+    assert "too-many" not in tokens.key_names()
     monkeypatch.setattr(application, bound, 2)
     call(name, *values)
 

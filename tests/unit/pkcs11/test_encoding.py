@@ -27,7 +27,7 @@ from tests.support.pkcs11_caller import (
     Returned,
     encode_request,
     found,
-    make_pair,
+    generate_key_pair,
     read,
 )
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
@@ -149,7 +149,7 @@ def begun(tokens: PartitionTokens) -> Application:
     call("CreateObject", session, {Attribute.CLASS: ObjectClass.DATA})
     if len(found(call, session)) < 4:  # another example has deleted them
         call("GenerateKey", session, Mechanism.AES_KEY_GEN, {Attribute.VALUE_LEN: 32, Attribute.TOKEN: True})
-        make_pair(call, session, "p")
+        generate_key_pair(call, session, "p")
     return application
 
 

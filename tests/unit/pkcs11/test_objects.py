@@ -17,7 +17,7 @@ from tests.support.pkcs11_caller import (
     WRITES,
     Caller,
     found,
-    make_pair,
+    generate_key_pair,
     returned,
     sign,
     verify,
@@ -26,7 +26,7 @@ from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
 
 
 def test_a_read_only_session_cannot_create_or_destroy_keys(call: Caller, session: int) -> None:
-    _, private = make_pair(call, session, "read-only")
+    _, private = generate_key_pair(call, session, "read-only")
     reads = call("OpenSession", 0, READS)
     lasting = {Attribute.TOKEN: True}
     for name, *values in (
@@ -40,7 +40,7 @@ def test_a_read_only_session_cannot_create_or_destroy_keys(call: Caller, session
 
 def test_asking_for_no_attributes_is_refused(call: Caller, session: int) -> None:
     """p11-kit's client aborts the application on a response with no attributes."""
-    public, _ = make_pair(call, session, "asked-for-nothing")
+    public, _ = generate_key_pair(call, session, "asked-for-nothing")
     assert returned(call, "GetAttributeValue", session, public, []) is ReturnValue.ARGUMENTS_BAD
 
 
@@ -64,7 +64,7 @@ def test_key_material_cannot_be_extracted(call: Caller, session: int) -> None:
         Mechanism.AES_KEY_GEN,
         lasting | {Attribute.VALUE_LEN: 32, Attribute.SENSITIVE: False},
     )
-    _, of_curve = make_pair(call, session, "stays")
+    _, of_curve = generate_key_pair(call, session, "stays")
     parts = {
         private: ["PRIVATE_EXPONENT", "PRIME_1", "PRIME_2", "EXPONENT_1", "EXPONENT_2", "COEFFICIENT"],
         secret: ["VALUE"],
@@ -117,7 +117,7 @@ def test_a_secret_wrapped_with_a_token_key_can_be_unwrapped(call: Caller, sessio
 
 @pytest.mark.parametrize("label", ["Two of a kind: \N{SNOWMAN}", "a-name"])
 def test_two_keys_with_one_label_are_two_keys(call: Caller, session: int, label: str) -> None:
-    pairs = [make_pair(call, session, label) for _ in range(2)]
+    pairs = [generate_key_pair(call, session, label) for _ in range(2)]
     assert set(found(call, session, label=label.encode())) == {handle for pair in pairs for handle in pair}
     call("SetAttributeValue", session, pairs[0][1], {Attribute.ID: b"\1"})
     assert set(found(call, session, label=label.encode(), id=b"\1")) == set(pairs[0])
@@ -189,8 +189,8 @@ def test_two_keys_that_get_one_label_at_once_are_two_keys(
 
 def test_a_key_of_a_session_ends_with_it(tokens: PartitionTokens, call: Caller, session: int) -> None:
     other = call("OpenSession", 0, WRITES)
-    passing = make_pair(call, session, "passing", lasts=False)
-    kept = make_pair(call, session, "kept", lasts=False)
+    passing = generate_key_pair(call, session, "passing", lasts=False)
+    kept = generate_key_pair(call, session, "kept", lasts=False)
     call("CopyObject", session, kept[1], {Attribute.TOKEN: True})
     verify(call, other, passing[0], sign(call, other, passing[1]))
     stranger, _ = program(tokens)
@@ -200,7 +200,7 @@ def test_a_key_of_a_session_ends_with_it(tokens: PartitionTokens, call: Caller, 
     call("CloseSession", session)
     assert found(call, other, label=b"passing") == []
     assert len(found(call, other, label=b"kept")) == 2
-    assert "passing" not in tokens.names_left()
+    assert "passing" not in tokens.key_names()
 
 
 def test_session_objects_are_shared_by_all_sessions_of_an_application(
@@ -211,17 +211,17 @@ def test_session_objects_are_shared_by_all_sessions_of_an_application(
     data = call("CreateObject", session, DATA | {Attribute.LABEL: b"shared"})
     call("SetAttributeValue", other, data, {Attribute.VALUE: b"new"})
     assert call("GetAttributeValue", session, data, [Attribute.VALUE])[0] == {Attribute.VALUE: b"new"}
-    _, private = make_pair(call, session, "shared", lasts=False)
+    _, private = generate_key_pair(call, session, "shared", lasts=False)
     assert len(found(call, other, label=b"shared")) == 3
     for handle in (data, private):
         call("DestroyObject", other, handle)
         assert returned(call, "GetObjectSize", session, handle) is ReturnValue.OBJECT_HANDLE_INVALID
-    assert "shared" not in tokens.names_left()
+    assert "shared" not in tokens.key_names()
 
 
 def test_private_object_handles_are_invalid_after_logout(call: Caller, session: int) -> None:
     """The next user may have different permissions."""
-    public, private = make_pair(call, session, "of-a-user")
+    public, private = generate_key_pair(call, session, "of-a-user")
     data = call("CreateObject", session, DATA)
     call("Logout", session)
     call("Login", session, USER, PIN)

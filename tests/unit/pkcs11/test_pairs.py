@@ -21,7 +21,7 @@ from tests.support.pkcs11_caller import (
     Caller,
     attribute,
     found,
-    make_pair,
+    generate_key_pair,
     returned,
     sign,
     verify,
@@ -76,7 +76,7 @@ def test_each_half_exists_once_and_is_destroyed_by_itself(
     same_process: bool,
 ) -> None:
     if created == "generated":
-        make_pair(call, session, label.decode())
+        generate_key_pair(call, session, label.decode())
     elif created == "by another API":
         tokens.pool.create_key(label.decode(), key_type="EC", curve="P-256")
     else:

@@ -184,11 +184,11 @@ def test_enforced(call: Caller, session: int, row: Enforced, way: str) -> None:
 def test_rejected(
     tokens: PartitionTokens, call: Caller, session: int, kind: A, value: Any, error: ReturnValue
 ) -> None:
-    before = tokens.names_left()
+    before = tokens.key_names()
     assert {way: returned(create, call, session, way, {kind: value}) for way in ALL} == dict.fromkeys(
         ALL, error
     )
-    assert tokens.names_left() == before
+    assert tokens.key_names() == before
 
 
 @pytest.mark.parametrize("way", ["generated private", *SECRET])
@@ -224,9 +224,9 @@ def test_an_undestroyable_session_key_still_ends_with_its_session(
     tokens: PartitionTokens, call: Caller, session: int
 ) -> None:
     create(call, session, "generated secret", {A.DESTROYABLE: False, A.LABEL: b"ends-anyway"})
-    assert "ends-anyway" in tokens.names_left()
+    assert "ends-anyway" in tokens.key_names()
     call("CloseSession", session)
-    assert "ends-anyway" not in tokens.names_left()
+    assert "ends-anyway" not in tokens.key_names()
 
 
 def test_private_keys_have_the_standard_attributes(call: Caller, session: int) -> None:

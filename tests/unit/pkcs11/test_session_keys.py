@@ -52,7 +52,7 @@ def test_only_keys_of_a_killed_server_are_deleted(tokens: PartitionTokens, tmp_p
     for _ in range(2):
         this.delete_orphaned_keys(end)
         assert ended == list(tags["of-the-other"].values())
-        assert tokens.names_left() & tags.keys() == {"lasting", "of-this-one"}
+        assert tokens.key_names() & tags.keys() == {"lasting", "of-this-one"}
 
 
 def test_an_unwritable_session_directory_is_tolerated(tmp_path: Path) -> None:
