@@ -174,7 +174,9 @@ class Repository:
 
         Returns:
             The names of the TUF roles whose metadata was signed. "timestamp" is always included. "snapshot"
-            and "targets" are included if they expire within ``RENEWED_BEFORE`` and their keys were given.
+            is included if its key was given and the snapshot or targets metadata expires within
+            ``RENEWED_BEFORE``. "targets" is included if it expires within that time, and the snapshot key and
+            enough offline keys were given.
 
         Raises:
             FirmwareRefused: A key does not belong to this repository.

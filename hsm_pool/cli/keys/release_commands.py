@@ -186,7 +186,7 @@ def release(
     output: Path,
     **common: Any,
 ) -> None:
-    """Export a key, encrypted so that only the environment in the attestation token can decrypt it."""
+    """Release an exportable key, encrypted so that only the attested environment can decrypt it."""
     refuse_existing(output)
     token = read_token(attestation_token, TOKEN_BYTES_MAX)
     key_name = resource(name, common["vault"])

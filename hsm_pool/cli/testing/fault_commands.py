@@ -63,7 +63,7 @@ def fault_group() -> None:
 @request_id_option
 @as_administrator
 def add(**options: Any) -> None:
-    """Add a fault to inject into requests. If several faults match a request, only the oldest applies."""
+    """Add a fault to inject into requests. If several faults select a request, only the oldest applies."""
     fields = ("latency", "connection_reset", "count", "rate", "seed", "operations", "vault", "request_id")
     with connect(options) as pool:
         fault = pool.add_fault(
