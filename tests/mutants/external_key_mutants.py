@@ -38,7 +38,7 @@ MUTANTS = (
         "reading an external key manager's response has no overall deadline",
         "G8",
         _PROXY,
-        "        if not until.remaining():\n            raise TimeoutError\n        connection.settimeout(until.remaining())\n",
+        "        _set_timeout(connection, until)\n",
         "        connection.settimeout(5)\n",
         (f"{_KEYS}::test_misbehaving_key_manager_causes_a_typed_error",),
     ),

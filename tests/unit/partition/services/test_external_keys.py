@@ -518,6 +518,23 @@ def test_misbehaving_key_manager_causes_a_typed_error(
     assert refused.value.definite
 
 
+def test_a_deadline_that_passes_between_reads_is_a_timeout(
+    pool: Pool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A socket timeout of zero means non-blocking, which would be reported as a TLS failure."""
+
+    def after(seconds: float) -> SimpleNamespace:
+        remaining = iter([20.0, 0.001] if seconds == limits.EXTERNAL_KEY_ANSWER_SECONDS else [20.0] * 9)
+        return SimpleNamespace(remaining=lambda: next(remaining, 0.0))
+
+    monkeypatch.setattr(limits, "EXTERNAL_KEY_ANSWER_SECONDS", 0.25)
+    monkeypatch.setattr(external_key_proxy, "Deadline", SimpleNamespace(after=after))
+    with misbehaving(tmp_path, is_silent) as server:
+        pool.connect(server.host, server.authority)
+        with pytest.raises(ExternalKeyManagerUnavailable, match="not respond in time"):
+            pool.keys.check(call_of(ADMINISTRATOR, SERVICE + "CheckEkmConnection"))
+
+
 def test_untrusted_or_unreachable_key_manager_causes_a_typed_error(
     pool: Pool, manager: ExternalKeyManager, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -546,6 +563,8 @@ def test_untrusted_or_unreachable_key_manager_causes_a_typed_error(
             pool.keys.check(check)
     assert threading.active_count() <= before + 1
     release.set()
+    assert external_key_proxy._lookup
+    external_key_proxy._lookup.join(60)  # the next test would otherwise share this lookup
 
 
 def test_calls_waiting_for_the_key_manager_release_their_slots(

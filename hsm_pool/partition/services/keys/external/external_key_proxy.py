@@ -163,13 +163,11 @@ def _plain_connection(endpoint: Endpoint, until: Deadline) -> socket.socket:
 def _exchange(connection: ssl.SSLSocket, request: bytes) -> bytes:
     """Send a request and return the raw response, within the time and size limits."""
     until = Deadline.after(limits.EXTERNAL_KEY_ANSWER_SECONDS)
-    connection.settimeout(until.remaining())
+    _set_timeout(connection, until)
     connection.sendall(request)
     received = b""
     while not _is_complete(received):
-        if not until.remaining():
-            raise TimeoutError
-        connection.settimeout(until.remaining())
+        _set_timeout(connection, until)
         part = connection.recv(_RECEIVED_BYTES)
         if not part:
             break
@@ -177,6 +175,18 @@ def _exchange(connection: ssl.SSLSocket, request: bytes) -> bytes:
         if len(received) > limits.EXTERNAL_KEY_ANSWER_BYTES_MAX:
             raise ExternalKeyManagerUnavailable("the external key manager's response is too long")
     return received
+
+
+def _set_timeout(connection: ssl.SSLSocket, until: Deadline) -> None:
+    """Make the socket's next operation time out at the deadline.
+
+    Raises:
+        TimeoutError: The deadline has passed. A timeout of zero would make the socket non-blocking instead.
+    """
+    seconds = until.remaining()
+    if not seconds:
+        raise TimeoutError
+    connection.settimeout(seconds)
 
 
 def _is_complete(received: bytes) -> bool:
