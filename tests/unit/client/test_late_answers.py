@@ -21,7 +21,7 @@ from hsm_pool.client.errors import CallIndefinite
 from hsm_pool.client.hedged_call import Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.hedging import DELAY_SECONDS_MIN, HEDGED_FRACTION, INITIAL_DELAY_SECONDS, HedgingPolicy
 from hsm_pool.client.retry import UNHEALTHY_SECONDS
-from tests.unit.client.protocol_server import Partition, Script, Servers, fail_with, make, refuse
+from tests.unit.client.protocol_server import Partition, Script, Servers, fail_with, make, refuse, respond
 
 pytestmark = pytest.mark.slow
 
@@ -87,22 +87,34 @@ def open_connected(open_client: Open) -> Open:
 
 
 def test_read_only_calls_fail_over_from_an_unresponsive_partition(
-    servers: Servers, open_connected: Open
+    servers: Servers, open_connected: Open, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """Attempts are counted in the client, because one that times out may never reach the server's handler."""
+    next_step, attempts = HedgedCall.next, list[int]()
+
+    def record_attempt(hedged_call: HedgedCall, now: float) -> Send | HealthCheck | float:
+        step = next_step(hedged_call, now)
+        if isinstance(step, Send):
+            attempts.append(step.index)
+        return step
+
+    monkeypatch.setattr(HedgedCall, "next", record_attempt)
     for partition in servers.partitions[:2]:
         partition.script = silent(partition)
     for method, arguments in (("sign", SIGN), ("get_key", ("keys/k",))):
         call = open_connected(timeout_seconds=CALL_SECONDS)
+        attempts.clear()
         for _ in range(6):
             call(method, *arguments)
-    for method in ("Sign", "GetKey"):
-        assert servers.count(method) == [1, 1, 6], "who was silent is asked last"
+        assert attempts == [0, 1] + [2] * 6, "unresponsive partitions are tried last"
+    assert servers.count("Sign")[2] == servers.count("GetKey")[2] == 6
 
 
 def test_a_hedged_mutation_uses_the_same_request_id(servers: Servers, open_connected: Open) -> None:
     """G1: both partitions may execute it, so both must recognize it as one mutation."""
-    servers.partitions[0].script = silent(servers.partitions[0])
     call = open_connected(timeout_seconds=CALL_SECONDS)
+    servers.partitions[0].script = silent(servers.partitions[0])
+    servers.partitions[1].script = after(servers.partitions[0].entered, respond)
     for number in range(3):
         call("create_key", f"k{number}", **AES)
     assert servers.count("CreateKey") == [1, 3, 0]
@@ -140,6 +152,7 @@ def test_the_slow_first_attempt_decides_a_hedged_mutation(
     assert servers.count("CreateKey") == [1, 1, 0]
 
 
+@pytest.mark.usefixtures("no_hurry")
 def test_an_unimplemented_method_is_retried_on_the_next_partition(
     servers: Servers, open_client: Open
 ) -> None:

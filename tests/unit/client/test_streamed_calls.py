@@ -17,6 +17,7 @@ from hsm_pool import limits
 from hsm_pool.client import calls, hedging, streamed_calls
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.errors import CallIndefinite, PoolClosed
+from hsm_pool.client.hedged_call import HealthCheck, HedgedCall, Send
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.retry import STAYS_MAX, Rotation
 from hsm_pool.client.streamed_calls import CALLS_BEFORE_OPENING, REOPEN_SECONDS, OpeningPolicy
@@ -143,9 +144,20 @@ def test_a_call_fails_over_from_a_drained_partition(streaming: Open, first: Part
 def test_a_late_call_is_hedged(streaming: Open, first: Partition, monkeypatch: pytest.MonkeyPatch) -> None:
     call = streaming()
     hang(first)
+    next_step = HedgedCall.next
+
+    def shorten_only_at_first(hedged_call: HedgedCall, now: float) -> Send | HealthCheck | float:
+        """Keep the healthy partitions from timing out, which would leave only the one that hangs."""
+        step = next_step(hedged_call, now)
+        return Send(step.index, 60.0) if isinstance(step, Send) and step.index != 0 else step
+
+    def sign_in_turn() -> bool:
+        assert {call("sign", *SIGN) for _ in range(3 * (STAYS_MAX + 1))} == {b"digest"}
+        return first.entered.is_set()
+
+    monkeypatch.setattr(HedgedCall, "next", shorten_only_at_first)
     monkeypatch.setattr(hedging, "DELAY_SECONDS_MIN", 0.1)
-    assert {call("sign", *SIGN) for _ in range(3 * (STAYS_MAX + 1))} == {b"digest"}
-    assert first.entered.wait(60)
+    until(sign_in_turn, 60, "a call that reaches the hanging partition")
 
 
 def test_a_late_result_is_not_given_to_the_next_call(
@@ -153,11 +165,17 @@ def test_a_late_result_is_not_given_to_the_next_call(
 ) -> None:
     call = streaming(partition=0)
     hang(first)
+
+    def time_out(digest: bytes) -> bool:
+        with pytest.raises(CallIndefinite, match="deadline_exceeded"):
+            call("sign", "keys/a", "ES256", digest)
+        return first.entered.is_set()
+
     with monkeypatch.context() as patch:
         patch.setitem(calls.CALL_SECONDS, "crypto", 0.2)
-        for digest in (b"late", b"withdrawn"):
-            with pytest.raises(CallIndefinite, match="deadline_exceeded"):
-                call("sign", "keys/a", "ES256", digest)
+        # A call that times out before the stream sends it is withdrawn.
+        until(lambda: time_out(b"late"), 60, "a call that reaches the partition")
+        time_out(b"withdrawn")
     first.release.set()
     assert call("sign", "keys/a", "ES256", b"next") == b"next"
     late, last = [sent for message in first.requests("StreamCalls") for sent in message.calls][-2:]
