@@ -19,13 +19,17 @@ def first_outgoing_port() -> int:
 
 
 @pytest.fixture
-def window(monkeypatch: pytest.MonkeyPatch) -> range:
-    """Narrow the search to a few ports, so that a taken one would be offered almost surely."""
-    highest = first_outgoing_port() - 1
-    if highest < 20_000:
-        pytest.skip("outgoing connections of this machine use nearly all ports")
-    monkeypatch.setattr(ports, "_LOWEST", highest - _WINDOW)
-    return range(highest - _WINDOW, highest)
+def window(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> range:
+    """Narrow the search to a few ports, so that a taken one would be offered almost surely.
+
+    The ports are just below the usual range, where the pools of other tests cannot occupy them.
+    """
+    narrowed = range(ports._LOWEST - _WINDOW, ports._LOWEST)
+    ephemeral_range = tmp_path / "ip_local_port_range"
+    ephemeral_range.write_text(f"{narrowed.stop + 1}\t60999\n")
+    monkeypatch.setattr(ports, "Path", lambda _: ephemeral_range)
+    monkeypatch.setattr(ports, "_LOWEST", narrowed.start)
+    return narrowed
 
 
 @contextlib.contextmanager

@@ -64,10 +64,8 @@ def connect(tmp_path: Path, echo: Echo) -> Iterator[Connect]:
     identity = Identity(*(str(tmp_path / name) for name in ("certificate", "key", "ca")))
     for name, data in (("certificate", certificate), ("key", key), ("ca", authority.certificate_pem)):
         (tmp_path / name).write_bytes(data)
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        port = free.getsockname()[1]
-    server = HttpServer(f"127.0.0.1:{port}", identity, echo)
+    server = HttpServer("127.0.0.1:0", identity, echo)
+    port = server._server.sockets[0].getsockname()[1]
     server.start()
     context = ssl.create_default_context(cafile=identity.ca_file)
     sockets: list[ssl.SSLSocket] = []
