@@ -36,6 +36,8 @@ class Store:
         self.table = {**first.puts, chain.HEADER_KEY: b"header"}
         self.head = chain.read_head(keys, self.table[chain.HEAD_KEY])
         self.keys = keys
+        self.wall_seconds = int(time.time())
+        """The wall-clock time in renewals. It is fixed, so that a slow test does not look like clock skew."""
         self.revision = 1
         self.counters = [0, 0, 0]
         self.partitions = [self.started(index) for index in range(3)]
@@ -50,7 +52,7 @@ class Store:
         """Return the renewal that a partition sends now, with its clock ahead by ``clock_seconds``."""
         self.counters[index] += 1
         renewal = self.partitions[index].new_renewal(self.counters[index])
-        renewal.wall_time_ms = int((time.time() + clock_seconds) * 1000)
+        renewal.wall_time_ms = int((self.wall_seconds + clock_seconds) * 1000)
         return renewal
 
     def commit(self, renewal: record_pb2.Renewal, *, to: tuple[int, ...] = (0, 1, 2)) -> None:

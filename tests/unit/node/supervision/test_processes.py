@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -58,6 +59,14 @@ def make_child(tmp_path: Path) -> Iterator[MakeChild]:
             child.process.wait()
             if child.process.stdout:
                 child.process.stdout.close()
+
+
+@pytest.fixture
+def now(monkeypatch: pytest.MonkeyPatch) -> float:
+    """Freeze the clock that schedules restarts, and return its time."""
+    frozen = 1_000.0
+    monkeypatch.setattr("hsm_pool.node.supervision.processes.time", SimpleNamespace(monotonic=lambda: frozen))
+    return frozen
 
 
 def run_to_its_end(child: Child) -> float:
@@ -119,17 +128,16 @@ def test_a_child_that_never_starts_is_retried_indefinitely(make_child: MakeChild
     assert run_to_its_end(child) >= BACKOFF_SECONDS[1]
 
 
-def test_a_child_that_ran_for_long_is_restarted_soon(make_child: MakeChild) -> None:
+def test_a_child_that_ran_for_long_is_restarted_soon(make_child: MakeChild, now: float) -> None:
     child = make_child(["false"], failures=8)
     for ran_seconds, failures in ((9.0, 9), (11.0, 0)):
         child.start()
         assert child.process
         child.process.wait(SECONDS_MAX)
-        child.started_at = time.monotonic() - ran_seconds
+        child.started_at = now - ran_seconds
         assert child.reap()
         assert child.failures == failures
-    assert child.start_at is not None
-    assert child.start_at - time.monotonic() <= BACKOFF_SECONDS[0]
+    assert child.start_at == now + BACKOFF_SECONDS[0]
 
 
 def test_failures_are_forgotten_once_when_a_child_stays_up(make_child: MakeChild) -> None:
@@ -150,7 +158,9 @@ def test_a_command_that_does_not_exist_fails_like_any_other(make_child: MakeChil
     assert "absent" in (tmp_path / "child.log").read_text()
 
 
-def test_a_child_whose_log_cannot_be_written_is_tried_again(make_child: MakeChild, tmp_path: Path) -> None:
+def test_a_child_whose_log_cannot_be_written_is_tried_again(
+    make_child: MakeChild, tmp_path: Path, now: float
+) -> None:
     """If a node's disk is lost, the agent's parent survives and restarts the agent when the disk is back."""
     child = make_child(SLEEPING)
     child.log_directory = tmp_path / "lost"
@@ -159,19 +169,18 @@ def test_a_child_whose_log_cannot_be_written_is_tried_again(make_child: MakeChil
         assert child.process_id is None
         assert child.failures == failures
         assert child.start_at is not None
-        assert child.start_at > time.monotonic() - 1
+        assert child.start_at > now
     child.log_directory.mkdir()
     child.start()
     assert child.process_id
 
 
-def test_a_loop_waits_for_the_child_that_is_due_next(make_child: MakeChild) -> None:
+def test_a_loop_waits_for_the_child_that_is_due_next(make_child: MakeChild, now: float) -> None:
     running, soon, late = (make_child(SLEEPING, start_at=start_at) for start_at in (None, 0.0, 0.0))
     assert next_wait_seconds([running], 5.0) == 5.0
     assert next_wait_seconds([], 5.0) == 5.0
-    now = time.monotonic()
     soon.start_at, late.start_at = now + 100, now + 200
-    assert 100 - (time.monotonic() - now) - 1 <= next_wait_seconds([running, late, soon], 500.0) <= 100
+    assert next_wait_seconds([running, late, soon], 500.0) == 100
     assert next_wait_seconds([running, late, soon], 5.0) == 5.0
     soon.start_at = now - 1
     assert next_wait_seconds([running, late, soon], 5.0) == 0.0

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from hsm_pool import limits
@@ -28,13 +30,22 @@ def test_idle_attempt_expires_and_its_child_exits(
 ) -> None:
     """G3, G4: expiry needs no call, and the status no longer shows the attempt's shares."""
     monkeypatch.setattr(limits, "CEREMONY_SECONDS", 1)
+    start_child, children = ceremony_attempts.start_child, []
+
+    def start_and_record(*arguments: Any) -> Any:
+        """Check the child before the expiry timer starts."""
+        child, response = start_child(*arguments)
+        assert child.alive
+        children.append(child)
+        return child, response
+
+    monkeypatch.setattr(ceremony_attempts, "start_child", start_and_record)
     held = ceremonies.Ceremonies(provisioned())
     try:
         begun = held.download([officer.certificate_der for officer in officers], 2, "r" * 36)
-        assert held._attempts.current is not None
-        child = held._attempts.current.child
-        assert child.alive
-        until(lambda: not child.alive, 30, "the end of the ceremony child")
+        (child,) = children
+        until(lambda: held._attempts.current is None, 30, "the end of the attempt")
+        assert not child.alive
         assert held.accepted_shares == 0
         with pytest.raises(CeremonyState):
             held.cancel(begun.attempt_id)

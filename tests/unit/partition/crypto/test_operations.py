@@ -709,7 +709,7 @@ def test_loading_material_of_the_wrong_type_fails(keys) -> None:
             load(other, material.material)
 
 
-def test_the_key_generator_is_bounded() -> None:
+def test_the_key_generator_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """G8: a timeout, a full queue and a closed generator each raise a typed error."""
     generator = KeyGenerator()
     results: queue.Queue[KeyMaterial | Exception] = queue.Queue()
@@ -721,8 +721,11 @@ def test_the_key_generator_is_bounded() -> None:
             results.put(error)
 
     try:
-        with pytest.raises(errors.Overloaded):
+        timed_out = threading.Event()
+        with monkeypatch.context() as patch, pytest.raises(errors.Overloaded, match="timed out"):
+            patch.setattr("hsm_pool.partition.crypto.key_generation.generate", lambda *_: timed_out.wait(60))
             generator.generate(KeyType.RSA, Curve.NONE, 4096, timeout_seconds=0.0)
+        timed_out.set()
         generated = generator.generate(KeyType.EC, Curve.P256, 0, timeout_seconds=1)
         assert generated.size_bits == 256
         callers = [threading.Thread(target=ask) for _ in range(64)]

@@ -21,6 +21,12 @@ from tests.support.running_pool import until
 BOUNDS_HERE = Bounds(running=4, running_of_principal=3, waiting=6)
 
 
+@pytest.fixture(autouse=True)
+def _long_queue_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep waiting calls in the queue until the test releases them."""
+    monkeypatch.setattr(limits, "QUEUE_SECONDS_MAX", 60.0)
+
+
 class Machine:
     """A queue with a simulated clock; each call has a known duration."""
 

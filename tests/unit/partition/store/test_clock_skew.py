@@ -4,15 +4,24 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.model import POOL, PoolRecord
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.etcd_client import KeyValue, Revision
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
+from tests.support.renewing_replicas import frozen_boot_clock
 
 POOL_ID = "0" * 32
 AGE_MS = 60_000
+
+
+@pytest.fixture(autouse=True)
+def _frozen_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep leases and the peers' reported clocks from expiring during a test."""
+    frozen_boot_clock(monkeypatch)
 
 
 def _fresh_key(index: int) -> str:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from hsm_pool import errors, limits
@@ -87,7 +85,7 @@ def test_one_renewal_serves_the_first_read_and_wakes_the_others(
     partition.keep_awake()
     assert sleeping.renew(0) == [False] * 3
     assert partition.read(lambda _: 7, Deadline(clock[0])).value == 7
-    assert partition.pool_time_ms > 1000 * (time.time() + 25), "key expiry is checked with the current time"
+    assert partition.pool_time_ms > 1000 * (sleeping.wall_seconds + 25), "key expiry uses the current time"
     assert sleeping.run(limits.IDLE_SECONDS + 1) == [True] * 3
 
 

@@ -312,7 +312,9 @@ def test_purge_protection_refuses_a_purge_before_the_date() -> None:
     assert state.names() == [POOL]
 
 
-def test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on() -> None:
+def test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The local clock alone cannot reach the purge date: it may be the one wrong clock of three."""
     served = Served()
     served.give("client/somebody", "Crypto Officer", "/")
@@ -326,8 +328,10 @@ def test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on() -> None:
     service = KeyService(keys, nothing, nothing, nothing)
     request = keys_pb2.PurgeDeletedKeyRequest(name="keys/a", request_id=str(uuid.UUID(int=4)))
 
+    now = boot_time()
+    monkeypatch.setattr("hsm_pool.partition.store.leases.boot_time", lambda: now)  # reported clocks expire
+
     def hear(*clocks_ms: int) -> None:
-        now = boot_time()
         served.replica._clocks = {
             index: (clock_ms / 1000 - now, now) for index, clock_ms in enumerate(clocks_ms)
         }
