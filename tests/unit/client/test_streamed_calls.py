@@ -24,7 +24,7 @@ from hsm_pool.client.streamed_calls import CALLS_BEFORE_OPENING, REOPEN_SECONDS,
 from hsm_pool.errors import KeyNotFound, Overloaded, PartitionDrained
 from hsm_pool.partition.api.grpc.errors import error_status
 from mhsm.crypto.v1 import crypto_pb2
-from tests.support.running_pool import until
+from tests.support.running_pool import CHANNEL_OPTIONS, until
 from tests.unit.client.protocol_server import Partition, Servers, make
 
 pytestmark = pytest.mark.usefixtures("no_hurry")
@@ -265,9 +265,9 @@ def test_tasks_share_messages_and_close_ends_them(servers: Servers, first: Parti
     asyncio.run(run())
 
 
-PROGRAM = """
+PROGRAM = f"""
 import os, sys, threading
-from hsm_pool.client import pool, streamed_calls
+from hsm_pool.client import call_stream, channels, pool, streamed_calls
 
 def stream():
     client = pool.Pool.connect(sys.argv[1], partition=0)
@@ -275,6 +275,8 @@ def stream():
         pass
     return client
 
+channels.OPTIONS = {CHANNEL_OPTIONS!r}
+call_stream._STOP_SECONDS = 20
 streamed_calls.IDLE_SECONDS = 600
 client = stream()
 if os.fork() == 0:

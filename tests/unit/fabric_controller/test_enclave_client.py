@@ -10,6 +10,7 @@ import datetime as dt
 import json
 import os
 import signal
+import socket
 import stat
 import subprocess
 import sys
@@ -227,9 +228,16 @@ REPLIES: dict[str, tuple[Behaviour, Observation]] = {
 }
 
 
+_CHANNEL_OPTIONS = tuple(
+    (dict(enclave_client._CHANNEL_OPTIONS) | {"grpc.min_reconnect_backoff_ms": 60_000}).items()
+)
+"""The controller's options, with a longer timeout for the TLS handshake."""
+
+
 @pytest.fixture(autouse=True)
 def long_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(enclave_client, "CALL_SECONDS", 60.0)
+    monkeypatch.setattr(enclave_client, "_CHANNEL_OPTIONS", _CHANNEL_OPTIONS)
 
 
 @pytest.mark.parametrize("name", REPLIES)
@@ -327,9 +335,10 @@ def test_g5_a_partition_at_another_partitions_endpoint_is_rejected(
     assert caught.value.code == "UNAVAILABLE"
 
 
-_PROGRAM = """
+_PROGRAM = f"""
 from fabric_controller import cli, enclave_client
 enclave_client.CALL_SECONDS = 60.0
+enclave_client._CHANNEL_OPTIONS = {_CHANNEL_OPTIONS!r}
 cli.main()
 """
 
@@ -352,13 +361,18 @@ def _data_directory(partitions: Partitions, ports: list[int], tmp_path: Path) ->
     return tmp_path / "pool"
 
 
-def test_commands(partitions: Partitions, tmp_path: Path) -> None:
+@pytest.fixture
+def closed_port() -> Iterator[int]:
+    """A port that refuses connections. It stays bound, so no other server can take it."""
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        yield bound.getsockname()[1]
+
+
+def test_commands(partitions: Partitions, closed_port: int, tmp_path: Path) -> None:
     state = enclave_pb2.DrainResponse(state=enclave_pb2.PARTITION_STATE_DRAINED).SerializeToString()
     ports = [partitions.start(_respond_with(_status_bytes())), partitions.start(_refuse)]
-    # A closed port: bound once, then released.
-    gone = grpc.server(futures.ThreadPoolExecutor(1))
-    ports.append(gone.add_insecure_port("127.0.0.1:0"))
-    gone.stop(None).wait(10)
+    ports.append(closed_port)
     ports.append(partitions.start(_respond_with(state)))
     ports += [partitions.start(_respond_with(_status_bytes())), partitions.start(_refuse_commands)]
     pool_options = ("--data-dir", str(_data_directory(partitions, ports, tmp_path)))
@@ -495,11 +509,10 @@ def test_a_damaged_journal_does_not_hide_the_partitions(partitions: Partitions, 
     assert (served.returncode, "Traceback" in served.stderr) == (1, False)
 
 
-def test_status_fails_when_no_partition_responds(partitions: Partitions, tmp_path: Path) -> None:
-    gone = grpc.server(futures.ThreadPoolExecutor(1))
-    port = gone.add_insecure_port("127.0.0.1:0")
-    gone.stop(None).wait(10)
-    result = _fabric("status", "--data-dir", str(_data_directory(partitions, [port], tmp_path)))
+def test_status_fails_when_no_partition_responds(
+    partitions: Partitions, closed_port: int, tmp_path: Path
+) -> None:
+    result = _fabric("status", "--data-dir", str(_data_directory(partitions, [closed_port], tmp_path)))
     assert result.returncode == 5
     assert "UNAVAILABLE" in result.stdout
 

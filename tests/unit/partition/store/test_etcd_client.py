@@ -32,8 +32,12 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreSettings]:
 def client(store: StoreSettings, monkeypatch: pytest.MonkeyPatch) -> Iterator[EtcdClient]:
     """A client that accepts responses of up to REPLY_BYTES_MAX and tolerates a slow disk."""
     monkeypatch.setattr(etcd_client, "CALL_SECONDS", 20.0)
-    bounded = (*etcd_client.CHANNEL_OPTIONS, ("grpc.max_receive_message_length", REPLY_BYTES_MAX))
-    monkeypatch.setattr(etcd_client, "CHANNEL_OPTIONS", bounded)
+    options = dict(etcd_client.CHANNEL_OPTIONS) | {
+        "grpc.max_receive_message_length": REPLY_BYTES_MAX,
+        "grpc.min_reconnect_backoff_ms": 60_000,  # the timeout of the TLS handshake
+        "grpc.keepalive_timeout_ms": 60_000,
+    }
+    monkeypatch.setattr(etcd_client, "CHANNEL_OPTIONS", tuple(options.items()))
     with contextlib.closing(EtcdClient(store)) as client:
         yield client
 

@@ -106,6 +106,8 @@ def upkeep(
 ) -> Iterator[StoreMaintenance]:
     """The upkeep of a partition whose own member is the last one, with timeouts for a busy machine."""
     monkeypatch.setattr(etcd_client, "CALL_SECONDS", SECONDS_MAX)
+    options = dict(etcd_client.CHANNEL_OPTIONS) | {"grpc.min_reconnect_backoff_ms": 60_000}  # the handshake
+    monkeypatch.setattr(etcd_client, "CHANNEL_OPTIONS", tuple(options.items()))
     monkeypatch.setattr(store_maintenance, "_DEFRAGMENT_PAUSE_SECONDS", 0.0)
     endpoints = tuple(member.endpoint for member in reversed(members))
     store = replace(pool[0], endpoints=endpoints, quota_bytes=QUOTA_BYTES)

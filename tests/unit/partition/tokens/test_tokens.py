@@ -425,8 +425,9 @@ def test_keys_over_http_or_from_elsewhere_cannot_be_configured() -> None:
             TokenSettings("127.0.0.1:1", ISSUER, AUDIENCE, url, "")
 
 
-def test_a_redirect_is_not_followed() -> None:
+def test_a_redirect_is_not_followed(monkeypatch: pytest.MonkeyPatch) -> None:
     """The issuer's endpoint cannot redirect a partition elsewhere."""
+    monkeypatch.setattr(limits, "TOKEN_KEYS_FETCH_SECONDS", 60.0)
     requested: list[str] = []
 
     class Redirecting(BaseHTTPRequestHandler):
