@@ -156,6 +156,8 @@ def hints_for_error(error: MHSMError, named: str) -> str:
     context = click.get_current_context(silent=True)
     if not context or not context.params.get("vault"):
         return _key_and_role_hints(error, named)
+    if isinstance(error, PermissionDenied) and "address" in error.metadata:  # denied by the vault's firewall
+        return "mhsm vault update --help"
     if isinstance(error, PermissionDenied | VaultNotFound):
         return "there may be no such vault\nmhsm vault list\nmhsm role assignment create --help"
     kind = " ".join(context.command_path.split()[1:-1])
