@@ -29,7 +29,7 @@ from hsm_pool.cli.common.exit_codes import VERIFICATION, fail
 from hsm_pool.cli.common.files import refuse_existing, reject_stdout
 from hsm_pool.cli.common.input_files import read_bounded
 from hsm_pool.cli.common.options import EXISTING_FILE, common_options, connect
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.output import format_count, report
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
@@ -183,7 +183,8 @@ def export(output: Path, **common: Any) -> None:
     report(
         {"output": str(output), "partitions": partitions, "bytes": size_bytes},
         as_json=common["as_json"],
-        text=f"the logs of {len(partitions)} partitions are in {output} ({size_bytes:,} bytes)",
+        text=f"the logs of {format_count(len(partitions), 'partition')} are in {output} "
+        f"({size_bytes:,} bytes)",
         next_steps=f"mhsm audit verify {output}",
     )
 

@@ -11,7 +11,7 @@ from hsm_pool.cli.backup import restore_progress
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.files import reject_stdout
 from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.output import format_count, report
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.keys.key_output import resource
@@ -76,7 +76,7 @@ def create(output: str, partition: int, **common: Any) -> None:
             "bytes": backup.bytes_written,
         },
         as_json=common["as_json"],
-        text=f"{backup.keys} keys in {output} ({backup.bytes_written:,} bytes)",
+        text=f"{format_count(backup.keys, 'key')} in {output} ({backup.bytes_written:,} bytes)",
         next_steps=f"mhsm backup check --from {output}",
     )
 
@@ -94,7 +94,8 @@ def check(location: str, **common: Any) -> None:
     report(
         {"keys": found.keys, "keys_replaced": found.keys_replaced, **_manifest_summary(manifest)},
         as_json=common["as_json"],
-        text=f"{found.keys} keys can be restored; a full restore destroys the {found.keys_replaced} here",
+        text=f"{format_count(found.keys, 'key')} can be restored; "
+        f"a full restore destroys the {found.keys_replaced} here",
         next_steps=f"mhsm backup {command} --from {location}",
     )
 
@@ -112,7 +113,9 @@ def restore(location: str, yes: bool, **common: Any) -> None:
     source = backups.locate(location)
     with connect(common) as pool:
         found = pool.call(backup_calls.check_restore(backups.manifest_of(source)))
-        prompt = f"destroy the {found.keys_replaced} keys of this pool and restore {found.keys}?"
+        prompt = (
+            f"destroy the {format_count(found.keys_replaced, 'key')} of this pool and restore {found.keys}?"
+        )
         if not yes and not confirmed(prompt, f"mhsm backup restore --from {location} --yes"):
             fail("nothing was done")
         with interruptible(), progress_bars(common) as progress:
@@ -121,7 +124,9 @@ def restore(location: str, yes: bool, **common: Any) -> None:
             except KeyboardInterrupt:
                 _fail_if_restoring(pool, location)
                 raise
-    _report_restore(state, common, f"{found.keys} keys are restored")
+    _report_restore(
+        state, common, "1 key is restored" if found.keys == 1 else f"{found.keys} keys are restored"
+    )
 
 
 def _fail_if_restoring(pool: Pool, location: str) -> None:

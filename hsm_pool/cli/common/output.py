@@ -15,6 +15,11 @@ OUTPUT_IS_TAKEN = "hsm_pool.cli.output_is_taken"
 """Click context key that is true if a file is being written to standard output."""
 
 
+def format_count(count: int, noun: str) -> str:
+    """Return a number with a noun in the singular or its regular plural, such as "1 key" or "2 keys"."""
+    return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
 def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], next_steps: str = "") -> None:
     """Print a command's result, either as one JSON object or as text followed by suggested next steps.
 

@@ -22,6 +22,7 @@ from hsm_pool.cli.backup import restore_progress
 from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE
 from hsm_pool.cli.common.failures import DOWNLOAD, POLL
 from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo, escape
@@ -432,7 +433,7 @@ def annotate_activation(
     for ceremony in found:
         if not isinstance(ceremony, str) and purpose(ceremony) == "activation":
             missing = ceremony.required - ceremony.accepted
-            shares = f"{missing} more share{'' if missing == 1 else 's'}"
+            shares = format_count(missing, "more share")
             for row in rows:
                 if row["state"] == "PROVISIONED":
                     row["reason"] = f"the security domain is downloaded; waits for {shares}"

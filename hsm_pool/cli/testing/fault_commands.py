@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.output import format_count, report
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.common import durations
 
@@ -100,7 +100,7 @@ def clear(fault_id: int | None, **options: Any) -> None:
     """Remove all faults, or the one with this ID."""
     with connect(options) as pool:
         removed = pool.clear_faults(fault_id, options["request_id"])
-    text = f"removed {len(removed)} fault{'' if len(removed) == 1 else 's'}"
+    text = f"removed {format_count(len(removed), 'fault')}"
     document = {"faults": [_document(fault) for fault in removed]}
     report(document, as_json=options["as_json"], text=text)
 
