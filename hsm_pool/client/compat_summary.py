@@ -17,6 +17,11 @@ class Finding(Protocol):
     count: int
 
 
+def no_response_from(partitions: Iterable[int]) -> str:
+    """Return a phrase that names the partitions that did not respond to a request for their findings."""
+    return f"no response from partition {' or '.join(map(str, partitions))}"
+
+
 def summary_lines(findings: Iterable[Finding], per_rule_max: int | None = 5) -> list[str]:
     """Return lines that summarize the requests that Azure would have rejected, grouped by rule.
 

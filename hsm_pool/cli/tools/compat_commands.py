@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from datetime import UTC
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +10,7 @@ import click
 from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
 from hsm_pool.cli.common.options import as_administrator, connect
 from hsm_pool.cli.common.output import report
-from hsm_pool.client.compat_summary import summary_lines
+from hsm_pool.client.compat_summary import no_response_from, summary_lines
 
 if TYPE_CHECKING:
     from mhsm.compat.v1 import compat_pb2
@@ -37,7 +36,7 @@ def report_(check: bool, **options: Any) -> None:
     if found.discarded:
         lines.append(f"older findings that were discarded: {found.discarded}")
     if found.missing_partitions:
-        lines.append(f"the report is incomplete: {_no_response(found.missing_partitions)}")
+        lines.append(f"the report is incomplete: {no_response_from(found.missing_partitions)}")
     document = {
         "findings": [_document(finding) for finding in found.findings],
         "strict_rules": list(found.strict_rules),
@@ -57,12 +56,8 @@ def clear(**options: Any) -> None:
     with connect(options) as pool:
         missing = pool.clear_compat_findings()
     if missing:
-        fail(f"some findings may remain: {_no_response(missing)}", "mhsm status", UNREACHABLE)
+        fail(f"some findings may remain: {no_response_from(missing)}", "mhsm status", UNREACHABLE)
     report({"cleared": True}, as_json=options["as_json"], text="cleared the findings")
-
-
-def _no_response(partitions: Sequence[int]) -> str:
-    return f"no response from partition {' or '.join(map(str, partitions))}"
 
 
 def _document(finding: compat_pb2.Finding) -> dict[str, Any]:

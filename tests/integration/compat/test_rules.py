@@ -15,9 +15,11 @@ import requests
 from azure.core.exceptions import HttpResponseError, ResourceNotFoundError
 
 from hsm_pool import limits
+from hsm_pool.cli.pool import run_findings
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.compat_rules import RULES
 from hsm_pool.errors import PermissionDenied
+from hsm_pool.partition.runtime.peer_broadcast import PeerBroadcast
 from hsm_pool.partition.services.compat import budgets
 from hsm_pool.partition.store.leases import system_time_ms
 from tests.integration.compat.programs import CASES, EC_POLICY, JSON, VALUE, Azure, Case, WrongResult
@@ -198,6 +200,19 @@ def test_the_report_merges_partitions_and_is_the_same_on_every_api(azure: Azure)
     assert f"3x {azure.vault}: {finding.message}\n  Remedy: {finding.remedy}" in checked.stdout
     mhsm("compat", "clear", *where)
     assert azure.findings() == set()
+
+
+@pytest.mark.parametrize(
+    ("failures", "expected"),
+    [(1, []), (2, ["compatibility findings may be missing: no response from partition 2"])],
+)
+def test_the_summary_of_a_run_retries_once_and_then_reports_a_missing_partition(
+    azure: Azure, monkeypatch: pytest.MonkeyPatch, failures: int, expected: list[str]
+) -> None:
+    missing = iter([[2]] * failures)
+    monkeypatch.setattr(PeerBroadcast, "call", lambda *_: ([], next(missing, [])))
+    monkeypatch.setattr(run_findings, "_SECONDS", 60.0)
+    assert run_findings.summary(azure.pool.connection, 0) == expected
 
 
 def test_findings_need_a_role(azure: Azure) -> None:
