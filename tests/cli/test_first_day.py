@@ -20,7 +20,7 @@ from hsm_pool.client.connection import load_connection
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 from tests.support.interrupted_command import start_module
 from tests.support.running_pool import mhsm, until
-from tests.unit.node.supervision.running_agent import write_living_member
+from tests.unit.node.supervision.running_agent import write_fake_etcd
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -56,7 +56,7 @@ def endless_start(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Provide an etcd that never responds, so that a pool stays in the starting state."""
     programs = tmp_path / "programs"
     programs.mkdir()
-    write_living_member(programs / "etcd")
+    write_fake_etcd(programs / "etcd")
     (programs / "etcd").chmod(0o755)
     monkeypatch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
 

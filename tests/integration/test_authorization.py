@@ -24,7 +24,7 @@ from mhsm.pool.v1 import pool_pb2, pool_pb2_grpc
 from security_domain.officers import make_officer
 from tests.support.every_method import HEALTH, SERVICES, described_methods, outcome
 from tests.support.identities import issue
-from tests.support.operation_tables import DATA_ACTIONS, FREE_OF_DATA, PERMISSIONS
+from tests.support.operation_tables import DATA_ACTIONS, NO_ROLE_REQUIRED, PERMISSIONS
 from tests.support.running_pool import ROOT, RunningPool
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
@@ -159,7 +159,7 @@ def expected(identity: Identity, plane: str, method: str) -> str:
         return "UNAUTHENTICATED"
     if identity.kind not in PERMISSIONS.get(method, frozenset()):
         return "PERMISSION_DENIED"
-    if identity.kind is not Kind.CLIENT or method in FREE_OF_DATA:
+    if identity.kind is not Kind.CLIENT or method in NO_ROLE_REQUIRED:
         return "permitted"
     allowed = {action for role in ROLES_OF.get(identity.name, []) for action in role.data_actions}
     return "permitted" if allowed & set(DATA_ACTIONS[method].actions) else "PERMISSION_DENIED"
@@ -260,8 +260,8 @@ def test_the_permission_table_matches_the_callers_of_each_service() -> None:
 def test_every_client_method_has_a_data_action_or_is_exempt() -> None:
     """Nobody could call a method that is missing from both data action tables."""
     of_clients = {method for method in PERMISSIONS if "client" in SERVICES[method.split("/")[1]][0]}
-    assert set(DATA_ACTIONS) | FREE_OF_DATA == of_clients
-    assert not set(DATA_ACTIONS) & FREE_OF_DATA
+    assert set(DATA_ACTIONS) | NO_ROLE_REQUIRED == of_clients
+    assert not set(DATA_ACTIONS) & NO_ROLE_REQUIRED
 
 
 def test_no_identity_is_left_out(identities: dict[str, Identity]) -> None:

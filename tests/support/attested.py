@@ -15,7 +15,7 @@ from hsm_pool.partition.attestation.claims import Claims, DebugStatus
 from hsm_pool.partition.attestation.evidence import Attester, Signer, certificate_key
 from hsm_pool.partition.attestation.verifier import TrustAnchors, Verifier
 from mhsm.evidence.v1 import evidence_pb2
-from tests.unit.node.provisioning.whole_settings import PARTITION
+from tests.unit.node.provisioning.sample_settings import PARTITION
 
 POOL = "0" * 32
 BOOT_COUNT = 4

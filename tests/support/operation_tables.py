@@ -16,6 +16,6 @@ _OVER_GRPC = {m: rule for m, rule in OPERATIONS.items() if not m.startswith((*_O
 """The operations that every pool serves over gRPC."""
 PERMISSIONS = {method: rule.callers for method, rule in _OVER_GRPC.items()}
 DATA_ACTIONS = {method: rule for method, rule in _OVER_GRPC.items() if rule.actions}
-FREE_OF_DATA = {m for m, rule in _OVER_GRPC.items() if Kind.CLIENT in rule.callers and not rule.actions}
+NO_ROLE_REQUIRED = {m for m, rule in _OVER_GRPC.items() if Kind.CLIENT in rule.callers and not rule.actions}
 """The methods that every client of the pool may call without a role."""
 REFLECTION = {f"/grpc.reflection.{v}.ServerReflection/ServerReflectionInfo" for v in ("v1", "v1alpha")}

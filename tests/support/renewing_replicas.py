@@ -82,7 +82,7 @@ def frozen_boot_clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return now
 
 
-def drains(partition: Replica, serving: frozenset[int]) -> bool:
+def can_drain(partition: Replica, serving: frozenset[int]) -> bool:
     """Return whether the core lets this partition be drained."""
     try:
         membership.apply(DrainPartition(partition.index, serving), partition.state)

@@ -86,7 +86,7 @@ class Served:
         version: ObjectVersion = self.do(command).version
         return version
 
-    def give(self, principal: str, role: str, scope: str) -> None:
+    def assign_role(self, principal: str, role: str, scope: str) -> None:
         """Assign a role to a principal."""
         self.do(CreateRoleAssignment(RoleAssignment(str(uuid.uuid4()), principal, GUIDS[role], scope)))
 

@@ -21,7 +21,7 @@ from hsm_pool import errors
 from hsm_pool.cli.common import exit_codes, runner
 from hsm_pool.cli.main import mhsm
 from hsm_pool.errors import BY_REASON, MHSMError
-from tests.unit.client.protocol_server import Servers, fail_with, make, refuse
+from tests.unit.client.protocol_server import Servers, create_error, fail_with, refuse
 
 # The documented exit codes; every other reason exits with 1.
 EXIT_CODES = {
@@ -60,7 +60,7 @@ def run(servers: Servers, *arguments: str, text: str | None = None) -> Result:
 
 @pytest.mark.parametrize("reason", sorted(BY_REASON))
 def test_every_error_has_its_exit_code(reason: str) -> None:
-    assert runner.failure_of(make(BY_REASON[reason])).exit_code == EXIT_CODES.get(reason, 1)
+    assert runner.failure_of(create_error(BY_REASON[reason])).exit_code == EXIT_CODES.get(reason, 1)
 
 
 @pytest.mark.parametrize("reason", ["KEY_EXISTS", "POOL_LOCKED", "NOT_FRESH", "COMMIT_UNKNOWN", "INTERNAL"])

@@ -33,7 +33,7 @@ def servers(running_servers: Servers, monkeypatch: pytest.MonkeyPatch) -> Iterat
 
 
 @pytest.fixture
-def no_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
+def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make routing depend only on responses, never on their latency."""
     for seconds in (calls.ATTEMPT_SECONDS, calls.CALL_SECONDS):
         for kind in seconds:
@@ -43,7 +43,7 @@ def no_hurry(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def no_attempt_timeouts(no_hurry: None, monkeypatch: pytest.MonkeyPatch) -> None:
+def no_attempt_timeouts(long_timeouts: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Never let a short deadline expire during an attempt, which would raise a different error."""
     monkeypatch.setattr(hedged_call, "_ATTEMPT_SECONDS_MIN", 60.0)
 

@@ -52,7 +52,7 @@ Script = Callable[[str, Any, grpc.ServicerContext], Any]
 """(method, request, context) -> a response, or None for the default one; may abort or block."""
 
 
-def make(kind: type[MHSMError]) -> MHSMError:
+def create_error(kind: type[MHSMError]) -> MHSMError:
     """Return an error of any kind, whatever its constructor takes."""
     error = kind.__new__(kind)
     MHSMError.__init__(error, "why")
@@ -64,7 +64,7 @@ def refuse(kind: type[MHSMError]) -> Script:
 
     def script(method: str, _: Any, context: grpc.ServicerContext) -> None:
         if method != "Check":
-            context.abort_with_status(rpc_status.to_status(error_status(make(kind))))
+            context.abort_with_status(rpc_status.to_status(error_status(create_error(kind))))
 
     return script
 

@@ -33,7 +33,7 @@ SIGN = ("k", "ES256", DIGEST)
 AES = {"key_type": keys_pb2.KEY_TYPE_OCT, "size_bits": 256}
 Call = Callable[..., Any]
 
-pytestmark = [pytest.mark.usefixtures("no_hurry"), pytest.mark.slow]
+pytestmark = [pytest.mark.usefixtures("long_timeouts"), pytest.mark.slow]
 
 
 def test_partitions_take_turns(servers: Servers, open_client: Callable[..., Call]) -> None:

@@ -21,7 +21,15 @@ from hsm_pool.client.errors import CallIndefinite
 from hsm_pool.client.hedged_call import Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.hedging import DELAY_SECONDS_MIN, HEDGED_FRACTION, INITIAL_DELAY_SECONDS, HedgingPolicy
 from hsm_pool.client.retry import UNHEALTHY_SECONDS
-from tests.unit.client.protocol_server import Partition, Script, Servers, fail_with, make, refuse, respond
+from tests.unit.client.protocol_server import (
+    Partition,
+    Script,
+    Servers,
+    create_error,
+    fail_with,
+    refuse,
+    respond,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -152,7 +160,7 @@ def test_the_slow_first_attempt_decides_a_hedged_mutation(
     assert servers.count("CreateKey") == [1, 1, 0]
 
 
-@pytest.mark.usefixtures("no_hurry")
+@pytest.mark.usefixtures("long_timeouts")
 def test_an_unimplemented_method_is_retried_on_the_next_partition(
     servers: Servers, open_client: Open
 ) -> None:
@@ -258,7 +266,7 @@ def test_the_hedging_delay_follows_observed_latency() -> None:
 
 def test_an_unavailable_partition_is_skipped_until_it_is_healthy() -> None:
     client = Simulated()
-    sick = make(errors.NotFresh)
+    sick = create_error(errors.NotFresh)
     called: list[int] = []
 
     def respond(index: int) -> float | errors.MHSMError:

@@ -25,9 +25,9 @@ from hsm_pool.errors import KeyNotFound, Overloaded, PartitionDrained
 from hsm_pool.partition.api.grpc.errors import error_status
 from mhsm.crypto.v1 import crypto_pb2
 from tests.support.running_pool import CHANNEL_OPTIONS, until
-from tests.unit.client.protocol_server import Partition, Servers, make
+from tests.unit.client.protocol_server import Partition, Servers, create_error
 
-pytestmark = pytest.mark.usefixtures("no_hurry")
+pytestmark = pytest.mark.usefixtures("long_timeouts")
 
 Open = Callable[..., Callable[..., Any]]
 SIGN = ("keys/a", "ES256", b"digest")
@@ -126,7 +126,7 @@ def test_a_deferred_call_is_sent_as_a_unary_call(streaming: Open, first: Partiti
 
 def test_errors_are_typed(streaming: Open, first: Partition) -> None:
     call = streaming(partition=0)
-    first.stream_script = always(error=error_status(make(KeyNotFound)))
+    first.stream_script = always(error=error_status(create_error(KeyNotFound)))
     with pytest.raises(KeyNotFound, match="why"):
         call("sign", *SIGN)
     first.stream_script = always(error=error_status(Overloaded("busy").retry_after(0.25)))
@@ -137,7 +137,7 @@ def test_errors_are_typed(streaming: Open, first: Partition) -> None:
 
 def test_a_call_fails_over_from_a_drained_partition(streaming: Open, first: Partition) -> None:
     call = streaming()
-    first.stream_script = always(error=error_status(make(PartitionDrained)))
+    first.stream_script = always(error=error_status(create_error(PartitionDrained)))
     assert {call("sign", *SIGN) for _ in range(3 * (STAYS_MAX + 1))} == {b"digest"}
 
 

@@ -13,7 +13,7 @@ import pytest
 
 from hsm_pool.common import settings
 from hsm_pool.common.settings import FirmwareSettings, NodeSettings, PartitionSettings, StoreMemberSettings
-from tests.unit.node.provisioning.whole_settings import IDENTITY, PARTITION
+from tests.unit.node.provisioning.sample_settings import IDENTITY, PARTITION
 
 FieldPath = tuple[str | int, ...]
 NODE = NodeSettings(

@@ -43,7 +43,7 @@ class PartitionPool(Methods):
         self.served = Served()
         self.served.replica.pool_time_ms = time.time_ns() // 1_000_000
         for role in ("Crypto User", "Crypto Officer"):
-            self.served.give(WHO, role, "/")
+            self.served.assign_role(WHO, role, "/")
         partition: Any = SimpleNamespace(serving=lambda: self.served.serving, key_generator=KeyGenerator())
         self._services = {
             "mhsm.keys.v1.KeyService": KeyService(

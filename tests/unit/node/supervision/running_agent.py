@@ -36,7 +36,7 @@ sys.exit(__main__.main())
 """The real agent with a different partition command; exit notices also reach slow peers."""
 
 
-def write_living_member(path: Path) -> None:
+def write_fake_etcd(path: Path) -> None:
     """Write a fake etcd member that only stays alive and prints its version as etcd does."""
     path.write_text(
         f"#!{sys.executable}\nimport sys, time\n"

@@ -19,7 +19,7 @@ from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision import agent
 from hsm_pool.node.supervision.processes import Child
 from hsm_pool.partition.firmware.slots import INSTALLED, STARTS_MAX, Slots
-from tests.unit.node.supervision.running_agent import SECONDS_MAX, Lines, write_living_member
+from tests.unit.node.supervision.running_agent import SECONDS_MAX, Lines, write_fake_etcd
 from tests.unit.partition.firmware.publisher import Publisher
 
 pytestmark = pytest.mark.slow
@@ -44,7 +44,7 @@ def node(tmp_path: Path) -> Path:
     (tmp_path / "publisher").mkdir()
     publisher = Publisher(tmp_path / "publisher")
     member = tmp_path / "member"
-    write_living_member(member)
+    write_fake_etcd(member)
     new_pool = NewPool(
         attended=True,
         recoverable_days=90,

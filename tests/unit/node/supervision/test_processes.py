@@ -21,7 +21,7 @@ from tests.unit.node.supervision.running_agent import (
     Lines,
     Process,
     RunningAgent,
-    write_living_member,
+    write_fake_etcd,
 )
 
 BACKOFF_SECONDS = (0.05, 3.0)
@@ -352,7 +352,7 @@ def node_settings(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the settings of a node whose etcd member is an idle script."""
     directory = tmp_path_factory.mktemp("agent")
     member = directory / "member"
-    write_living_member(member)
+    write_fake_etcd(member)
     provision(directory / "data", NewPool(attended=True, recoverable_days=90, etcd_binary=str(member)))
     return directory / "data" / "nodes" / "0" / "node.json"
 

@@ -22,7 +22,7 @@ from hsm_pool.node.supervision.renewal import RestartPolicy
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 from tests.support.kernel import needs_landlock
 from tests.support.running_pool import until
-from tests.unit.node.supervision.running_agent import SECONDS_MAX, RunningAgent, write_living_member
+from tests.unit.node.supervision.running_agent import SECONDS_MAX, RunningAgent, write_fake_etcd
 
 pytestmark = pytest.mark.slow
 
@@ -35,7 +35,7 @@ def settings_file(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the settings of a node whose etcd member is an idle script."""
     directory = tmp_path_factory.mktemp("agent")
     member = directory / "member"
-    write_living_member(member)
+    write_fake_etcd(member)
     provision(directory / "data", NewPool(attended=True, recoverable_days=90, etcd_binary=str(member)))
     return directory / "data" / "nodes" / "1" / "node.json"
 

@@ -30,7 +30,7 @@ from hsm_pool.partition.firmware.update import FirmwareSource
 from hsm_pool.partition.runtime import firmware
 from hsm_pool.partition.runtime.firmware import SERVED_SECONDS, PartitionFirmware
 from tests.support.attested import Node, TestPool
-from tests.unit.node.provisioning.whole_settings import PARTITION
+from tests.unit.node.provisioning.sample_settings import PARTITION
 from tests.unit.partition.firmware.publisher import Publisher
 
 NONCE, DATA = b"n" * 16, bytes(32)

@@ -45,7 +45,7 @@ def material() -> Iterator[KeyMaterial]:
 @pytest.fixture
 def served() -> Served:
     served = Served()
-    served.give(ADMINISTRATOR, "Administrator", "/")
+    served.assign_role(ADMINISTRATOR, "Administrator", "/")
     return served
 
 

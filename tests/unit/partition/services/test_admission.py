@@ -15,7 +15,7 @@ from hsm_pool.partition.core.cluster.fair_queue import Bounds, FairQueue, Ticket
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.services.pipeline.admission import BOUNDS, THREADS, CallQueues
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load
-from tests.support.operation_tables import DATA_ACTIONS, FREE_OF_DATA
+from tests.support.operation_tables import DATA_ACTIONS, NO_ROLE_REQUIRED
 from tests.support.running_pool import until
 
 BOUNDS_HERE = Bounds(running=4, running_of_principal=3, waiting=6)
@@ -311,7 +311,7 @@ def test_every_method_has_the_right_load_class() -> None:
         if "SecurityDomainService" in method or "TestingService" in method:
             wanted = Load.CONTROL
         assert OPERATIONS[method].load is wanted, method
-    for method in FREE_OF_DATA:
+    for method in NO_ROLE_REQUIRED:
         assert OPERATIONS[method].load is Load.CONTROL
 
 

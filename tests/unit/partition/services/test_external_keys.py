@@ -85,8 +85,8 @@ class Pool:
 
     def __init__(self) -> None:
         self.served = Served()
-        self.served.give(USER, "Crypto User", "/")
-        self.served.give(ADMINISTRATOR, "Administrator", "/")
+        self.served.assign_role(USER, "Crypto User", "/")
+        self.served.assign_role(ADMINISTRATOR, "Administrator", "/")
         self.settings = SimpleNamespace(
             external_key_manager=None, pool_id=self.served.serving.keyring().pool_id
         )

@@ -60,7 +60,7 @@ def test_oversized_batch_is_rejected_before_its_items_are_read(
 ) -> None:
     """G8: a message can hold 150,000 empty items; processing them would delay lease renewal by seconds."""
     served = Served()
-    served.give(WHO, "Crypto User", "/")
+    served.assign_role(WHO, "Crypto User", "/")
     served.store_key("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
     partition: Any = SimpleNamespace(serving=lambda: served.serving)
     nothing = cast("Any", None)
@@ -79,7 +79,7 @@ def test_committed_change_succeeds_even_if_the_token_expires_meanwhile(
 ) -> None:
     """G8: an error would tell the caller that nothing was changed."""
     served, now = Served(), [time.time()]
-    served.give(WHO, "Administrator", "/")
+    served.assign_role(WHO, "Administrator", "/")
     ReplicaState(served.replica).apply({RESTORE: RestoreRecord("0" * 32, RestorePhase.STAGING, b"", 1)})
     monkeypatch.setattr(call_module.time, "time", lambda: now[0])
     call = call_of(WHO, "/mhsm.backup.v1.BackupService/CancelRestore", expires_at=now[0] + 1)
@@ -120,7 +120,7 @@ def test_certificate_too_large_to_restore_is_not_backed_up() -> None:
 def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.MonkeyPatch) -> None:
     """G2 regression: a paused partition returned a key that others had since deleted and purged."""
     served = Served()
-    served.give(WHO, "Crypto User", "/")
+    served.assign_role(WHO, "Crypto User", "/")
     served.store_key("a", generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
     settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving, settings=settings)))
@@ -140,7 +140,7 @@ def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.Mo
 def test_backup_reports_the_sequence_of_its_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     """G1: otherwise a write that arrived while the backup waited would appear to be included in it."""
     served = Served()
-    served.give(WHO, "Administrator", "/")
+    served.assign_role(WHO, "Administrator", "/")
     replica = served.replica
     publish(replica, head=Head(7, b"7" * 32, b""))
 

@@ -13,7 +13,7 @@ from hsm_pool.partition.core.commands import AdmitPartition
 from hsm_pool.partition.core.model import POOL
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store.replica import Replica
-from tests.support.renewing_replicas import ALL_PARTITIONS, Store, drains, frozen_boot_clock
+from tests.support.renewing_replicas import ALL_PARTITIONS, Store, can_drain, frozen_boot_clock
 
 
 @pytest.fixture
@@ -29,7 +29,7 @@ def test_all_three_serve_and_one_may_be_drained(clock: list[float]) -> None:
     clock[0] += limits.RENEWAL_SECONDS
     store.renew_all(rounds=1)
     assert [partition.serving() for partition in store.partitions] == [ALL_PARTITIONS] * 3
-    assert drains(store.partitions[0], store.partitions[0].serving())
+    assert can_drain(store.partitions[0], store.partitions[0].serving())
 
 
 def test_a_partition_whose_clock_is_off_does_not_count_for_the_floor(clock: list[float]) -> None:
@@ -42,7 +42,7 @@ def test_a_partition_whose_clock_is_off_does_not_count_for_the_floor(clock: list
     assert [bool(partition.lease_remaining()) for partition in store.partitions] == [True, True, False]
     for partition in store.partitions[:2]:
         assert partition.serving() == {0, 1}
-        assert not drains(partition, partition.serving())
+        assert not can_drain(partition, partition.serving())
         # Anything that waits for all leases to end must still assume that it holds one.
         assert partition.lease_holders() == ALL_PARTITIONS
     admit = AdmitPartition(1, 2, 2, 0, store.partitions[0].serving())
@@ -70,7 +70,7 @@ def test_a_partition_whose_watch_is_stuck_does_not_count_for_the_floor(clock: li
         store.commit(store.renewal(1))
         store.commit(store.renewal(2), to=(0, 1))
     assert not store.partitions[2].lease_remaining()
-    assert not drains(store.partitions[0], store.partitions[0].serving())
+    assert not can_drain(store.partitions[0], store.partitions[0].serving())
 
 
 def test_a_renewal_of_an_unknown_time_does_not_count_for_the_floor(clock: list[float]) -> None:
@@ -85,7 +85,7 @@ def test_a_renewal_of_an_unknown_time_does_not_count_for_the_floor(clock: list[f
         store.commit(store.renewal(1), to=(0, 1))
     assert store.partitions[0].lease_holders() == ALL_PARTITIONS
     assert store.partitions[0].serving() == {0, 1}
-    assert not drains(store.partitions[0], store.partitions[0].serving())
+    assert not can_drain(store.partitions[0], store.partitions[0].serving())
 
 
 def test_partition_that_surrenders_no_longer_counts(clock: list[float]) -> None:
@@ -109,7 +109,7 @@ def test_quarantined_partition_surrenders_and_no_longer_counts(clock: list[float
     store.commit(renewal)
     assert store.partitions[0].serving() == {0, 1}
     assert store.partitions[0].lease_holders() == {0, 1}
-    assert not drains(store.partitions[0], store.partitions[0].serving())
+    assert not can_drain(store.partitions[0], store.partitions[0].serving())
 
 
 def test_a_renewal_of_an_older_firmware_counts_as_before(clock: list[float]) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from hsm_pool import errors, limits
 from hsm_pool.partition.deadline import Deadline, WouldBlock
-from tests.support.renewing_replicas import ALL_PARTITIONS, Store, drains, frozen_boot_clock
+from tests.support.renewing_replicas import ALL_PARTITIONS, Store, can_drain, frozen_boot_clock
 
 
 @pytest.fixture
@@ -71,7 +71,7 @@ def test_a_sleeping_partition_is_available_but_cannot_respond(
     partition = sleeping.partitions[0]
     assert partition.is_available() and partition.available() == ALL_PARTITIONS
     assert [each.is_housekeeper() for each in sleeping.partitions] == [True, False, False]
-    assert not drains(partition, partition.serving()), "only real leases count toward the floor of two"
+    assert not can_drain(partition, partition.serving()), "only real leases count toward the floor of two"
     with pytest.raises(errors.NotFresh):
         partition.read(lambda _: None, Deadline(clock[0]))
     assert not partition.asleep

@@ -38,7 +38,7 @@ from hsm_pool.partition.tokens.audiences import Service
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.verification import TokenVerifier, token_digest
 from security_domain.encoding import encode
-from tests.unit.node.provisioning.whole_settings import IDENTITY
+from tests.unit.node.provisioning.sample_settings import IDENTITY
 
 NOW = 1_800_000_000.0
 ISSUER, AUDIENCE = "https://login.example/tenant/v2.0", "https://managedhsm.azure.net"

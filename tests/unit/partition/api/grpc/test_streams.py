@@ -36,7 +36,7 @@ class Stream:
         served = Served()
         policy = AccessPolicy(WHO, ("keys/all",))
         served.do(CreateVault(VaultRecord("kv1", 1, role_based=False, policies=(policy,))))
-        served.give(WHO, "Crypto User", "/")
+        served.assign_role(WHO, "Crypto User", "/")
         for key_id in ("a", "kv1/keys/a"):
             served.store_key(key_id, generate(KeyType.OCT, Curve.NONE, 256), (KeyOperation.ENCRYPT,))
         self.counted: list[str] = []

@@ -34,7 +34,7 @@ class Resources:
 
     def __init__(self) -> None:
         self.served = Served()
-        self.served.give(ADMINISTRATOR, "Administrator", "/")
+        self.served.assign_role(ADMINISTRATOR, "Administrator", "/")
         settings = SimpleNamespace(pool_id=self.served.serving.keyring().pool_id)
         partition: Any = SimpleNamespace(serving=lambda: self.served.serving, settings=settings)
         self.vaults = Vaults(partition)

@@ -16,7 +16,7 @@ from tests.support.served import Served, call_of
 def test_recovered_vault_reports_its_object_count() -> None:
     """Regression: the response reported an empty vault."""
     served = Served()
-    served.give("client/a", "Administrator", "/")
+    served.assign_role("client/a", "Administrator", "/")
     settings = SimpleNamespace(pool_id=served.serving.keyring().pool_id)
     partition: Any = SimpleNamespace(serving=lambda: served.serving, settings=settings)
     service: Any = VaultService(Vaults(partition))

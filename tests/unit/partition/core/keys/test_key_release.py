@@ -42,7 +42,7 @@ from tests.support.released_keys import (
     unwrap_released_key,
 )
 from tests.support.states import MutableState
-from tests.unit.node.provisioning.whole_settings import IDENTITY
+from tests.unit.node.provisioning.sample_settings import IDENTITY
 
 # -- the core: release policies of key versions -----------------------------------------------
 

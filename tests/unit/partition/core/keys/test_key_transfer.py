@@ -176,13 +176,13 @@ def test_the_right_to_import_is_needed_at_the_exchange_key_too() -> None:
     exchange = Exchange()
     for scope in ("", key_scope(oid("own"))):
         if scope:
-            exchange.served.give(WHO, "Crypto User", scope)
+            exchange.served.assign_role(WHO, "Crypto User", scope)
         with pytest.raises(errors.PermissionDenied):
             exchange.imported()
-    exchange.served.give(WHO, "Crypto Auditor", key_scope(oid("kek")))
+    exchange.served.assign_role(WHO, "Crypto Auditor", key_scope(oid("kek")))
     with pytest.raises(errors.PermissionDenied):
         exchange.imported()
-    exchange.served.give(WHO, "Crypto User", key_scope(oid("kek")))
+    exchange.served.assign_role(WHO, "Crypto User", key_scope(oid("kek")))
     assert exchange.imported() == SECRET
 
 
@@ -193,14 +193,14 @@ def test_import_fails_if_its_preconditions_change_during_the_unwrap(
     """G2: the key is disabled, or the caller's roles change, while the blob is opened."""
     exchange = Exchange()
     served, opened = exchange.served, key_transport.unwrap
-    served.give(WHO, "Crypto User", "/")
+    served.assign_role(WHO, "Crypto User", "/")
 
     def interleave(*arguments: Any) -> SecretBytes:
         match change:
             case "disabled":
                 served.do(UpdateKeyVersion(2, oid("kek"), enabled=False))
             case "role given":
-                served.give(WHO, "Crypto Auditor", "/")
+                served.assign_role(WHO, "Crypto Auditor", "/")
             case "lease lost":
                 served.replica._fresh_until = 0.0
             case _:

@@ -167,7 +167,7 @@ def test_secure_unwrap_returns_only_32_byte_keys(size: int, tmp_path: Path) -> N
     (tmp_path / "keys.json").write_text(json.dumps({"keys": [SIGNER.as_dict(private=False)]}))
     authority = AttestationAuthority(AUTHORITY, str(tmp_path / "keys.json"), "")
     served, attester = Served(), TestPool(tmp_path).nodes[0].attester
-    served.give("client/somebody", "Crypto User", "/")
+    served.assign_role("client/somebody", "Crypto User", "/")
     material = generate(KeyType.OCT, Curve.NONE, 256)
     served.store_key("a", material, BOTH, policy())
     partition: Any = SimpleNamespace(serving=lambda: served.serving, attester=attester)

@@ -317,7 +317,7 @@ def test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on(
 ) -> None:
     """The local clock alone cannot reach the purge date: it may be the one wrong clock of three."""
     served = Served()
-    served.give("client/somebody", "Crypto Officer", "/")
+    served.assign_role("client/somebody", "Crypto Officer", "/")
     ReplicaState(served.replica).apply({POOL: PoolRecord(7, purge_protection=True)})
     served.do(create("a", 1))
     at_ms = served.do(DeleteKey(START_MS, oid("a"))).key.scheduled_purge_time_ms
