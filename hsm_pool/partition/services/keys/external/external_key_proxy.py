@@ -114,6 +114,8 @@ class _Lookup(threading.Thread):
         self.endpoint = endpoint
         self.addresses: list[tuple[str, int]] = []
         self.error: OSError | None = None
+        self.done = threading.Event()
+        """Callers wait for this, because concurrent calls of join() can fail on Python 3.11."""
 
     def run(self) -> None:
         """Resolve the host name, and store the addresses or the error."""
@@ -122,6 +124,8 @@ class _Lookup(threading.Thread):
             self.addresses = [cast("tuple[str, int]", entry[4][:2]) for entry in found]
         except OSError as error:
             self.error = error
+        finally:
+            self.done.set()
 
 
 _lookup: _Lookup | None = None
@@ -138,11 +142,12 @@ def _addresses(endpoint: Endpoint, until: Deadline) -> list[tuple[str, int]]:
     """
     global _lookup
     with _lookup_lock:
-        if _lookup is None or not _lookup.is_alive():
-            _lookup = _Lookup(endpoint)
-            _lookup.start()
+        if _lookup is None or _lookup.done.is_set():
+            lookup = _Lookup(endpoint)
+            lookup.start()  # first, because a lookup whose thread cannot start would never finish
+            _lookup = lookup
         lookup = _lookup
-    lookup.join(until.remaining())
+    lookup.done.wait(until.remaining())
     if lookup.error:
         raise lookup.error
     if not lookup.addresses or lookup.endpoint != endpoint:
