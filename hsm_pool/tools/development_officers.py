@@ -24,6 +24,7 @@ from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.errors import MHSMError
 from hsm_pool.tools import new_officers
 from mhsm.enclave.v1 import enclave_pb2
+from mhsm.enclave.v1.enclave_pb2 import PartitionState
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import officers, submission
 
@@ -34,6 +35,13 @@ _OFFICERS: Final = new_officers.COUNT
 _REQUIRED: Final = 2
 _SERVING_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.02
+_FINAL_STATES: Final = frozenset(
+    {
+        enclave_pb2.PARTITION_STATE_SERVING,
+        enclave_pb2.PARTITION_STATE_DRAINED,
+        enclave_pb2.PARTITION_STATE_QUARANTINED,
+    }
+)
 
 
 def has_domain(data_directory: Path) -> bool:
@@ -48,8 +56,10 @@ def activate(
     data_directory: Path,
     generated: new_officers.NewOfficers | None = None,
     await_others: Callable[[], object] = lambda: None,
-) -> None:
-    """Create the development officers if they do not exist, and use them to activate the pool.
+) -> list[PartitionState.ValueType]:
+    """Activate the pool with the development officers, and return the partitions' new states.
+
+    The officers are created if they do not exist.
 
     Args:
         data_directory: The pool's data directory.
@@ -64,7 +74,7 @@ def activate(
     directory.mkdir(mode=0o700, exist_ok=True)
     with _lock_officers(directory), Pool.connect(data_directory, "administrator") as pool:
         if _is_done(pool):
-            return
+            return _await_serving(pool)
         new_keys = {}
         for number in range(_OFFICERS):
             if not _key_file(directory, number).is_file():
@@ -81,22 +91,21 @@ def activate(
     await_others()
     # A new client, because the first one would delay reconnecting to a partition that was still starting.
     with Pool.connect(data_directory, "administrator") as pool:
-        _await_serving(pool)
+        return _await_serving(pool)
 
 
-def unlock(data_directory: Path) -> None:
-    """Unlock the pool with a quorum of the development officers.
+def unlock(data_directory: Path) -> list[PartitionState.ValueType]:
+    """Unlock the pool with a quorum of the development officers, and return the partitions' new states.
 
     Raises:
         MHSMError: The pool rejected the recovery.
     """
     directory = data_directory / DIRECTORY
     with _lock_officers(directory), Pool.connect(data_directory, "administrator") as pool:
-        if _is_done(pool):
-            return
-        _cancel_unfinished_ceremony(pool)
-        _submit(pool, pool.init_recovery(0), directory, _REQUIRED)
-        _await_serving(pool)
+        if not _is_done(pool):
+            _cancel_unfinished_ceremony(pool)
+            _submit(pool, pool.init_recovery(0), directory, _REQUIRED)
+        return _await_serving(pool)
 
 
 def verify(data_directory: Path, partition: int) -> None:
@@ -129,13 +138,9 @@ def _lock_officers(directory: Path) -> Iterator[None]:
 def _is_done(pool: Pool) -> bool:
     """Return whether another command has already activated or unlocked the pool.
 
-    This is the case if any partition is serving. Before returning True, wait for the other partitions to
-    serve too.
+    This is the case if any partition is serving.
     """
-    if not any(_serves(pool, index) for index in range(3)):
-        return False
-    _await_serving(pool)
-    return True
+    return any(_state(pool, index) == enclave_pb2.PARTITION_STATE_SERVING for index in range(3))
 
 
 def _cancel_unfinished_ceremony(pool: Pool, partition: int = 0) -> None:
@@ -170,23 +175,29 @@ def _submit(
         pool.submit_share(started.partition_index, started.attempt_id, share)
 
 
-def _await_serving(pool: Pool) -> None:
-    """Wait until all partitions are serving requests.
+def _await_serving(pool: Pool) -> list[PartitionState.ValueType]:
+    """Wait until each partition is serving, drained or quarantined, and return the partitions' states.
 
     Return without an error on timeout, because clients can use the partitions that are already serving.
     """
     until = time.monotonic() + _SERVING_SECONDS
+    states = []
     for index in range(3):
-        while time.monotonic() < until and not _serves(pool, index):
+        while (state := _state(pool, index)) not in _FINAL_STATES and time.monotonic() < until:
             time.sleep(_POLL_SECONDS)
+        states.append(state)
+    return states
 
 
-def _serves(pool: Pool, index: int) -> bool:
+def _state(pool: Pool, index: int) -> PartitionState.ValueType:
+    """Return a partition's state. It counts as starting if it does not respond or has no lease yet."""
     try:
         status = pool.partition_status(index)
     except MHSMError:
-        return False
-    return status.state == enclave_pb2.PARTITION_STATE_SERVING and status.fresh
+        return enclave_pb2.PARTITION_STATE_STARTING
+    if status.state == enclave_pb2.PARTITION_STATE_SERVING and not status.fresh:
+        return enclave_pb2.PARTITION_STATE_STARTING
+    return status.state
 
 
 def _key_file(directory: Path, number: int) -> Path:

@@ -160,6 +160,22 @@ def test_an_unlock_at_a_lost_disk_fails_and_names_another_partition(
         pool.down()
 
 
+def test_up_reports_a_partition_that_cannot_serve_after_an_unlock(
+    make_pool: Callable[..., RunningPool],
+) -> None:
+    pool = make_pool(attended=True)
+    of_pool = ("--data-dir", str(pool.directory))
+    try:
+        mhsm("up", "--activate", *of_pool)
+        pool.down()
+        for part in ("partition", "store", "audit", "logs"):
+            shutil.rmtree(pool.directory / "nodes" / "1" / part)
+        states = json.loads(mhsm("up", "--activate", "--json", *of_pool).stdout)["states"]
+        assert states == ["SERVING", "QUARANTINED", "SERVING"]
+    finally:
+        pool.down()
+
+
 def times_kept_out(pool: RunningPool) -> int:
     """Return how many agents have logged that the member does not start."""
     log_text = logs(Path(pool.connection.partitions[LOST].log_directory), "node-agent")

@@ -50,12 +50,12 @@ def serve_with_own_officers(
         echo(f"{'activating' if is_new else 'unlocking'} the pool with generated officers", err=True)
     try:
         if is_new:
-            development_officers.activate(directory, generated, await_all)
+            states = development_officers.activate(directory, generated, await_all)
         else:
-            development_officers.unlock(directory)
+            states = development_officers.unlock(directory)
     except MHSMError as error:
         fail(error.message, "mhsm status", UNREACHABLE if isinstance(error, PoolUnreachable) else FAILED)
     if is_new:
         keys = directory / development_officers.DIRECTORY
         echo(f"anyone who can read {keys} can unlock the pool: do not store important keys in it", err=True)
-    return [enclave_pb2.PARTITION_STATE_SERVING] * PARTITIONS
+    return states

@@ -28,12 +28,17 @@ def test_only_an_activation_begins_before_the_other_partitions_are_ready(
         steps.append("wait")
         return [first] * 3
 
-    def activate(_directory: Path, _generated: None, await_others: Callable[[], object]) -> None:
+    def activate(_directory: Path, _generated: None, await_others: Callable[[], object]) -> list[Any]:
         steps.append("activate")
         await_others()
+        return [SERVING] * 3
+
+    def unlock(_directory: Path) -> list[Any]:
+        steps.append("unlock")
+        return [SERVING] * 3
 
     monkeypatch.setattr(development_officers, "activate", activate)
-    monkeypatch.setattr(development_officers, "unlock", lambda _: steps.append("unlock"))
+    monkeypatch.setattr(development_officers, "unlock", unlock)
     monkeypatch.setattr(development_officers, "has_domain", lambda _: True)
     states = up_activation.serve_with_own_officers(tmp_path, [first], None, await_all, as_json=True)
     assert steps == expected

@@ -15,7 +15,7 @@ class ActiveFault:
 
     victims: str
     """Human-readable description of the affected components."""
-    revert: Callable[[], None] | None = None
+    revert: Callable[[], object] | None = None
     """Reverts the fault. None for an instantaneous fault, such as a kill."""
 
 
