@@ -19,6 +19,7 @@ import selectors
 import signal
 import sys
 import time
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -344,11 +345,14 @@ class Supervisor:
             child.stop(_STOP_SECONDS)
         (self._directory / "connection.json").unlink(missing_ok=True)
 
-    @staticmethod
-    def _prepare(child: Child) -> None:
-        """Refresh the bind mounts before a restart, in case a directory such as Python's was replaced."""
+    def _prepare(self, child: Child) -> None:
+        """Prepare to restart a child, in case a directory was lost or replaced while the pool was running."""
         if not child.started_at:
             return
+        if child in self._agents:
+            with suppress(OSError):  # the start then fails, logs the missing file and is retried
+                node = self._node(self._indexes[self._agents.index(child)])
+                users_module.recreate_log_directory(node, self._users)
         try:
             refresh_mounts()
         except (PathNotReachable, OSError) as error:  # being replaced; the next start retries

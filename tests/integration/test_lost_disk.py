@@ -176,6 +176,24 @@ def test_up_reports_a_partition_that_cannot_serve_after_an_unlock(
         pool.down()
 
 
+def test_a_running_pool_needs_only_the_identity_files_of_a_lost_node(
+    pool: RunningPool, tmp_path: Path
+) -> None:
+    """Follows "A lost disk" in docs/trouble.md."""
+    pool.await_states(["SERVING"] * 3)
+    node = Path(pool.connection.partitions[LOST].data_directory)
+    identity = ("pki", "platform", "owner", "node.json", "partition.json")
+    subprocess.run(["cp", "-a", *identity, str(tmp_path)], cwd=node, check=True)
+    with pool.paused(LOST, "node_agent", "partition", "store_member"):  # keeps the files from changing
+        shutil.rmtree(node)
+        mhsm("kill", str(LOST), "--what", "agent", "--data-dir", str(pool.directory))
+    until(lambda: pool.connection.partitions[LOST].failures["node_agent"] >= 2, 30, "a failed restart")
+    node.mkdir()
+    subprocess.run(["cp", "-a", *identity, str(node)], cwd=tmp_path, check=True)
+    replace_now(pool, LOST, "--yes")
+    pool.await_states(["SERVING"] * 3, seconds=120)
+
+
 def times_kept_out(pool: RunningPool) -> int:
     """Return how many agents have logged that the member does not start."""
     log_text = logs(Path(pool.connection.partitions[LOST].log_directory), "node-agent")

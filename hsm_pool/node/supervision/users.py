@@ -102,6 +102,24 @@ def separate(directory: Path, first: int, etcd: str, partitions: Sequence[Partit
     return users
 
 
+def recreate_log_directory(node: Path, users: Users | None) -> None:
+    """Recreate a node's log directory if it is missing, so that the node's agent can start after a disk loss.
+
+    The agent recreates the node's other directories, so it also becomes the owner of the directory ``node``.
+
+    Raises:
+        OSError: The directory could not be created, for example because ``node`` has not been restored yet.
+    """
+    logs = node / "logs"
+    if logs.exists():
+        return
+    logs.mkdir(mode=_PRIVATE)
+    if users:
+        agent = (users.node_agent, users.node_agent)
+        set_directory_owner(logs, _PRIVATE, agent)
+        set_directory_owner(node, _SEARCHABLE, agent)
+
+
 def _code_paths() -> Iterator[Path]:
     """Yield the paths of the interpreter and of this project's packages."""
     yield from (Path(sys.prefix), Path(sys.base_prefix), Path(sys.executable))
