@@ -1498,8 +1498,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "all processes of a pool run as root",
         "G3",
         "hsm_pool/node/supervision/users.py",
-        "    return users\n\n\ndef _code",
-        '    raise NotSeparated("")\n\n\ndef _code',
+        "    return users\n\n\ndef recreate",
+        '    raise NotSeparated("")\n\n\ndef recreate',
         ("tests/integration/test_hardening.py::test_each_user_can_access_only_its_own_files_and_processes",),
     ),
     Mutant(
