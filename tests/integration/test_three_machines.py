@@ -191,9 +191,14 @@ def test_g1_a_machine_that_lost_its_disk_is_replaced_from_the_first_one(machines
         else:
             path.unlink(missing_ok=True)
     machines.hosts.power_on(2)
-    up = ("-m", "hsm_pool.cli", "up", "--data-dir", str(directory))
+
+    def up_reports_the_loss() -> bool:
+        """``up`` reports the first event: the etcd member fails, or the partition is quarantined."""
+        done = machines.ended(2, "-m", "hsm_pool.cli", "up", "--json", "--data-dir", str(directory))
+        return done.returncode == UNREACHABLE or json.loads(done.stdout)["states"] == ["QUARANTINED"]
+
     # The command exits with 0 too early if it mistakes slow machines for unreachable ones.
-    until(lambda: machines.ended(2, *up).returncode == UNREACHABLE, 60, "it stays out without its disk")
+    until(up_reports_the_loss, 60, "it stays out without its disk")
     first = str(machines.directory / "machine-0")
     replace = ("-m", "fabric_controller", "replace", "2", "--yes", "--data-dir", first)
     retry_until_others_serve(lambda: machines.ended(0, *replace))
