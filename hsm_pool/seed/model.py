@@ -69,7 +69,7 @@ class Key:
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """A certificate that a seed declares, which is to be either issued or imported."""
+    """A certificate that is declared in a seed file, to be either issued or imported."""
 
     entry: Entry
     policy: Mapping[str, Any]

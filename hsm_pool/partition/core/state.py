@@ -99,10 +99,10 @@ class LazyRecords(Protocol):
         """Return up to ``count`` of the responses stored for idempotent retries, oldest first."""
 
     def request_count(self) -> int:
-        """Return how many of this set's records are responses stored for idempotent retries."""
+        """Return how many of these records are responses stored for idempotent retries."""
 
     def bytes_held(self, kind: str) -> int:
-        """Return the total stored size in bytes of this set's records of one kind."""
+        """Return the total stored size in bytes of those records that have the given kind."""
 
 
 class State:
