@@ -1,0 +1,25 @@
+"""Matches Azure RBAC actions against the patterns of a role definition, such as ``Microsoft.KeyVault/*/read``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+
+def allows(patterns: Iterable[str], excluded: Iterable[str], action: str) -> bool:
+    """Return whether ``action`` matches one of ``patterns`` and none of ``excluded``, ignoring case."""
+    action = action.lower()
+    return any(_matches(one, action) for one in patterns) and not any(
+        _matches(one, action) for one in excluded
+    )
+
+
+def _matches(pattern: str, action: str) -> bool:
+    first, *rest = pattern.lower().split("*")
+    if not rest:
+        return action == first
+    position = len(first)
+    for part in rest[:-1]:
+        if (position := action.find(part, position)) < 0:
+            return False
+        position += len(part)
+    return action.startswith(first) and action[position:].endswith(rest[-1])
