@@ -35,6 +35,7 @@ _CHECKLIST: Final = (
     "the Keyring project's checks against real Azure vaults (`docs/real-vault-checklist.md` in that project)"
 )
 _DOCUMENTATION: Final = "Key Vault documentation"
+_MANAGEMENT_API: Final = "The specification of Key Vault's management API"
 
 ASYNC_DELETE: Final = CompatRule(
     "async-delete",
@@ -133,6 +134,29 @@ PRIVATE_IP_RULES: Final = CompatRule(
     "Azure returns 400: a vault's IP rules cannot contain private (RFC 1918) addresses.",
     "Allow the public address that the clients connect from, or use a virtual network rule.",
     f"{_DOCUMENTATION} on network security.",
+)
+PROTECTION_FALSE: Final = CompatRule(
+    "protection-false",
+    "Azure returns 400 if a vault's enablePurgeProtection is false, even for a new vault, or if an existing "
+    "vault's enableSoftDelete is false.",
+    "Omit the property, or send null.",
+    f"{_MANAGEMENT_API}; issue 18106 of azure-rest-api-specs; issue 13247 of azure-cli.",
+)
+VAULT_REQUIRED_FIELDS: Final = CompatRule(
+    "vault-required-fields",
+    "Azure returns 400 for a PUT of a vault without location, tenantId (a GUID) or sku (family A, name "
+    "standard or premium), or without accessPolicies unless the vault uses RBAC or is being recovered. Each "
+    "access policy needs tenantId and permissions.",
+    "Send the whole vault in a PUT, or use PATCH. The list of access policies can be empty.",
+    f"{_MANAGEMENT_API}; issue 28677 of azure-sdk-for-net, which shows Azure's response without "
+    "accessPolicies. Azure's responses for the other fields have not been checked.",
+)
+VAULT_LOCATION: Final = CompatRule(
+    "vault-location",
+    "Azure returns 409 for a PUT of an existing vault with another location.",
+    "Send the vault's own location. A vault never moves.",
+    "Issue 70422 of azure-docs, which shows Resource Manager's error for a storage account. Azure's response "
+    "for a vault has not been checked.",
 )
 IMPORT_KEY_EXPIRY: Final = CompatRule(
     "import-key-expiry",

@@ -42,6 +42,7 @@ VALUE = "correct-horse-battery"
 POLL = {"_polling_interval": 0.02}
 VAULT_SCOPE = "https://vault.azure.net/.default"
 JSON = {"Content-Type": "application/json"}
+VAULT = {"tenantId": "00000000-0000-4000-8000-000000000001", "sku": {"family": "A", "name": "premium"}}
 EC_POLICY = {"issuer": {"name": "Self"}, "x509_props": {"subject": "CN=web"}, "key_props": {"kty": "EC"}}
 
 
@@ -98,6 +99,12 @@ class Azure:
         response = self.session.request(method, url, data=data, headers=headers, verify=self._rest.ca_file)
         response.raise_for_status()
         return response.json()
+
+    def manage(self, method: str, body: Any) -> Any:
+        """Send a Resource Manager request for the vault."""
+        vault = f"/subscriptions/s/resourceGroups/g/providers/Microsoft.KeyVault/vaults/{self.vault}"
+        url = f"https://localhost:{self.port()}{vault}?api-version=2023-07-01"
+        return self.send(method, url, body, scope="https://management.azure.com/.default")
 
     def _transport(self) -> dict[str, Any]:
         options = {"session_owner": False, "connection_verify": self._rest.ca_file}
@@ -264,11 +271,26 @@ def import_a_traditional_key(azure: Azure, correct: bool) -> None:
 
 @case("private-ip-rules", 400)
 def allow_a_private_network(azure: Azure, correct: bool) -> None:
-    vault = f"/subscriptions/s/resourceGroups/g/providers/Microsoft.KeyVault/vaults/{azure.vault}"
     rules = {"defaultAction": "Deny", "ipRules": [{"value": "203.0.113.0/24" if correct else "10.1.0.0/16"}]}
-    url = f"https://localhost:{azure.port()}{vault}?api-version=2023-07-01"
-    body = {"properties": {"networkAcls": rules}}
-    azure.send("PATCH", url, body, scope="https://management.azure.com/.default")
+    azure.manage("PATCH", {"properties": {"networkAcls": rules}})
+
+
+@case("protection-false", 400, "cannot be set to false")
+def switch_off_purge_protection(azure: Azure, correct: bool) -> None:
+    azure.manage("PATCH", {"properties": {"enablePurgeProtection": None if correct else False}})
+
+
+@case("vault-required-fields", 400, "valid accessPolicies")
+def omit_the_access_policies(azure: Azure, correct: bool) -> None:
+    properties = {**VAULT, "enableRbacAuthorization": False, "accessPolicies": [] if correct else None}
+    azure.manage("PUT", {"location": "westeurope", "properties": properties})
+
+
+@case("vault-location", 409, "InvalidResourceLocation")
+def move_a_vault(azure: Azure, correct: bool) -> None:
+    azure.manage("PUT", {"location": "westeurope", "properties": VAULT})
+    moved = azure.manage("PUT", {"location": "West Europe" if correct else "eastus", "properties": VAULT})
+    assert moved["location"] == "westeurope"
 
 
 @case("import-key-expiry", 403)

@@ -181,7 +181,8 @@ class RestDispatcher:
             resource = "/".join(["", "vaults", vault, *map(str.lower, parts[:1]), *parts[1:2]])
             status, body = vault_errors.error_response(failure, record, resource)
             return _json_response(body, status, headers, correlation_id)
-        return _json_response(errors.body_of(failure, correlation_id), status, headers, correlation_id)
+        body = errors.body_of(failure, correlation_id, request.parts)
+        return _json_response(body, status, headers, correlation_id)
 
 
 def _router(routes: Sequence[Route]) -> Router[Route]:

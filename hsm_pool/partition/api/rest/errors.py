@@ -6,9 +6,20 @@ status matches the one in the call's audit record.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
-from hsm_pool.errors import MHSMError, RoleAssignmentExists, VaultExists
+from hsm_pool.errors import (
+    InvalidField,
+    KeyExists,
+    KeyNotFound,
+    KeySoftDeleted,
+    MHSMError,
+    PermissionDenied,
+    RoleAssignmentExists,
+    VaultExists,
+    VaultNotFound,
+)
 from hsm_pool.partition.api.http.messages import error_body
 from hsm_pool.partition.audit.record import http_status
 from hsm_pool.partition.core.access.roles import vault_of_scope
@@ -34,12 +45,28 @@ def status_of(error: MHSMError, *, in_vault: bool = False) -> int:
     return http_status(error.code, error.reason, in_vault=in_vault)
 
 
-def body_of(error: MHSMError, correlation_id: str) -> dict[str, object]:
-    """Build the JSON error body for an MHSMError.
+def body_of(error: MHSMError, correlation_id: str, path: Sequence[str] = ()) -> dict[str, object]:
+    """Build the JSON error body for an MHSMError in a request whose URL has the segments ``path``.
 
     If no Azure error code is known for the error, the code is derived from its ``reason``.
     """
-    return error_body(code_of_error(error), f"{error.message} (Activity ID: {correlation_id})")
+    is_resource = bool(path) and path[0].lower() == "subscriptions"
+    code = (is_resource and _resource_code(error, path)) or code_of_error(error)
+    return error_body(code, f"{error.message} (Activity ID: {correlation_id})")
+
+
+def _resource_code(error: MHSMError, path: Sequence[str]) -> str:
+    """Return Resource Manager's error code if it differs from the data plane's, and otherwise ""."""
+    match error:
+        case PermissionDenied():
+            return "AuthorizationFailed"
+        case VaultNotFound() | KeyNotFound() | KeySoftDeleted():
+            return "ResourceNotFound"
+        case VaultExists() | KeyExists() if error.metadata.get("state") == "deleted":
+            return "ConflictError"
+        case InvalidField() if error.metadata.get("field") == "name" and "vaults" in path[-2:-1]:
+            return "VaultNameNotValid"
+    return ""
 
 
 def code_of_error(error: MHSMError) -> str:

@@ -7,7 +7,7 @@ Source: Azure Key Vault management API: VaultCreateOrUpdateParameters, Vault, De
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from hsm_pool.common.json_fields import JsonFields
@@ -28,6 +28,7 @@ VAULT: Final = f"{GROUP}/providers/{TYPE}/<name>"
 _ROLES_BY_DEFAULT_SINCE: Final = "2026-02-01"
 _KINDS: Final = ("keys", "secrets", "certificates", "storage")
 _DEFAULT_GROUP: Final = "vaults"
+_WORDS: Final = {w.lower(): w for w in ("Enabled", "Disabled", "Allow", "Deny", "AzureServices", "None")}
 _LOCAL_DOMAIN: Final = "localhost"
 _AZURE_HOSTS: Final = frozenset({"https://management.azure.com", "https://management.azure.com:443"})
 
@@ -105,15 +106,16 @@ def addresses(properties: JsonFields) -> tuple[str, ...] | None:
 
 
 def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None) -> str:
-    """Serialize a vault's Resource Manager data. An existing vault keeps the parts of its resource ID."""
+    """Serialize a vault's Resource Manager data. An existing vault keeps its resource ID and location."""
     source = json.loads(existing.resource or "{}") if existing else request.names
+    location = _location(existing) if existing else LOCATION
     properties = body.nested("properties")
     names = ("tenantId", "sku", "networkAcls", "publicNetworkAccess", "enabledForDeployment")
     more = ("enabledForDiskEncryption", "enabledForTemplateDeployment")
     return json.dumps(
         {
             **{part: source[part] for part in ("subscription", "group", "name") if part in source},
-            "location": body.string("location") or LOCATION,
+            "location": (body.string("location") or LOCATION) if location == LOCATION else location,
             "tags": body.string_map("tags") or {},
             "properties": {
                 name: value for name in (*names, *more) if (value := properties.value.get(name)) is not None
@@ -157,8 +159,22 @@ def placement(vault: VaultRecord, subscription: str) -> tuple[str, str, str]:
     return (
         stored.get("subscription", subscription),
         stored.get("group", _DEFAULT_GROUP),
-        stored.get("location", LOCATION),
+        _location(vault),
     )
+
+
+def is_in_location(vault: VaultRecord, location: str) -> bool:
+    """Return whether a vault is in a location. A vault that was never given one is in all of them."""
+    return _location(vault) in {LOCATION, _location_name(location)}
+
+
+def _location(vault: VaultRecord) -> str:
+    return _location_name(json.loads(vault.resource or "{}").get("location", LOCATION))
+
+
+def _location_name(location: str) -> str:
+    """Convert a display name such as "West Europe" to "westeurope"."""
+    return location.replace(" ", "").lower()
 
 
 def is_in_group(vault: VaultRecord, group: str) -> bool:
@@ -193,10 +209,9 @@ def document(request: RestCall, vault: VaultRecord, pool_tenant_id: str) -> dict
             "lastModifiedAt": timestamp(vault.created_ms),
         },
         "properties": {
-            "sku": {"family": "A", "name": "standard"},
             "tenantId": tenant,
             "enabledForDeployment": False,
-            **stored.get("properties", {}),
+            **_normalized(stored.get("properties", {})),
             **_networks(vault, stored.get("properties", {})),
             "accessPolicies": [_policy(policy, tenant) for policy in vault.policies],
             "enableRbacAuthorization": vault.role_based,
@@ -216,7 +231,7 @@ def item(request: RestCall, vault: VaultRecord) -> dict[str, Any]:
         "id": vault_id(vault, request.names["subscription"]),
         "name": _written_name(vault),
         "type": TYPE,
-        "location": stored.get("location", LOCATION),
+        "location": _location(vault),
         "tags": stored.get("tags", {}),
     }
 
@@ -283,6 +298,44 @@ def role_definition(request: RestCall, role: VaultRole) -> dict[str, Any]:
             ],
         },
     }
+
+
+def _normalized(stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Return stored vault properties with the defaults and spellings that Azure's responses have.
+
+    Earlier releases did not check the types of these properties, so any value is tolerated.
+    """
+    result = {**stored, "publicNetworkAccess": _spelled(stored.get("publicNetworkAccess") or "Enabled")}
+    if isinstance(sku := stored.get("sku", {}), dict):
+        result["sku"] = {"family": "A", "name": "standard", **sku}
+    rules = result.pop("networkAcls", None)
+    if rules and isinstance(rules, dict):
+        # defaultAction gets no default, so that a PATCH that adds rules must still state it.
+        result["networkAcls"] = {
+            "bypass": "AzureServices",
+            **{name: _spelled(value) for name, value in rules.items()},
+            "ipRules": _mapped(rules.get("ipRules"), "value", _with_prefix_length),
+            "virtualNetworkRules": _mapped(rules.get("virtualNetworkRules"), "id", str.lower),
+        }
+    return result
+
+
+def _spelled(value: object) -> object:
+    return _WORDS.get(value.lower(), value) if isinstance(value, str) else value
+
+
+def _with_prefix_length(network: str) -> str:
+    return network if "/" in network or ":" in network else f"{network}/32"
+
+
+def _mapped(rules: object, name: str, convert: Callable[[str], str]) -> list[Any]:
+    """Return a list of network rules with the string field ``name`` of each converted."""
+    return [
+        {**rule, name: convert(rule[name])}
+        if isinstance(rule, dict) and isinstance(rule.get(name), str)
+        else rule
+        for rule in (rules if isinstance(rules, list) else ())
+    ]
 
 
 def _networks(vault: VaultRecord, stored: Mapping[str, Any]) -> Mapping[str, Any]:

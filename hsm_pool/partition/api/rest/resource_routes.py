@@ -7,14 +7,15 @@ subscription is accepted, and a vault can be created in a resource group of any 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.common import azure_subscription, resource_filters
+from hsm_pool.common import azure_subscription
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField, VaultExists, VaultNotFound
 from hsm_pool.partition.api.rest import resource_documents as documents
-from hsm_pool.partition.api.rest import restrictions, vault_restrictions
+from hsm_pool.partition.api.rest import resource_lists, restrictions, vault_restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.resource_documents import GROUP, SUBSCRIPTION, VAULT
 from hsm_pool.partition.api.rest.resource_roles import ResourceRoleRoutes
@@ -22,7 +23,7 @@ from hsm_pool.partition.core.commands import Networks, Reply, VaultReply
 from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.registry import Services
-from hsm_pool.partition.services.vaults.vaults import Deletion, NewVault, Recovery, VaultChange
+from hsm_pool.partition.services.vaults.vaults import Deletion, NewVault, Recovery, VaultChange, checked_name
 
 _VAULTS: Final = "/mhsm.vaults.v1.VaultService/"
 _TENANT: Final = "/mhsm.resources.v1.ResourceManager/ListSubscriptions"
@@ -108,11 +109,8 @@ class ResourceRoutes:
                 return found
 
     def _resources(self, request: RestCall) -> Response:
-        wanted = resource_filters.parse(request.parameter("$filter"), resource_filters.RESOURCE_FIELDS)
         items = (documents.item(request, entry) for entry in self._all(request))
-        return request.page(
-            "", [item for item in items if resource_filters.matches_resource(wanted, item)], ""
-        )
+        return resource_lists.page_of(request, resource_lists.filtered(request, items))
 
     def _list(self, request: RestCall) -> Response:
         group = request.names.get("group", "").lower()
@@ -121,14 +119,22 @@ class ResourceRoutes:
             for entry in self._all(request)
             if not group or documents.placement(entry, request.names["subscription"])[1].lower() == group
         ]
-        return request.page("", [self._document(request, entry) for entry in found], "")
+        items = (self._document(request, entry) for entry in found)
+        return resource_lists.page_of(request, resource_lists.filtered(request, items))
 
     def _list_deleted(self, request: RestCall) -> Response:
+        resource_lists.reject_filter(request)
         found = self._all(request, deleted=True)
-        return request.page("", [documents.deleted(request, entry) for entry in found], "")
+        return resource_lists.page_of(request, (documents.deleted(request, entry) for entry in found))
 
     def _check_name(self, request: RestCall) -> Response:
-        name = request.fields().string("name").lower()
+        given = request.fields().string("name")
+        try:
+            name = checked_name(given)
+        except InvalidField as error:
+            return Response(
+                {"nameAvailable": False, "reason": "AccountNameInvalid", "message": error.message}
+            )
         taken = [entry.name for deleted in (False, True) for entry in self._all(request, deleted=deleted)]
         if name not in taken:
             return Response({"nameAvailable": True})
@@ -228,7 +234,8 @@ class ResourceRoutes:
         return Response(None)
 
     def _purge(self, request: RestCall) -> Response:
-        self._vaults.purge(request.call, request.names["name"], request.mutation(lambda _: {}))
+        mutation, check = request.mutation(lambda _: {}), partial(_require, request, deleted=True)
+        self._vaults.purge(request.call, request.names["name"], mutation, check)
         return Response(None)
 
     def _document(self, request: RestCall, vault: VaultRecord) -> dict[str, Any]:
@@ -253,6 +260,8 @@ def _require(request: RestCall, stored: VaultRecord | None, *, deleted: bool = F
         raise VaultNotFound(f"{'soft-deleted ' * deleted}vault {stored.name} was not found")
     if "group" in request.names and not documents.is_in_group(stored, request.names["group"]):
         raise VaultNotFound(f"vault {stored.name} was not found in this resource group")
+    if "location" in request.names and not documents.is_in_location(stored, request.names["location"]):
+        raise VaultNotFound(f"soft-deleted vault {stored.name} was not found in this location")
     return stored
 
 

@@ -8,6 +8,7 @@ import uuid
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from ipaddress import ip_network
 from typing import Final, TypeVar
 
@@ -188,10 +189,6 @@ class Vaults:
         name = call.record.vault = checked_name(name)
         serving = self._partition.serving()
 
-        def read(view: View) -> VaultRecord | None:
-            record = view.get(vault_name(name))
-            return record if isinstance(record, VaultRecord) else None
-
         def prepare(stored: VaultRecord | None) -> vaults.VaultCommand:
             wanted = decide(stored)
             if isinstance(wanted, NewVault):
@@ -202,7 +199,7 @@ class Vaults:
                 return DeleteVault(serving.now_ms(), name)
             return RecoverDeletedVault(name)
 
-        return mutations.transact(serving, call, call.access(), read, prepare, request)
+        return mutations.transact(serving, call, call.access(), partial(_stored, name), prepare, request)
 
     def delete(self, call: Call, name: str, request: Request[A]) -> A:
         """Soft-delete a vault.
@@ -225,19 +222,31 @@ class Vaults:
             self._partition.serving(), call, call.access(), RecoverDeletedVault(name), request
         )
 
-    def purge(self, call: Call, name: str, request: Request[A]) -> A:
+    def purge(
+        self,
+        call: Call,
+        name: str,
+        request: Request[A],
+        check: Callable[[VaultRecord | None], object] = lambda _: None,
+    ) -> A:
         """Permanently delete a soft-deleted vault and its contents.
 
         The purge is committed immediately, and the vault's records are then deleted in steps. If any remain
         when the call's deadline is near, a background job deletes them.
+
+        ``check`` receives the stored vault within the transaction, and may reject the purge by raising.
 
         Raises:
             MHSMError: The command is rejected.
         """
         name = call.record.vault = checked_name(name)
         serving = self._partition.serving()
-        command = PurgeDeletedVault(serving.replica.agreed_object_time_ms() or 0, name)
-        response = mutations.commit(serving, call, call.access(), command, request)
+
+        def prepare(stored: VaultRecord | None) -> PurgeDeletedVault:
+            check(stored)
+            return PurgeDeletedVault(serving.replica.agreed_object_time_ms() or 0, name)
+
+        response = mutations.transact(serving, call, call.access(), partial(_stored, name), prepare, request)
 
         def is_purging() -> bool:
             left = serving.replica.snapshot.state.get(vault_name(name))
@@ -247,6 +256,11 @@ class Vaults:
             while call.deadline.remaining() > 1 and is_purging():
                 serving.committer.submit(Mutation(AdvanceVaultPurge(name)), call.deadline)
         return response
+
+
+def _stored(name: str, view: View) -> VaultRecord | None:
+    record = view.get(vault_name(name))
+    return record if isinstance(record, VaultRecord) else None
 
 
 def _create_command(serving: Serving, name: str, new: NewVault) -> CreateVault:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import json
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
@@ -30,9 +29,6 @@ may raise a RequestError; that error is ignored, because the route's handler rej
 _IMPORT_KEY_LIFETIME_MS: Final = 48 * 3600 * 1000
 _ROTATION_LEAD_DAYS_MIN: Final = 7
 _RELEASE_ERROR: Final = "AKV.SKR.1001:"
-_PRIVATE_NETWORKS: Final = tuple(
-    map(ipaddress.IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"))
-)
 
 
 def _new_key(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
@@ -133,18 +129,6 @@ def _imported_certificate(request: RestCall, compatibility: Compatibility) -> It
     if certificate_files.has_traditional_key(request.fields().string("value")):
         label = request.key(ObjectKind.CERTIFICATE).object_id.label
         yield Violation(compat_rules.PEM_PKCS8, f"imported {label} with a PKCS #1 or SEC 1 private key")
-
-
-def check_ip_rules(request: RestCall, _: Compatibility) -> Iterator[Violation]:
-    """Yield a violation for each private IP range in the vault firewall rules of a request."""
-    for rule in request.fields().nested("properties").nested("networkAcls").objects("ipRules"):
-        try:
-            network = ipaddress.IPv4Network(rule.string("value"), strict=False)
-        except ValueError:
-            continue
-        if any(map(network.subnet_of, _PRIVATE_NETWORKS)):
-            message = f"added the private range {network} to a vault's IP rules"
-            yield Violation(compat_rules.PRIVATE_IP_RULES, message, code="BadRequest")
 
 
 CHECKS: Final[Mapping[str, Check]] = {

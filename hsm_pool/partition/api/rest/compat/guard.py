@@ -19,7 +19,7 @@ from typing import Final
 from hsm_pool.common import compat_rules
 from hsm_pool.errors import MHSMError, RequestError
 from hsm_pool.partition.api.rest.call import FIRST_PAGE, Response, RestCall, Route
-from hsm_pool.partition.api.rest.compat import api_versions, contents, envelope
+from hsm_pool.partition.api.rest.compat import api_versions, contents, envelope, vault_resources
 from hsm_pool.partition.api.rest.compat.in_progress import InProgress
 from hsm_pool.partition.api.rest.compat.throttling import Meter
 from hsm_pool.partition.api.rest.compat.violations import Violation
@@ -104,7 +104,7 @@ class _ResourceGuard(_Guard):
         return checked_name(request.names["name"])
 
     def handle(self, request: RestCall) -> Response:
-        found = self._collect(request, contents.check_ip_rules(request, self._compatibility))
+        found = self._collect(request, vault_resources.check(request, self._compatibility))
         response = self._handle(request)
         self._record(request, found)
         return response

@@ -86,7 +86,6 @@ def test_networks_set_by_a_command_survive_a_resource_manager_update(
     denied = {"defaultAction": "Deny", "ipRules": [{"value": "203.0.113.7"}]}
     resources.ask("PATCH", VAULT, {"properties": {"networkAcls": denied}})
     assert resources.vault.addresses == ("203.0.113.7/32",)
-    assert resources.ask("GET", VAULT)["properties"]["networkAcls"] == denied, "as it came"
     resources.update(VaultChange(addresses=Networks(networks)))
     resources.ask("PUT", VAULT, resources.ask("GET", VAULT))
     resources.ask("PATCH", VAULT, {"tags": {"a": "b"}})

@@ -1,0 +1,82 @@
+"""Azure compatibility checks for the Resource Manager requests that create or update a vault."""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Iterator
+from typing import Final
+
+from hsm_pool.common import compat_rules
+from hsm_pool.common.guids import GUID
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.partition.api.rest import resource_documents as documents
+from hsm_pool.partition.api.rest.call import RestCall
+from hsm_pool.partition.api.rest.compat.violations import Violation
+from hsm_pool.partition.core.model import VaultRecord
+from hsm_pool.partition.services.compat.compatibility import Compatibility
+
+_BAD_REQUEST: Final = "BadRequest"
+_PRIVATE_NETWORKS: Final = tuple(
+    map(ipaddress.IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"))
+)
+
+
+def check(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
+    """Yield the violations in a PUT or PATCH of a vault, or in a change of its access policies."""
+    body = request.fields()
+    properties = body.nested("properties")
+    stored = compatibility.stored_vault(request.names["name"].lower())
+    if stored and (stored.deleted or not documents.is_in_group(stored, request.names["group"])):
+        stored = None
+    yield from _ip_rules(properties)
+    for name in ("enablePurgeProtection", *(["enableSoftDelete"] if stored else [])):
+        if properties.value.get(name) is False:
+            text = f'The property "{name}" cannot be set to false.'
+            yield Violation(
+                compat_rules.PROTECTION_FALSE, f"set {name} to false", code=_BAD_REQUEST, azure_text=text
+            )
+    missing = list(_missing_in_policies(properties))
+    if request.http.method == "PUT" and "operation" not in request.names:
+        missing += _missing_in_vault(request, body, stored)
+        location = body.string("location")
+        if stored and location and not documents.is_in_location(stored, location):
+            message = "sent another location for an existing vault"
+            yield Violation(compat_rules.VAULT_LOCATION, message, 409, "InvalidResourceLocation")
+    if missing:
+        message = f"sent a vault without a valid {', '.join(dict.fromkeys(missing))}"
+        yield Violation(compat_rules.VAULT_REQUIRED_FIELDS, message, code=_BAD_REQUEST)
+
+
+def _missing_in_vault(request: RestCall, body: JsonFields, stored: VaultRecord | None) -> list[str]:
+    properties = body.nested("properties")
+    sku = properties.nested("sku")
+    keeps_model = stored and "enableRbacAuthorization" not in properties
+    role_based = stored.role_based if stored and keeps_model else documents.role_based(request, properties)
+    is_recovery = properties.string("createMode").lower() == "recover"
+    valid = {
+        "location": body.string("location"),
+        "tenantId": GUID.fullmatch(properties.string("tenantId")),
+        "sku.name": sku.string("name").lower() in {"standard", "premium"},
+        "sku.family": sku.string("family").upper() == "A",
+        "accessPolicies": "accessPolicies" in properties or role_based or is_recovery,
+    }
+    return [name for name, is_valid in valid.items() if not is_valid]
+
+
+def _missing_in_policies(properties: JsonFields) -> Iterator[str]:
+    for policy in properties.objects("accessPolicies"):
+        if not policy.string("tenantId"):
+            yield "accessPolicies[].tenantId"
+        if "permissions" not in policy:
+            yield "accessPolicies[].permissions"
+
+
+def _ip_rules(properties: JsonFields) -> Iterator[Violation]:
+    for rule in properties.nested("networkAcls").objects("ipRules"):
+        try:
+            network = ipaddress.IPv4Network(rule.string("value"), strict=False)
+        except ValueError:
+            continue
+        if any(map(network.subnet_of, _PRIVATE_NETWORKS)):
+            message = f"added the private range {network} to a vault's IP rules"
+            yield Violation(compat_rules.PRIVATE_IP_RULES, message, code=_BAD_REQUEST)
