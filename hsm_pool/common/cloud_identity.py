@@ -20,6 +20,10 @@ serves as the key set (JWKS) that verifies the tenant's tokens.
 """
 CERTIFICATE_FILE: Final = "cloud.pem"
 """The TLS certificate for the production host names, and its private key."""
+PURGE_PROTECTION_FILE: Final = "enable-purge-protection"
+"""An empty file in a node's directory, which the supervisor creates when purge protection is enabled through
+Resource Manager. Resource Manager has no role in a Managed HSM, and this file can request nothing else.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -266,7 +266,7 @@ class PartitionSettings:
     keys_max: int
     versions_per_key_max: int
     """``recoverable_days``, ``purge_protection``, ``keys_max`` and this setting are stored when the pool is
-    activated, and cannot change afterwards.
+    activated. Changing them here afterwards has no effect.
     """
     initial_administrators: tuple[str, ...]
     """The principals that initially have the Administrator role. They may also run security domain ceremonies

@@ -377,6 +377,11 @@ class UpdateSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class EnablePurgeProtection:
+    """Turns on the Managed HSM's purge protection. No command turns it off."""
+
+
+@dataclass(frozen=True, slots=True)
 class AdvanceClock:
     """Advances the clock that keys, secrets, certificates and vaults use for dates such as their expiry.
 
@@ -634,6 +639,7 @@ Command = (
     | DeleteRoleAssignment
     | NoteCheckpoint
     | UpdateSettings
+    | EnablePurgeProtection
     | SetPaymentRecord
     | AdvanceClock
     | AddFault

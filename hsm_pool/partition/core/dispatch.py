@@ -22,6 +22,7 @@ from hsm_pool.partition.core.commands import (
     Command,
     CommitRestore,
     EmptyReply,
+    EnablePurgeProtection,
     HoldEpoch,
     NoteCheckpoint,
     ProposeEpoch,
@@ -99,6 +100,8 @@ def apply(command: Command, view: View) -> Outcome:  # noqa: C901 - one case per
         case UpdateSettings():
             allowed = command.key_management_through_arm
             changes = {POOL: replace(pool_record(view), key_management_through_arm=allowed)}
+        case EnablePurgeProtection():
+            changes = {POOL: replace(pool_record(view), purge_protection=True)}
         case _:
             changes = membership.apply(command, view)
     return Outcome(EmptyReply(), changes)

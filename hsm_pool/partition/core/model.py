@@ -380,10 +380,7 @@ class PoolRecord:
     versions_per_key_max: int = 0
     """Maximum number of versions per key; 0 means VERSIONS_PER_KEY_MAX."""
     key_management_through_arm: bool = False
-    """Whether keys may be managed through Azure Resource Manager.
-
-    The value is stored for Azure's clients. The partition itself has no Resource Manager API.
-    """
+    """Whether keys may be managed through Azure Resource Manager."""
     testing: bool = False
     """Whether the pool offers the test controls. It is set at activation and never changes."""
     clock_offset_ms: int = 0

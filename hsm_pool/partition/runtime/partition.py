@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
+from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import FirmwareRefused, MHSMError
@@ -184,6 +185,7 @@ class Partition:
             keys,
             self.settings.index,
             self.state_directory,
+            Path(self.settings.data_directory).with_name(PURGE_PROTECTION_FILE),
             self.quarantine,
             self._publish_header,
             self._check_firmware_floor,

@@ -6,20 +6,24 @@ private keys.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
+from pathlib import Path
 
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.audit.trail import AuditTrail
+from hsm_pool.partition.core.commands import EnablePurgeProtection
 from hsm_pool.partition.core.model import ObjectVersion, PoolRecord, RecordName
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey, LoadedKeyCache
+from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper, ReportFirmware
 from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
 from hsm_pool.partition.runtime.jobs.store_maintenance import StoreMaintenance
-from hsm_pool.partition.store.committer import Committer
+from hsm_pool.partition.store.committer import Committer, Mutation
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from hsm_pool.partition.store.follower import Follower
 from hsm_pool.partition.store.replica import Replica
@@ -33,6 +37,8 @@ _LOADED_KEYS_MAX = 512
 class Serving:
     """The components that exist only while the partition holds the pool's keys."""
 
+    _purge_protection_file: Path | None = None
+
     def __init__(
         self,
         store: EtcdClient,
@@ -40,6 +46,7 @@ class Serving:
         keys: PoolKeys,
         index: int,
         state: StateDirectory,
+        purge_protection_file: Path,
         on_tampered: Callable[[str], None],
         on_header: Callable[[bytes], None],
         on_loaded: Callable[[PoolRecord], None],
@@ -54,7 +61,10 @@ class Serving:
         self.replica.wall_time_ms = wall_time_ms
         self.committer = Committer(store, self.replica)
         self._follower = Follower(store, self.replica, state, on_tampered)
-        self._housekeeper = Housekeeper(self.replica, self.committer, hold_epoch, report_firmware, trail)
+        self._purge_protection_file = purge_protection_file
+        self._housekeeper = Housekeeper(
+            self.replica, self.committer, hold_epoch, report_firmware, self.apply_purge_protection, trail
+        )
         self._due_work = DueWork(self.replica, self.committer, generator)
         self._maintenance = StoreMaintenance(store, store_settings, self.replica, self.committer)
         self._loaded = LoadedKeyCache(_LOADED_KEYS_MAX)
@@ -78,6 +88,16 @@ class Serving:
         self._follower.close()
         self.committer.close()
         self._loaded.clear()
+
+    def apply_purge_protection(self, deadline: Deadline) -> None:
+        """Turn on the Managed HSM's purge protection if the supervisor has requested it.
+
+        Raises:
+            MHSMError: The change could not be committed.
+        """
+        file = self._purge_protection_file
+        if file and not self.replica.snapshot.state.pool().purge_protection and os.path.lexists(file):
+            self.committer.submit(Mutation(EnablePurgeProtection()), deadline)
 
     def keyring(self) -> PoolKeys:
         """Return an immutable snapshot of the pool's encryption keys.

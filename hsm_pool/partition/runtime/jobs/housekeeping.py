@@ -2,7 +2,7 @@
 
 One task continues a restore from backup: it applies a committed restore, or cleans up after a cancelled one.
 Another fetches the new key from a peer while the key-encryption key is being rotated. A third records the
-firmware's security version in the store.
+firmware's security version in the store. A fourth turns on purge protection when the supervisor requests it.
 
 The last task saves the audit log's latest checkpoint, and the position of its oldest retained record, in the
 store. This makes later tampering with the log detectable (guarantee G7, audit).
@@ -73,6 +73,7 @@ class Housekeeper(PeriodicJob):
         committer: Committer,
         hold_epoch: Callable[[int], bool],
         report_firmware: ReportFirmware,
+        apply_purge_protection: Callable[[Deadline], None],
         trail: AuditTrail,
     ) -> None:
         super().__init__("housekeeper", replica, _POLL_SECONDS, _SLEEP_SECONDS)
@@ -81,12 +82,14 @@ class Housekeeper(PeriodicJob):
         self._hold_epoch = hold_epoch
         self._fetch_attempt = epochs.FetchAttempt()
         self._report_firmware = report_firmware
+        self._apply_purge_protection = apply_purge_protection
         self._committer = committer
 
     def _pass(self) -> None:
         self._report()
         self._hold()
         self._note_checkpoint()
+        self._apply_purge_protection(Deadline.after(limits.MUTATION_SECONDS_MAX))
         while not self._stopping.is_set() and self._advance():
             pass
 

@@ -242,6 +242,8 @@ class Keys:
             MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
+        if not key.object_id.vault:
+            serving.apply_purge_protection(call.deadline)  # the background job may not have run yet
         # Without a time that a majority agrees on, pass 0, so the purge date counts as not reached.
         command = PurgeDeletedKey(serving.replica.agreed_object_time_ms() or 0, key.object_id)
         return mutations.commit(serving, call, call.access_to_key(key), command, request)
