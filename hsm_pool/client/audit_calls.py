@@ -28,7 +28,7 @@ _CHECKPOINT_SECONDS = 3.0
 
 
 def _audit(method: str, request: Any) -> Call[Any]:
-    return Call(stubs.audit_service, method, request, "ceremony", lambda response: response)
+    return Call(stubs.audit_service, method, request, "slow_read", lambda response: response)
 
 
 def query_records(request: audit_pb2.QueryRecordsRequest) -> Call[audit_pb2.QueryRecordsResponse]:

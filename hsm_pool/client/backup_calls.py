@@ -31,7 +31,7 @@ def start_backup(backup_id: str) -> Call[backup_pb2.StartBackupResponse]:
 def read_backup_part(backup_id: str, index: int) -> Call[bytes]:
     """Build a ReadBackupPart call."""
     request = message(backup_pb2.ReadBackupPartRequest, backup_id=backup_id, index=index)
-    return _backup("ReadBackupPart", request, "ceremony", lambda response: response.content)
+    return _backup("ReadBackupPart", request, "slow_read", lambda response: response.content)
 
 
 def finish_backup(backup_id: str) -> Call[bytes]:

@@ -24,12 +24,24 @@ from mhsm.pool.v1 import pool_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
 
 T = TypeVar("T")
-Kind = Literal["read", "crypto", "mutation", "ceremony"]
+Kind = Literal["read", "slow_read", "crypto", "mutation", "ceremony"]
 
-ATTEMPT_SECONDS: dict[Kind, float] = {"read": 2.0, "crypto": 2.0, "mutation": 5.0, "ceremony": 60.0}
+ATTEMPT_SECONDS: dict[Kind, float] = {
+    "read": 2.0,
+    "slow_read": 60.0,
+    "crypto": 2.0,
+    "mutation": 5.0,
+    "ceremony": 60.0,
+}
 """Timeout of a single attempt."""
 
-CALL_SECONDS: dict[Kind, float] = {"read": 10.0, "crypto": 10.0, "mutation": 20.0, "ceremony": 60.0}
+CALL_SECONDS: dict[Kind, float] = {
+    "read": 10.0,
+    "slow_read": 60.0,
+    "crypto": 10.0,
+    "mutation": 20.0,
+    "ceremony": 60.0,
+}
 """Timeout of a whole call, including retries."""
 
 LEASE_SECONDS = 5.0
@@ -55,10 +67,8 @@ class Call(Generic[T]):
 
     @property
     def is_read_only(self) -> bool:
-        """Whether the call changes nothing. Slow reads, such as audit queries, have the kind "ceremony"."""
-        if self.kind == "ceremony":
-            return self.method.startswith(("Get", "Query", "Export", "Read"))
-        return self.kind != "mutation"
+        """Whether the call changes nothing."""
+        return self.kind not in {"mutation", "ceremony"}
 
     def failed(self, error: grpc.RpcError) -> MHSMError:
         """Convert a gRPC error to the matching client exception.
@@ -544,9 +554,11 @@ def upload_restore_blob(attempt_id: bytes, restore_blob: bytes) -> Call[security
 
 def get_ceremony() -> Call[security_domain_pb2.Ceremony | None]:
     """Build a GetCeremony call, which returns the current security domain procedure, such as an unlock."""
-    return _ceremony(
+    return Call(
+        stubs.security_domain_service,
         "GetCeremony",
         security_domain_pb2.GetCeremonyRequest(),
+        "slow_read",
         lambda response: response.ceremony if response.HasField("ceremony") else None,
     )
 

@@ -18,9 +18,10 @@ TEXT = " ".join(PAGE.split())
 FAMILIES = (errors.RequestError, errors.StateError, errors.AvailabilityError, errors.AccessError)
 KINDS = {
     "read": "a read",
+    "slow_read": "a read of the audit log, a ceremony's state or a part of a backup",
     "crypto": "a cryptographic operation or key release",
     "mutation": "a change to keys or roles",
-    "ceremony": "a ceremony step or a part of a backup",
+    "ceremony": "a step of a ceremony, backup or restore",
 }
 
 
