@@ -122,7 +122,7 @@ def _urls(gateway: GatewayConnection, inherited: Mapping[str, str], vault: str) 
         host = given.removeprefix("https://").partition("/")[0]
         urls[name] = given if azure_hosts.data_plane_domain(host) else gateway.hsm_url
     if vault:
-        urls["AZURE_KEYVAULT_URL"] = f"https://{vault}.{azure_hosts.VAULT_DOMAIN}"
+        urls["AZURE_KEYVAULT_URL"] = azure_hosts.vault_url(vault)
     return urls
 
 

@@ -22,5 +22,5 @@ def url_for_programs(connection: Connection, vault: str) -> str:
     if gateway := connection.gateway:
         proxied = "HTTPS_PROXY" in os.environ and os.environ.get("AZURE_TENANT_ID") == gateway.tenant_id
         if proxied or settings.load(Path(connection.data_directory)).is_exposed:
-            return f"https://{vault}.{azure_hosts.VAULT_DOMAIN}"
+            return azure_hosts.vault_url(vault)
     return vault_url(connection.rest, vault) if connection.rest else ""

@@ -37,6 +37,11 @@ def data_plane_domain(host: str) -> str:
     return domain if domain in DATA_PLANE_DOMAINS else ""
 
 
+def vault_url(name: str) -> str:
+    """Return the URL that a vault has in Azure, without a final slash."""
+    return f"https://{name}.{VAULT_DOMAIN}"
+
+
 def token_issuer(tenant_id: str) -> str:
     """Return the ``iss`` claim of a tenant's access tokens, as Entra ID writes it."""
     return f"https://sts.windows.net/{tenant_id}/"

@@ -15,8 +15,7 @@ def urls(connection: Connection, vault: str) -> dict[str, str]:
     """
     found = {}
     if gateway := connection.gateway:
-        azure = f"https://{vault}.{azure_hosts.VAULT_DOMAIN}"
-        found["URL for mhsm run"] = azure if vault else gateway.hsm_url
+        found["URL for mhsm run"] = azure_hosts.vault_url(vault) if vault else gateway.hsm_url
     if rest := connection.rest:
         found["URL for mhsm env"] = vault_url(rest, vault) if vault else rest.url
     return found

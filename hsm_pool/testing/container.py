@@ -171,7 +171,7 @@ class MhsmContainer(DockerContainer):
 
     def vault_url(self, name: str) -> str:
         """Return the URL of a vault."""
-        return f"https://{name.lower()}.{azure_hosts.VAULT_DOMAIN}"
+        return azure_hosts.vault_url(name.lower())
 
     def create_vault(self, name: str) -> str:
         """Create a vault that the development client may use, and return its URL."""

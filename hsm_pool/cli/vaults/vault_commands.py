@@ -80,7 +80,7 @@ def create(name: str, administrators: tuple[str, ...], **options: Any) -> None:
         f'eval "$(mhsm env --vault {created.name})"\nmhsm secret set NAME --vault {created.name} --file FILE'
     )
     if pool.connection.gateway:
-        azure_url = f"https://{created.name}.{azure_hosts.VAULT_DOMAIN}"
+        azure_url = azure_hosts.vault_url(created.name)
         if _document(created, options)["url"] != azure_url:
             next_steps = f"under mhsm run, or through the pool's proxy, the URL is {azure_url}\n{next_steps}"
     _report(created, options, f"created {created.name}", next_steps)
