@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import ast
+import json
 import os
 import subprocess
 import sys
 
 import pytest
 
+from tests.in_process.pool import InProcessPool
 from tests.support.running_pool import ROOT
 
 PORTABLE = [
@@ -46,7 +48,7 @@ def test_portable_code_names_the_encoding_of_text_files() -> None:
     ]
 
 
-def output_of(encoding: str, *arguments: str) -> str:
+def output_of(encoding: str, *arguments: str) -> bytes:
     """Run Python with an ASCII locale, and with the given encoding for its standard streams."""
     variables = {"LC_ALL": "C", "PYTHONCOERCECLOCALE": "0", "PYTHONUTF8": "0", "PYTHONIOENCODING": encoding}
     ended = subprocess.run(
@@ -58,7 +60,7 @@ def output_of(encoding: str, *arguments: str) -> str:
         check=False,
     )
     assert ended.returncode == 0, ended.stderr
-    return ended.stdout.decode(encoding)
+    return ended.stdout
 
 
 @pytest.mark.parametrize(("system", "encoding"), [("Linux", "utf-8"), ("Windows", "cp1252")])
@@ -69,7 +71,7 @@ def test_help_shows_a_page_with_diagrams(system: str, encoding: str) -> None:
         "import sys; from hsm_pool.cli.main import main; sys.argv[1:] = ['help', 'architecture']; main()"
     )
     runner = ["-c"] if system == "Linux" else ["-m", "tests.support.other_platform", system]
-    expected = page.encode(encoding, "backslashreplace").decode(encoding)
+    expected = page.encode(encoding, "backslashreplace")
     assert output_of(encoding, *runner, program).strip() == expected.strip()
 
 
@@ -78,4 +80,15 @@ def test_a_character_that_the_output_encoding_lacks_is_escaped() -> None:
         "import click; from hsm_pool.cli.common import runner, terminal; "
         f"runner.main(click.Command('show', callback=lambda: terminal.echo({TEXT!a})))"
     )
-    assert output_of("cp936", "-c", program) == "caf\u00e9 \u9375 \\U0001f511\n"
+    assert output_of("cp936", "-c", program) == "caf\u00e9 \u9375 \\U0001f511\n".encode("cp936")
+
+
+def test_a_secret_value_is_exact_whatever_the_output_encoding(api_pool: InProcessPool) -> None:
+    directory = ("--data-dir", str(api_pool.directory))
+    with api_pool.client("administrator") as administrator, api_pool.client() as client:
+        administrator.create_vault("kv1", administrators=["client/application"])
+        client.set_secret("vaults/kv1/secrets/s", TEXT)
+    get = ("cp1252", "-m", "hsm_pool.cli", "secret", "get", "s", "--vault", "kv1", *directory)
+    assert output_of(*get) == f"{TEXT}\n".encode()
+    assert output_of(*get, "--output", "-") == TEXT.encode()
+    assert json.loads(output_of(*get, "--json"))["value"] == TEXT

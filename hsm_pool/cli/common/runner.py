@@ -76,6 +76,7 @@ def _escape_unencodable_output() -> None:
     """Print a character that the encoding of standard output lacks as an escape sequence, instead of failing.
 
     On Windows, redirected output uses the system's code page. Standard error already behaves this way.
+    Values are not affected: ``write_exact`` bypasses the encoding, and JSON output is ASCII.
     """
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")
