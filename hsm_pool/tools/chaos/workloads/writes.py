@@ -28,6 +28,11 @@ _KEYS_MAX: Final = 40
 _CALL_SECONDS: Final = 5.0
 _REMEMBERED: Final = 5_000
 """Number of recently created keys whose audit records are checked."""
+_REPEATED_FRACTION: Final = 0.1
+"""The fraction of acknowledged writes that are sent again.
+
+A fault rarely strikes between a commit and its response, so faults alone cause too few such retries.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +118,7 @@ class Writes(Workload):
     """Workload that writes keys and checks that no acknowledged write is lost.
 
     Each write is sent to one partition. If its outcome is unknown, it is retried until the outcome is known.
+    Some acknowledged writes are sent again, which must not execute them again.
     """
 
     name = "writes"
@@ -128,6 +134,7 @@ class Writes(Workload):
         self._clients: list[Pool] = []
         self._outcomes: Counter[str] = Counter()
         self._reads_after_idle = 0
+        self._repeated = 0
         self.created: deque[str] = deque(maxlen=_REMEMBERED)
         """Ids of the newest keys whose creation was acknowledged."""
         self.refused: tuple[deque[Refused], ...] = tuple(deque(maxlen=_REMEMBERED) for _ in PARTITIONS)
@@ -155,7 +162,9 @@ class Writes(Workload):
         if choice < 0.43:
             self._get_missing_key(rng)
             return
-        self._write(writer, writer.next(rng, self._prefix), client)
+        write = writer.next(rng, self._prefix)
+        if self._write(writer, write, client) and rng.random() < _REPEATED_FRACTION:
+            self._repeat(writer, write, rng.choice(self._clients))
 
     def after_idle(self, rng: random.Random) -> None:
         """Check that partitions that were idle (asleep) during a write do not return stale data.
@@ -201,6 +210,21 @@ class Writes(Workload):
         self._outcomes[write.verb] += 1
         if write.verb == "create":
             self.created.append(write.key_id)
+
+    def _repeat(self, writer: Writer, write: Write, client: Pool) -> None:
+        """Send an acknowledged write again with its request ID, as a client that lost the response would.
+
+        A second execution of a create, delete, recover or purge fails, because the key's state has changed.
+        """
+        try:
+            public_key = self.context.observations.observe("write", lambda: write.send(client))
+        except MHSMError as error:
+            if is_rejection(error):
+                self.context.findings.add("unexpected refusal", f"{write} failed when repeated: {error!r}")
+            return
+        self._repeated += 1
+        if write.verb == "create" and public_key != writer.keys[write.key_id].public_key_der:
+            self.context.findings.add("wrong answer", f"{write} returned another key when repeated")
 
     def _retry(self, writer: Writer, client: Pool) -> None:
         write = writer.unresolved.popleft()
@@ -274,9 +298,10 @@ class Writes(Workload):
         return self.retry_until_resolved(lambda _: write.send(client))  # a write has its own request ID
 
     def report(self) -> dict[str, object]:
-        """Return the numbers of acknowledged writes, of keys compared, and of reads after idle periods."""
+        """Count the acknowledged and repeated writes, the keys compared, and the reads after idle periods."""
         return {
             "acknowledged": dict(self._outcomes),
+            "repeated": self._repeated,
             "keys_compared": len(self.expected()),
             "reads_after_idle": self._reads_after_idle,
         }
