@@ -83,7 +83,7 @@ class Watched:
     def __init__(self, pool: RunningPool) -> None:
         self.pool = pool
         self.last: list[tuple[object, ...]] = []
-        """The snapshot after the last bad request; reused because hundreds run back to back."""
+        """The snapshot that the next bad request must not change; reused because hundreds run in a row."""
         self._changes, self._decided = 0, 0
         self._operator = pool.client("administrator")
         self.channels = {
@@ -858,12 +858,16 @@ def identity_of(method: str) -> str:
 
 
 @pytest.mark.parametrize("case", CASES, ids=[case.name.encode("unicode_escape").decode() for case in CASES])
-def test_a_bad_request_is_refused_and_changes_nothing(watched: Watched, case: Case) -> None:
-    """G8, checked with raw bytes on the wire."""
+def test_a_bad_request_is_refused_and_changes_nothing(watched: Watched, case: Case, full: bool) -> None:
+    """G8, checked with raw bytes on the wire.
+
+    The last case detects a change that any case made. With --full, every case checks for its own changes.
+    """
     before, watched.last = watched.last or watched.snapshot(), []
     error = refused(lambda: raw(watched.channels[identity_of(case.method)], case.method, case.serialize()))
     check_error(error, case.error)
-    assert watched.snapshot() == before
+    if full or case is CASES[-1]:
+        assert watched.snapshot() == before
     watched.last = before
 
 

@@ -135,6 +135,7 @@ def test_three_of_five_officers_unlock_and_two_do_not(make_pool: Callable[..., R
 # -- bad submissions ----------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_a_rejected_share_names_the_officer_and_the_ceremony_continues(locked: RunningPool) -> None:
     """G4: each bad submission is rejected with its own reason and not counted; valid ones unlock."""
     domain = container.parse(locked.file)

@@ -265,6 +265,7 @@ def test_shares_from_a_file_of_another_domain_are_rejected(
         client.cancel_ceremony(0, begun.attempt_id)
 
 
+@pytest.mark.full
 def test_a_restore_blob_of_another_domain_unlocks_nothing(pool: RunningPool, workspace: Workspace) -> None:
     """G4: a blob of another pool or generation leaves the pool locked; the right blob unlocks it."""
     officers, message = workspace.officers, "the payload belongs to another pool or generation"

@@ -127,6 +127,7 @@ def test_a_drained_partition_refuses_every_call_of_the_data_plane(pool: RunningP
     assert changes(pool.status(0)) == before
 
 
+@pytest.mark.full
 def test_clients_notice_no_error_while_partitions_are_drained_in_turn(
     pool: RunningPool, fabric: Fabric
 ) -> None:
@@ -171,6 +172,7 @@ def test_clients_notice_no_error_while_partitions_are_drained_in_turn(
     assert not failed
 
 
+@pytest.mark.full
 def test_a_drained_partition_stays_drained_when_it_is_killed(pool: RunningPool, fabric: Fabric) -> None:
     """G5: a drain is recorded on the chain, so a new incarnation knows it; no other can be drained."""
     fabric.drain_now(1)

@@ -31,8 +31,6 @@ _ATTEMPTS = 3
 """An input that stalls a partition does so every time. A busy machine does not, so only that is a failure."""
 _POLL_SECONDS = 0.1
 _INPUT_SECONDS = 240
-_ONLY_WITH_FULL = {"import: PBKDF1", "import: PBKDF2", "import: scrypt"}
-"""Each takes seconds to use up the same budget of iterations as "import: PKCS #12 derivation"."""
 
 
 class Bystander:
@@ -141,8 +139,9 @@ def clients(pool: RunningPool) -> Iterator[Callable[[str, float], Pool]]:
         )
 
 
+@pytest.mark.full
 def test_signatures_and_leases_outlast_the_most_expensive_inputs(
-    pool: RunningPool, clients: Callable[[str, float], Pool], full: bool
+    pool: RunningPool, clients: Callable[[str, float], Pool]
 ) -> None:
     caller = prepare(pool).at(_TARGET)
     senders = {name: _rest_sender(pool, caller, given) for name, given in rest_inputs().items()}
@@ -153,7 +152,6 @@ def test_signatures_and_leases_outlast_the_most_expensive_inputs(
     bystander = Bystander(
         clients("application", limits.LEASE_SECONDS), clients("administrator", limits.LEASE_SECONDS)
     )
-    senders = {name: send for name, send in senders.items() if full or name not in _ONLY_WITH_FULL}
     for name, send in senders.items():
         for attempt in range(1, _ATTEMPTS + 1):
             harm = bystander.harm_of(send)

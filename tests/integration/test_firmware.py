@@ -147,14 +147,15 @@ class Load:
         self._repeat(lambda client, number: client.update_key("keys/signer", tags={"number": str(number)}))
 
 
-def test_patches_under_load(patched: RunningPool, publisher: Publisher, full: bool) -> None:
+@pytest.mark.full
+def test_patches_under_load(patched: RunningPool, publisher: Publisher) -> None:
     """G5: no operation fails, and at most one partition is out of service at a time.
 
     The security version rises and cannot be lowered again.
     """
     assert versions(patched) == [0, 0, 0]
     publisher.publish(2, security_version=2)
-    patches = (1, 2) if full else (2,)
+    patches = (1, 2)
     for version in patches:
         with Load(patched) as load:
             completed = fabric(patched, "patch", str(version))

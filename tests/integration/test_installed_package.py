@@ -97,6 +97,7 @@ def test_the_demo_signs_the_installed_package(installed: InstalledPackage, tmp_p
     assert (tmp_path / "again" / "hsm_pool" / "cli" / "main.py").is_file()
 
 
+@pytest.mark.full
 def test_the_help_topics_named_in_hints_are_installed(installed: InstalledPackage) -> None:
     """Hints must not depend on the checkout's pages or scripts, or name a removed help topic."""
     code = installed.programs.parent.glob("lib/python*/site-packages/hsm_pool/cli/**/*.py")

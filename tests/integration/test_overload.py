@@ -207,6 +207,7 @@ def test_a_modest_principal_is_served_while_a_greedy_one_floods(
     until(lambda: metric(pool, "mhsm_calls_waiting") == 0, 60, "an end of the waiting")
 
 
+@pytest.mark.full
 def test_one_principals_rsa_key_generation_does_not_block_other_writers(
     pool: RunningPool, clients: Clients, greedy: Greedy
 ) -> None:
@@ -281,6 +282,7 @@ def test_calls_that_send_no_request_do_not_block_other_callers(pool: RunningPool
         proceed.clear()
 
 
+@pytest.mark.full
 def test_unread_responses_do_not_exhaust_memory(pool: RunningPool, clients: Clients) -> None:
     """G8: of 150 calls with unread responses of almost 3 MiB, most are rejected; others are served."""
     connection = pool.connection
@@ -352,6 +354,7 @@ def test_a_node_with_idle_calls_does_not_block_other_nodes(pool: RunningPool) ->
         proceed.set()
 
 
+@pytest.mark.full
 def test_the_client_retries_when_the_pool_is_overloaded(pool: RunningPool, clients: Clients) -> None:
     """Many calls at once through the client library all succeed; it counts how often it had to wait."""
     with clients.connect("modest", timeout_seconds=WAIT_SECONDS) as modest:

@@ -42,6 +42,7 @@ def test_calls_fail_over_from_a_paused_partition(pool: RunningPool, paused: int)
         assert len(list(client.list_key_versions(f"keys/{name}"))) == 4
 
 
+@pytest.mark.full
 def test_asyncio_calls_fail_over_from_a_paused_partition(pool: RunningPool) -> None:
     async def work() -> None:
         async with AsyncPool(pool.connection, timeout_seconds=CALL_SECONDS) as client:

@@ -364,6 +364,7 @@ def seed_file(directory: Path, text: str = "vaults: {kv1: {secrets: {password: h
     return str(directory / "seed.yaml")
 
 
+@pytest.mark.full
 def test_seed_and_reset_with_the_cli(make_pool: Callable[..., RunningPool], tmp_path: Path) -> None:
     file = seed_file(tmp_path)
     real = make_pool(attended=False, options=("--activate", "--testing", "--seed-file", file))

@@ -211,14 +211,14 @@ _BODIES = st.binary(max_size=200) | (
 ).map(lambda value: json.dumps(value).encode())
 
 
-def test_no_body_is_an_accident(new_pool: RunningPool, seed: int) -> None:
+def test_no_body_is_an_accident(new_pool: RunningPool, seed: int, full: bool) -> None:
     """G8: any body gets an error in Azure's format; never a 5xx, a hang or Python exception text."""
     client = RestClient(new_pool)
     context = ssl.create_default_context(cafile=new_pool.connection.client_ca_file)
     connection = http.client.HTTPSConnection("localhost", client.port, timeout=60, context=context)
 
     @fixed_seed(seed)
-    @settings(max_examples=150, database=None, suppress_health_check=list(HealthCheck))
+    @settings(max_examples=150 if full else 40, database=None, suppress_health_check=list(HealthCheck))
     @given(st.sampled_from((DOWNLOAD, UPLOAD)), _BODIES)
     def fuzz(path: str, body: bytes) -> None:
         connection.request("POST", f"{path}?api-version=7.5", body, client.authorization)

@@ -102,6 +102,7 @@ def test_a_killed_partition_does_not_leave_clients_hanging(whole: RunningPool, u
     assert None not in replies or time.monotonic() - began > _WAITED_SECONDS
 
 
+@pytest.mark.full
 def test_a_paused_partition_does_not_leave_clients_hanging(whole: RunningPool, user: RestClient) -> None:
     """The kernel still assigns it connections, which are taken from it; a client here waits a minute."""
     paused = partition_process(whole, 2)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.selection import default_cases
 from tests.upgrade.released import RELEASES, NoHistory, Program, Release, unpack
 from tests.upgrade.stored_pool import PoolKind, StoredPool
 
@@ -40,9 +41,11 @@ def program_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Release], 
     return program
 
 
-@pytest.fixture(scope="module", params=RELEASES, ids=lambda release: release.commit)
+@pytest.fixture(
+    scope="module", params=default_cases(RELEASES, RELEASES[-1]), ids=lambda release: release.commit
+)
 def release(request: pytest.FixtureRequest) -> Release:
-    """Each release."""
+    """Each release; without --full, only the newest."""
     found: Release = request.param
     return found
 

@@ -16,10 +16,11 @@ from tests.unit.tools.ceremony_runner.helpers import ceremony
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 
+@pytest.mark.full
 def test_a_pools_life_cycle_runs_from_the_bundled_plans(
-    make_pool: Callable[..., RunningPool], tmp_path: Path, full: bool
+    make_pool: Callable[..., RunningPool], tmp_path: Path
 ) -> None:
-    """The default run holds the activation and aborts another ceremony; --full holds all the plans."""
+    """Runs every plan to its end, and aborts one ceremony after it has begun."""
     pool = make_pool(attended=True)
     at = ("--data-dir", str(pool.directory))
     for directory in ("officers", "new"):
@@ -50,9 +51,8 @@ def test_a_pools_life_cycle_runs_from_the_bundled_plans(
     assert json.loads(other.stdout)["left_open"] == []
     mhsm("security-domain", "cancel", "--partition", "0", *at)
     (tmp_path / "officer-change-attempt.json").unlink()
-    if full:
-        hold("yearly-proof")
-        pool.kill_everything()
-        pool.await_states(["LOCKED"] * 3)
-        hold("recovery")
-        hold("officer-change")
+    hold("yearly-proof")
+    pool.kill_everything()
+    pool.await_states(["LOCKED"] * 3)
+    hold("recovery")
+    hold("officer-change")
