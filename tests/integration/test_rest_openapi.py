@@ -86,12 +86,13 @@ def succeeded(events: Path) -> set[str]:
 
 
 @pytest.mark.full
+@pytest.mark.longer_with_soak
 @pytest.mark.timeout(2700)
 def test_each_answer_is_described(
     pool: RunningPool,
     tmp_path: Path,
     seed: int,
-    full: bool,
+    soak: bool,
 ) -> None:
     """Run schemathesis with examples, boundary values, and generated valid and invalid requests.
 
@@ -119,7 +120,7 @@ def test_each_answer_is_described(
         "--url": f"https://localhost:{user.port}",
         "--checks": ",".join(CHECKS),
         "--phases": "examples,coverage,fuzzing",
-        "--max-examples": "200" if full else "10",
+        "--max-examples": "200" if soak else "20",
         "--seed": str(seed),
         "--warnings": "off",
         "--request-timeout": "60",

@@ -125,11 +125,12 @@ class RoleMachine(RuleBasedStateMachine):
         return True
 
 
+@pytest.mark.longer_with_soak
 @pytest.mark.timeout(1800)
-def test_the_core_decides_roles_as_the_reference(full: bool, seed: int) -> None:
-    """G2, G8: 20 scenarios of up to 30 commands (400 with --full)."""
+def test_the_core_decides_roles_as_the_reference(full: bool, soak: bool, seed: int) -> None:
+    """G2, G8: 8 scenarios of up to 30 commands (50 with --full, 400 with --soak)."""
     chosen = settings(
-        max_examples=400 if full else 20,
+        max_examples=400 if soak else 50 if full else 8,
         stateful_step_count=30,
         deadline=None,
         database=None,
