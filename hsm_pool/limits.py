@@ -693,6 +693,12 @@ GRAPH_IDS_MAX: Final = 1000
 RESOURCE_MANAGER_SECONDS: Final = 45.0
 """How long Resource Manager waits for the first pool."""
 
+CLOUD_DOCUMENTS_MAX: Final = 20_000
+"""The number of stored resources and directory objects, other than groups, vaults and Managed HSMs."""
+
+RESOURCE_PAGE_SIZE_MAX: Final = 1_000
+"""The number of items in one page of a Resource Manager list."""
+
 RESOURCE_GROUPS_MAX: Final = 980
 """Maximum number of resource groups (Azure's limit for a subscription)."""
 

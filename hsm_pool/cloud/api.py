@@ -5,6 +5,7 @@ This module selects the API by the Host header and authenticates the caller.
 
 from __future__ import annotations
 
+import hmac
 import json
 import secrets
 import uuid
@@ -19,16 +20,16 @@ from joserfc.jwk import ECKey
 
 from hsm_pool import limits
 from hsm_pool.client import development_client
-from hsm_pool.cloud import routes
+from hsm_pool.cloud import documents, routes
 from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph import Graph
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import Principals
+from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.cloud.resource_manager.calls import DEFAULT_LOCATION
+from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.managed_hsms import ManagedHsms
-from hsm_pool.cloud.resource_manager.service import ResourceManager
+from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
+from hsm_pool.cloud.resource_manager.service import resource_manager
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.http_requests import RequestHandler
@@ -59,6 +60,8 @@ class CloudApi:
         if not key_file.is_file():
             write_atomically(key_file, secrets.token_bytes(_SECRET_KEY_BYTES))
         secret = development_client.client_secret(directory)
+        encryption_key = hmac.digest(key_file.read_bytes(), b"document encryption", "sha256")
+        self._documents = documents.DocumentStore(directory / documents.FILE, encryption_key)
         self.principals = principals = Principals(
             settings.pool_id,
             signing_key,
@@ -82,7 +85,9 @@ class CloudApi:
         store = state.Store(directory / state.FILE)
         hsms = ManagedHsms(store, read_routes, principals.tenant_id, resource)
         first_pool = FirstPool(pool_url, settings.identity.ca_file)
-        self._resource_manager = ResourceManager(principals.tenant_id, store, hsms, first_pool)
+        self._resource_manager = resource_manager(
+            principals.tenant_id, store, self._documents, hsms, first_pool
+        )
 
     def handle(self, request: Request, *, tls: bool = True) -> Response:
         """Return the response to a request. If ``tls`` is false, serve only the managed identity endpoint."""
@@ -104,22 +109,22 @@ class CloudApi:
             case azure_hosts.LOGIN:
                 return self._entra.login(request)
             case azure_hosts.GRAPH:
-                return self._graph.handle(request, self._authenticate(request))
+                return self._graph.handle(request, self._authenticate(request).name)
             case azure_hosts.RESOURCE_MANAGER:
                 return self._resource_manager.handle(request, self._authenticate(request))
         raise ApiError(421, "MisdirectedRequest", "The Host header does not name a host that is served here.")
 
-    def _authenticate(self, request: Request) -> str:
+    def _authenticate(self, request: Request) -> Caller:
         scheme, _, token = request.headers.get("authorization", "").partition(" ")
-        name = self.principals.name_of_access_token(token.strip()) if scheme.lower() == "bearer" else None
-        if name is None:
+        caller = self.principals.caller(token.strip()) if scheme.lower() == "bearer" else None
+        if caller is None:
             authority = f"https://{azure_hosts.LOGIN}/{self.principals.tenant_id}"
             challenge = {"WWW-Authenticate": f'Bearer authorization_uri="{authority}", error="invalid_token"'}
             code = "InvalidAuthenticationToken" if scheme else "AuthenticationFailed"
             raise ApiError(
                 401, code, f"A valid access token from {azure_hosts.LOGIN} is required.", challenge
             )
-        return name
+        return caller
 
 
 class CloudHandler(RequestHandler):

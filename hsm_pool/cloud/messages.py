@@ -6,6 +6,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
+from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
@@ -56,6 +57,27 @@ class Response:
     status: int
     value: Mapping[str, Any] | None = field(default=None, repr=False)
     headers: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def is_success(self) -> bool:
+        """Whether the status is below 400."""
+        return self.status < HTTPStatus.BAD_REQUEST
+
+    @property
+    def error_code(self) -> str:
+        """The code of an error response, or ""."""
+        return "" if self.is_success else str((self.value or {}).get("error", {}).get("code", ""))
+
+    def result(self) -> dict[str, Any]:
+        """Return the body of a successful response.
+
+        Raises:
+            ApiError: The response is an error.
+        """
+        if not self.is_success:
+            message = (self.value or {}).get("error", {}).get("message", "")
+            raise ApiError(self.status, self.error_code, message, self.headers)
+        return dict(self.value or {})
 
 
 class ApiError(Exception):

@@ -23,7 +23,7 @@ from hsm_pool.common import azure_hosts
 from hsm_pool.common.guids import GUID
 
 OWNERS: Final = (development_client.NAME, "administrator")
-"""The principals that may change resource groups and Managed HSMs."""
+"""The principals that may perform every management action without a role assignment."""
 _FEDERATION_ISSUER: Final = "urn:mhsm:workload-identity"
 _FEDERATION_AUDIENCE: Final = "api://AzureADTokenExchange"
 _SEPARATOR: Final = "~"
@@ -35,6 +35,24 @@ class AccessToken:
 
     value: str = field(repr=False)
     expires_at: int
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """The principal that an access token identifies."""
+
+    object_id: str
+    is_owner: bool = False
+    """Whether it is one of ``OWNERS``."""
+    name: str = ""
+    """The name from which its object id is derived, as for ``mhsm run --as``; otherwise ""."""
+    tenant_id: str = ""
+    """The tenant to which it signed in."""
+
+    @property
+    def is_named(self) -> bool:
+        """Whether the principal exists by its name alone, rather than in the directory."""
+        return bool(self.name)
 
 
 class Principals:
@@ -120,14 +138,18 @@ class Principals:
 
     def name_of_federated_token(self, token: str) -> str | None:
         """Return the name of the principal that a workload identity token identifies, or None if invalid."""
-        return self._claim(token, _FEDERATION_ISSUER, "sub")
+        return self._claims(token, _FEDERATION_ISSUER).get("sub")
 
-    def name_of_access_token(self, token: str) -> str | None:
-        """Return the name of the principal that an access token identifies, or None if the token is invalid.
+    def caller(self, token: str) -> Caller | None:
+        """Return the principal that an access token identifies, or None if the token is invalid.
 
         The token's audience is not checked.
         """
-        return self._claim(token, azure_hosts.token_issuer(self.tenant_id), "app_displayname")
+        claims = self._claims(token, azure_hosts.token_issuer(self.tenant_id))
+        if "app_displayname" not in claims:
+            return None
+        name = claims["app_displayname"] if self.object_id(claims["app_displayname"]) == claims["oid"] else ""
+        return Caller(claims["oid"], name in OWNERS, name, claims["tid"])
 
     def _secret(self, name: str) -> str:
         if name == development_client.NAME:
@@ -141,11 +163,10 @@ class Principals:
         signed = jwt.encode(header, {**claims, **times}, self._signing_key, algorithms=["ES256"])
         return AccessToken(signed, now + seconds)
 
-    def _claim(self, token: str, issuer: str, name: str) -> str | None:
+    def _claims(self, token: str, issuer: str) -> dict[str, Any]:
+        """Return the claims of a token, or nothing if it is invalid."""
         try:
             claims = jwt.decode(token, self._signing_key, algorithms=["ES256"]).claims
         except (JoseError, ValueError, TypeError, KeyError, RecursionError):
-            return None
-        if claims["iss"] != issuer or claims["exp"] <= self._now():
-            return None
-        return claims.get(name)
+            return {}
+        return claims if claims["iss"] == issuer and claims["exp"] > self._now() else {}

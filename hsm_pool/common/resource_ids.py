@@ -110,6 +110,11 @@ class ResourceId:
         pairs = self.pairs[:-1]
         return ResourceId(pairs[:-1] if pairs and pairs[-1][0] == "providers" else pairs)
 
+    @property
+    def root(self) -> ResourceId | None:
+        """The top-level resource in a group that this id names or is below, if there is one."""
+        return next((one for one in self.lineage() if one.name and one.parent.type == GROUP_TYPE), None)
+
     def lineage(self) -> Iterator[ResourceId]:
         """Yield this id and then each of its ancestors, up to the subscription."""
         current = self

@@ -1,6 +1,14 @@
-"""Azure Resource Manager: subscriptions, resource groups and Managed HSMs.
+"""Azure Resource Manager. CONTRIBUTING.md shows how to add a resource type.
 
-This package records which Managed HSMs should exist (see ``state``), and the supervisor process runs one pool
-for each of them. Vaults and role assignments are stored in the pool that ``mhsm up`` started, so requests for
-them are forwarded to that pool (see ``first_pool``).
+======================  =============================================================================
+engine                  Applies Resource Manager's conventions to each request, and calls a provider.
+provider                The interface between the engine and a resource type.
+authorization, lists    The conventions for RBAC, and for filters and paging.
+locks                   Management locks: the resource type and its enforcement.
+fields, stored          Helpers for providers: common fields, and resources that are plain documents.
+providers/              One module for each resource type or family of types.
+service                 Assembles the engine and its providers.
+first_pool              The client of the pool that stores vaults and role assignments.
+state                   The file of groups and Managed HSMs, which tells the supervisor what to run.
+======================  =============================================================================
 """

@@ -9,12 +9,14 @@ import http.client
 import json
 import ssl
 from dataclasses import replace
-from typing import Any, Final
-from urllib.parse import urlsplit
+from typing import Final
+from urllib.parse import urlencode, urlsplit
 
 from hsm_pool import limits
+from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.common import azure_hosts
+from hsm_pool.common.resource_ids import ResourceId
 
 _REQUEST_HEADERS: Final = ("authorization", "content-type", "x-ms-client-request-id")
 _RESPONSE_HEADERS: Final = ("Allow", "Location", "Retry-After", "WWW-Authenticate", "x-ms-request-id")
@@ -56,29 +58,51 @@ class FirstPool:
         finally:
             connection.close()
 
-    def call(self, caller: Request, method: str, path: str) -> Response:
-        """Send a request without a body to the pool, using the token of the incoming request ``caller``.
+    def find(self, request: Request) -> Document | None:
+        """Send a GET request and return its resource, or None if the resource does not exist.
 
         Raises:
-            ApiError: The pool returns an error.
+            ApiError: The pool returns another error.
         """
-        target = f"{path}?api-version={API_VERSION}"
-        response = self.forward(replace(caller, method=method, target=target, body=b""))
-        if response.status >= http.client.BAD_REQUEST:
-            error = (response.value or {}).get("error", {})
-            raise ApiError(response.status, error.get("code", ""), error.get("message", ""), response.headers)
-        return response
+        response = self.forward(request)
+        return None if response.status == http.client.NOT_FOUND else response.result()
 
-    def vaults(self, caller: Request, scope: str) -> list[dict[str, Any]]:
-        """Return the vaults in a subscription or resource group that the caller may see.
+    def visible_items(self, request: Request) -> list[Document]:
+        """Return all pages of a list; nothing if the caller has no access or the pool is not activated.
 
         Raises:
-            ApiError: The pool cannot list its vaults, for example because it is locked.
+            ApiError: The pool cannot list the items, for example because it is locked.
         """
-        try:
-            response = self.call(caller, "GET", f"{scope}/providers/Microsoft.KeyVault/vaults")
-        except ApiError as error:
-            if error.code in {"NotActivated", "AccessDenied"}:
-                return []
-            raise
-        return list((response.value or {})["value"])
+        items: list[Document] = []
+        while not _has_no_access(response := self.forward(request)):
+            page = response.result()
+            items += page["value"]
+            if not page.get("nextLink"):
+                break
+            link = urlsplit(page["nextLink"])
+            request = replace(request, target=f"{link.path}?{link.query}")
+        return items
+
+    def grants(self, request: Request) -> list[Document]:
+        """Return the scope and the action patterns of each role that the caller of ``request`` has.
+
+        Raises:
+            ApiError: The pool cannot read its roles.
+        """
+        return self.visible_items(replace(request, method="GET", target="/_mhsm/permissions", body=b""))
+
+    def delete_role_assignments(self, request: Request, scope: ResourceId) -> None:
+        """Delete the assignments of a deleted scope, so that a new resource with its id starts with none.
+
+        Raises:
+            ApiError: The pool cannot change its roles.
+        """
+        target = f"/_mhsm/roleAssignments?{urlencode({'scope': str(scope)})}"
+        response = self.forward(replace(request, method="DELETE", target=target, body=b""))
+        if not _has_no_access(response):
+            response.result()
+
+
+def _has_no_access(response: Response) -> bool:
+    """Return whether the pool denies the caller, is not activated, or runs a release without the route."""
+    return response.status == http.client.FORBIDDEN or response.error_code in {"NotActivated", "NotFound"}

@@ -9,7 +9,7 @@ import json
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -125,11 +125,22 @@ class Store:
 
     def __init__(self, file: Path) -> None:
         self._file = file
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
+        self._cached: tuple[object, Resources] = (None, Resources())
+        """The identity of the file when it was last read, and its content."""
 
     def read(self) -> Resources:
-        """Return the current resources."""
-        return read(self._file)
+        """Return a copy of the current resources. The file is parsed only if it has changed."""
+        with self._lock:
+            try:
+                status = self._file.stat()
+            except OSError:
+                return read(self._file)
+            identity = status.st_ino, status.st_size, status.st_ctime_ns
+            if identity != self._cached[0]:
+                self._cached = identity, read(self._file)
+            found = self._cached[1]
+            return replace(found, groups=dict(found.groups), hsms=dict(found.hsms))
 
     @contextmanager
     def transaction(self) -> Iterator[Resources]:
@@ -143,4 +154,5 @@ class Store:
                 "managed_hsms": list(map(asdict, resources.hsms.values())),
                 "first_pool_tags": resources.first_pool_tags,
             }
+            self._cached = None, Resources()
             write_atomically(self._file, json.dumps(stored).encode())

@@ -69,7 +69,7 @@ def test_a_token_names_the_tenant_id_of_the_sign_in_url(endpoint):
     tenant = str(uuid.uuid4())
     response = grant(f"/{tenant.upper()}/{endpoint}", client_secret=ALICE["client_secret"], resource=VAULT)
     assert claims(response)["tid"] == tenant
-    assert PRINCIPALS.name_of_access_token(response.value["access_token"]) == "alice"
+    assert PRINCIPALS.caller(response.value["access_token"]).name == "alice"
 
 
 def test_the_audience_follows_the_scope():
@@ -112,11 +112,11 @@ def test_managed_identity_needs_the_secret(secret):
 
 def test_tokens_expire_and_are_not_interchangeable():
     access = PRINCIPALS.access_token("alice", VAULT).value
-    assert PRINCIPALS.name_of_access_token(access) == "alice"
+    assert PRINCIPALS.caller(access).name == "alice"
     assert PRINCIPALS.name_of_federated_token(access) is None
-    assert PRINCIPALS.name_of_access_token(ALICE["federated_token"]) is None
+    assert PRINCIPALS.caller(ALICE["federated_token"]) is None
     later = Principals(POOL_ID, KEY, b"k" * 32, "", now=lambda: time.time() + 3601)
-    assert later.name_of_access_token(access) is None
+    assert later.caller(access) is None
 
 
 def test_a_partition_accepts_its_tenants_access_tokens_only(tmp_path):

@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from hsm_pool.cloud.resource_manager.hsm_documents import apply_update, new_hsm
+from hsm_pool.cloud.resource_manager.providers.hsm_documents import apply_update, new_hsm
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 

@@ -2,85 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import uuid
-from dataclasses import replace
 
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.cloud.resource_manager.first_pool import FirstPool as PoolClient
-from hsm_pool.cloud.resource_manager.managed_hsms import ManagedHsms
-from hsm_pool.cloud.resource_manager.service import ResourceManager
-from hsm_pool.cloud.routes import FirstPool, HsmRoute, Routes
 from hsm_pool.errors import InvalidField
+from tests.unit.cloud.resource_manager import GROUP, HSMS, PROVIDER, TENANT, VAULT_ID, Cloud, S
 
-TENANT, ADMIN = str(uuid.uuid4()), str(uuid.uuid4())
-S = "/subscriptions/s"
-GROUP = f"{S}/resourceGroups/Bank"
-HSMS = f"{GROUP}/providers/Microsoft.KeyVault/managedHSMs"
-PROVIDER = f"{S}/providers/Microsoft.KeyVault"
 DELETED = f"{PROVIDER}/locations/westeurope/deletedManagedHSMs"
-VAULT_ID = f"{S}/resourceGroups/shop/providers/Microsoft.KeyVault/vaults/kv1"
-
-
-class OneVault(PoolClient):
-    def __init__(self):
-        self.changes = []
-
-    def forward(self, request):
-        if request.method != "GET":
-            self.changes.append((request.method, "/" + "/".join(request.parts)))
-        vault = {
-            "id": VAULT_ID,
-            "name": "kv1",
-            "type": "Microsoft.KeyVault/vaults",
-            "location": "x",
-            "tags": {},
-        }
-        return Response(200, {"value": [vault] if request.parts[3] in {"shop", "Microsoft.KeyVault"} else []})
-
-
-class Cloud:
-    def __init__(self, file):
-        self.now = 1_800_000_000
-        self.store, self.pool = state.Store(file), OneVault()
-        self.routes = Routes(1, FirstPool("first", 2), 2, hsms={"first": HsmRoute("active", 2)})
-        first = state.ManagedHsm("first", "", "mhsm", "local", 0, (), 90, purge_protection=False)
-        hsms = ManagedHsms(self.store, lambda: self.routes, TENANT, first, lambda: self.now)
-        self.manager = ResourceManager(TENANT, self.store, hsms, self.pool)
-
-    def call(self, method, path, body=None, caller="development"):
-        target = path + ("&" if "?" in path else "?") + "api-version=2023-07-01"
-        try:
-            return self.manager.handle(Request(method, target, {}, json.dumps(body).encode()), caller)
-        except ApiError as error:
-            return error.response
-
-    def code(self, *arguments, **options):
-        response = self.call(*arguments, **options)
-        return (response.value or {}).get("error", {}).get("code", response.status)
-
-    def create(self, name, **properties):
-        body = {"location": "West Europe", "properties": {"initialAdminObjectIds": [ADMIN], **properties}}
-        return self.call("PUT", f"{HSMS}/{name}", body)
-
-    def names(self, path):
-        return [one["name"] for one in self.call("GET", path).value["value"]]
-
-    def reconcile(self):
-        observed = {
-            name: HsmRoute(hsm.wanted(self.now).replace("running", "inactive"), 3, hsm.instance_id)
-            for name, hsm in self.store.read().hsms.items()
-        }
-        self.routes = replace(self.routes, hsms={**self.routes.hsms, **observed})
 
 
 @pytest.fixture
 def cloud(tmp_path):
-    cloud = Cloud(tmp_path / "resources.json")
+    cloud = Cloud(tmp_path)
     assert cloud.code("GET", GROUP) == "ResourceGroupNotFound"
     assert cloud.code("PUT", GROUP, {"location": "West Europe", "tags": {"a": "1"}}) == 201
     return cloud
@@ -272,13 +208,3 @@ def test_a_damaged_file_is_not_treated_as_empty(cloud, tmp_path, old, new, messa
     file.write_text(file.read_text().replace(old, new))
     with pytest.raises(state.StateUnreadable, match=message):
         cloud.create("hsm2")
-
-
-def test_unsimulated_resources_return_specific_errors(cloud):
-    assignment = f"{GROUP}/providers/Microsoft.Authorization/roleAssignments/{ADMIN}"
-    assert cloud.code("PUT", assignment, {}) == "InvalidRoleAssignmentScope"
-    assert (
-        cloud.code("PUT", f"{GROUP}/providers/Microsoft.Storage/storageAccounts/a", {})
-        == "InvalidResourceType"
-    )
-    assert cloud.pool.changes == []

@@ -15,7 +15,7 @@ from ipaddress import IPv4Address, ip_network
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.cloud.resource_manager.calls import location_of, tags_of
+from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.state import ManagedHsm
 from hsm_pool.cloud.routes import Status
 from hsm_pool.common import azure_hosts

@@ -10,26 +10,30 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.resource_manager import hsm_documents as documents
-from hsm_pool.cloud.resource_manager.calls import GROUP, SUBSCRIPTION, Call, Route, page
-from hsm_pool.cloud.resource_manager.first_pool import API_VERSION
+from hsm_pool.cloud.resource_manager.provider import (
+    POLL_SOON,
+    Access,
+    Call,
+    ResourceType,
+    accepted,
+    not_found,
+)
+from hsm_pool.cloud.resource_manager.providers import hsm_documents as documents
 from hsm_pool.cloud.resource_manager.state import ManagedHsm, Resources, Store
 from hsm_pool.cloud.routes import Routes, Status
 from hsm_pool.cloud.settings import HSM_NAME_RULE, is_hsm_name
-from hsm_pool.common import azure_hosts
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema
+from hsm_pool.common.resource_ids import ResourceId
 
-_PROVIDER: Final = f"{SUBSCRIPTION}/providers/Microsoft.KeyVault"
-_IN_GROUP: Final = f"{GROUP}/providers/{documents.TYPE}"
-_HSM: Final = f"{_IN_GROUP}/<name>"
-_LOCATION: Final = f"{_PROVIDER}/locations/<location>"
-_DELETED: Final = f"{_LOCATION}/deletedManagedHSMs/<name>"
-_POLL_SOON: Final = {"Retry-After": "1"}
+_LOCATIONS: Final = "Microsoft.KeyVault/locations"
+_DELETED: Final = f"{_LOCATIONS}/deletedManagedHSMs"
+_OPERATIONS: Final = "managedHsmOperationResults"
 _NAME_CHECK: Final = Schema("name", "type")
 
 
@@ -58,31 +62,29 @@ class ManagedHsms:
         self._first_pool = first_pool
         self._now = now
 
-    def routes(self) -> Sequence[Route]:
-        """Return the HTTP routes for Managed HSM resources."""
-        return (
-            Route("GET", f"{_PROVIDER}/managedHSMs", self._list),
-            Route("GET", _IN_GROUP, self._list),
-            Route("POST", f"{_PROVIDER}/checkMhsmNameAvailability", self._check_name),
-            Route("GET", _HSM, self._get),
-            Route("PUT", _HSM, self._put, owners_only=True),
-            Route("PATCH", _HSM, self._patch, owners_only=True),
-            Route("DELETE", _HSM, self._delete, owners_only=True),
-            Route("GET", f"{_HSM}/regions", self._list_regions),
-            Route("GET", f"{_PROVIDER}/deletedManagedHSMs", self._list_deleted),
-            Route("GET", _DELETED, self._get_deleted),
-            Route("POST", f"{_DELETED}/purge", self._purge, owners_only=True),
-            Route("GET", f"{_LOCATION}/managedHsmOperationResults/<operation>", self._get_operation),
-        )
-
-    def documents(self, call: Call) -> list[dict[str, Any]]:
-        """Return the JSON of each Managed HSM in the resource group that the request names.
-
-        If the request names no resource group, return the Managed HSMs of all groups.
-        """
-        group, routes = call.names.get("group", "").lower(), self._read_routes()
-        found = [item for item in self._running(self._store.read()) if group in ("", item.group.lower())]
-        return [self._document(call, item, routes) for item in found]
+    def types(self) -> Sequence[ResourceType]:
+        """Return the Managed HSM types."""
+        named, everyone = Access.NAMED_READERS, Access.EVERYONE
+        writes = (self._put, self._patch, self._delete)
+        return [
+            ResourceType(
+                documents.TYPE,
+                self._find_document,
+                self._list,
+                *writes,
+                get=self._get,
+                access=named,
+                listed=True,
+            ),
+            ResourceType(f"{documents.TYPE}/regions", list=self._list_regions, access=named),
+            ResourceType(
+                "Microsoft.KeyVault/checkMhsmNameAvailability", post=self._check_name, access=everyone
+            ),
+            ResourceType("Microsoft.KeyVault/deletedManagedHSMs", list=self._list_deleted, access=named),
+            ResourceType(_DELETED, get=self._get_deleted, access=named),
+            ResourceType(f"{_DELETED}/purge", post=self._purge),
+            ResourceType(f"{_LOCATIONS}/{_OPERATIONS}", get=self._get_operation, access=everyone),
+        ]
 
     def delete_group(self, resources: Resources, group: str) -> None:
         """Soft-delete the Managed HSMs of a resource group, within the caller's transaction.
@@ -96,23 +98,29 @@ class ManagedHsms:
 
     # -- reads ---------------------------------------------------------------------------
 
-    def _list(self, call: Call) -> Response:
-        return page(self.documents(call))
+    def _list(self, call: Call) -> list[Document]:
+        group, routes = call.id.group.lower(), self._read_routes()
+        found = [item for item in self._running(self._store.read()) if group in ("", item.group.lower())]
+        return [self._document(call, item, routes) for item in found]
+
+    def _find_document(self, call: Call) -> Document | None:
+        hsm = self._find(self._store.read(), call.id)
+        return self._document(call, hsm, self._read_routes()) if hsm else None
 
     def _get(self, call: Call) -> Response:
-        return self._response(call, self._require(self._store.read(), call))
+        return self._response(call, self._require(self._store.read(), call.id))
 
-    def _list_regions(self, call: Call) -> Response:
-        hsm = self._require(self._store.read(), call)
-        return page([{"name": hsm.location, "provisioningState": "Succeeded", "isPrimary": True}])
+    def _list_regions(self, call: Call) -> list[Document]:
+        hsm = self._require(self._store.read(), call.id.parent)
+        return [{"name": hsm.location, "provisioningState": "Succeeded", "isPrimary": True}]
 
-    def _list_deleted(self, call: Call) -> Response:
+    def _list_deleted(self, call: Call) -> list[Document]:
         deleted = self._deleted(self._store.read())
-        return page(documents.deleted_document(item, call.subscription) for item in deleted)
+        return [documents.deleted_document(item, str(call.subscription)) for item in deleted]
 
     def _get_deleted(self, call: Call) -> Response:
-        hsm = self._require_deleted(self._store.read(), call)
-        return Response(200, documents.deleted_document(hsm, call.subscription))
+        hsm = self._require_deleted(self._store.read(), call.id.name)
+        return Response(200, documents.deleted_document(hsm, str(call.subscription)))
 
     def _check_name(self, call: Call) -> Response:
         name, resources = call.body(_NAME_CHECK).string("name"), self._store.read()
@@ -130,7 +138,7 @@ class ManagedHsms:
         The operation id in the request's URL is the ``instance_id`` of that Managed HSM.
         """
         hsms = self._store.read().hsms.values()
-        hsm = next((item for item in hsms if item.instance_id == call.names["operation"]), None)
+        hsm = next((item for item in hsms if item.instance_id == call.id.name), None)
         if hsm and hsm.deleted_at and _status(hsm, self._read_routes()) != hsm.wanted(self._now()):
             return _accepted(call, hsm)
         return Response(200, {"status": "Succeeded"})
@@ -138,7 +146,7 @@ class ManagedHsms:
     # -- writes --------------------------------------------------------------------------
 
     def _put(self, call: Call) -> Response:
-        body, name = call.body(documents.SCHEMA), call.names["name"]
+        body, name = call.body(documents.SCHEMA), call.id.name
         mode = body.nested("properties").string("createMode").lower()
         if mode not in {"", "default", "recover"}:
             raise body.nested("properties").field_error("must be 'default' or 'recover'", "createMode")
@@ -148,7 +156,7 @@ class ManagedHsms:
             )
         with self._store.transaction() as resources:
             existing = _named(self._running(resources), name)
-            if existing and existing.group.lower() != call.names["group"].lower():
+            if existing and existing.group.lower() != call.id.group.lower():
                 message = f"The name '{name}' is already in use in the resource group '{existing.group}'."
                 raise ApiError(409, "Conflict", message)
             if existing:
@@ -161,7 +169,7 @@ class ManagedHsms:
         return self._response(call, hsm)
 
     def _created(self, resources: Resources, call: Call, body: JsonFields) -> ManagedHsm:
-        name = call.names["name"]
+        name = call.id.name
         if _named(self._deleted(resources), name):
             message = f"A deleted Managed HSM is named '{name}'. Recover it, or purge it and try again."
             raise ApiError(409, "Conflict", message)
@@ -177,7 +185,7 @@ class ManagedHsms:
         return hsm
 
     def _recovered(self, resources: Resources, call: Call, body: JsonFields) -> ManagedHsm:
-        hsm = self._require_deleted(resources, call)
+        hsm = self._require_deleted(resources, call.id.name)
         if hsm.wanted(self._now()) == "purged":
             raise ApiError(409, "Conflict", f"The Managed HSM '{hsm.name}' is being purged.")
         self._check_quota(resources)
@@ -199,13 +207,13 @@ class ManagedHsms:
     def _patch(self, call: Call) -> Response:
         body = call.body(documents.SCHEMA)
         with self._store.transaction() as resources:
-            hsm = documents.apply_update(self._require(resources, call), body, merge=True)
+            hsm = documents.apply_update(self._require(resources, call.id), body, merge=True)
             self._save(resources, hsm)
         return self._response(call, hsm)
 
     def _delete(self, call: Call) -> Response:
         with self._store.transaction() as resources:
-            hsm = self._find(resources, call)
+            hsm = self._find(resources, call.id)
             if hsm is None:
                 return Response(204)
             self._soft_delete(resources, hsm)
@@ -213,7 +221,7 @@ class ManagedHsms:
 
     def _purge(self, call: Call) -> Response:
         with self._store.transaction() as resources:
-            hsm = self._require_deleted(resources, call)
+            hsm = self._require_deleted(resources, call.id.parent.name)
             if hsm.purge_protection and self._now() < hsm.purge_at:
                 message = f"The Managed HSM '{hsm.name}' has purge protection until its scheduled purge date."
                 raise ApiError(403, "Forbidden", message)
@@ -258,33 +266,29 @@ class ManagedHsms:
         deleted = [item for name, item in resources.hsms.items() if item.deleted_at and name != first]
         return [item for item in deleted if _status(item, routes) != "purged"]
 
-    def _find(self, resources: Resources, call: Call) -> ManagedHsm | None:
-        hsm = _named(self._running(resources), call.names["name"])
-        return hsm if hsm and hsm.group.lower() == call.names["group"].lower() else None
+    def _find(self, resources: Resources, target: ResourceId) -> ManagedHsm | None:
+        hsm = _named(self._running(resources), target.name)
+        return hsm if hsm and hsm.group.lower() == target.group.lower() else None
 
-    def _require(self, resources: Resources, call: Call) -> ManagedHsm:
-        hsm = self._find(resources, call)
+    def _require(self, resources: Resources, target: ResourceId) -> ManagedHsm:
+        hsm = self._find(resources, target)
         if hsm is None:
-            name, group = call.names["name"], call.names["group"]
-            message = f"The resource '{documents.TYPE}/{name}' was not found in the resource group '{group}'."
-            raise ApiError(404, "ResourceNotFound", message)
+            raise not_found(target)
         return hsm
 
-    def _require_deleted(self, resources: Resources, call: Call) -> ManagedHsm:
-        hsm = _named(self._deleted(resources), call.names["name"])
+    def _require_deleted(self, resources: Resources, name: str) -> ManagedHsm:
+        hsm = _named(self._deleted(resources), name)
         if hsm is None:
-            raise ApiError(
-                404, "ResourceNotFound", f"No deleted Managed HSM is named '{call.names['name']}'."
-            )
+            raise ApiError(404, "ResourceNotFound", f"No deleted Managed HSM is named '{name}'.")
         return hsm
 
-    def _document(self, call: Call, hsm: ManagedHsm, routes: Routes) -> dict[str, Any]:
-        return documents.document(hsm, _status(hsm, routes), call.subscription, self._tenant_id)
+    def _document(self, call: Call, hsm: ManagedHsm, routes: Routes) -> Document:
+        return documents.document(hsm, _status(hsm, routes), str(call.subscription), self._tenant_id)
 
     def _response(self, call: Call, hsm: ManagedHsm) -> Response:
         document = self._document(call, hsm, self._read_routes())
         provisioning = document["properties"]["provisioningState"] == "Provisioning"
-        return Response(200, document, _POLL_SOON if provisioning else {})
+        return Response(200, document, POLL_SOON if provisioning else {})
 
 
 def _named(hsms: Sequence[ManagedHsm], name: str) -> ManagedHsm | None:
@@ -293,8 +297,8 @@ def _named(hsms: Sequence[ManagedHsm], name: str) -> ManagedHsm | None:
 
 def _group_name(resources: Resources, call: Call) -> str:
     """Return the name of the request's resource group, in the letter case used when it was created."""
-    group = resources.groups.get(call.names["group"].lower())
-    return group.name if group else call.names["group"]
+    group = resources.groups.get(call.id.group.lower())
+    return group.name if group else call.id.group
 
 
 def _status(hsm: ManagedHsm, routes: Routes) -> Status:
@@ -303,6 +307,5 @@ def _status(hsm: ManagedHsm, routes: Routes) -> Status:
 
 
 def _accepted(call: Call, hsm: ManagedHsm) -> Response:
-    location = f"{call.subscription}/providers/Microsoft.KeyVault/locations/{hsm.location}"
-    path = f"{location}/managedHsmOperationResults/{hsm.instance_id}?api-version={API_VERSION}"
-    return Response(202, None, {"Location": f"https://{azure_hosts.RESOURCE_MANAGER}{path}", **_POLL_SOON})
+    location = call.subscription.child(_LOCATIONS, hsm.location)
+    return accepted(call, location.child(_OPERATIONS, hsm.instance_id))

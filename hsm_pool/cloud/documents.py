@@ -1,0 +1,173 @@
+"""Stores the JSON documents of Resource Manager and the directory in an SQLite database.
+
+A resource's body can contain passwords, so each document is encrypted with AES-GCM and bound to its key.
+Keys, kinds and aliases are stored in plaintext, and must not be secret.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sqlite3
+import threading
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any, Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from hsm_pool import limits
+from hsm_pool.cloud.messages import ApiError
+from security_domain.versions import other_version
+
+FILE: Final = "documents.db"
+"""The name of the database, in the token issuer's directory."""
+_FORMAT: Final = 1
+_NONCE_BYTES: Final = 12
+_SCHEMA: Final = f"""
+BEGIN;
+CREATE TABLE documents (key TEXT PRIMARY KEY, kind TEXT NOT NULL, body BLOB NOT NULL);
+CREATE INDEX documents_by_kind ON documents (kind, key);
+CREATE TABLE aliases (
+    key TEXT NOT NULL REFERENCES documents ON DELETE CASCADE, alias TEXT NOT NULL, PRIMARY KEY (key, alias)
+);
+CREATE INDEX aliases_by_alias ON aliases (alias);
+PRAGMA user_version = {_FORMAT};
+COMMIT;
+"""
+
+Document = dict[str, Any]
+
+
+class DocumentStore:
+    """Documents by key. A change is on disk when its method or transaction returns. Thread-safe.
+
+    Keys are paths, such as ``ResourceId.key``, so that a subtree can be listed or deleted. Each method raises
+    ApiError if the database cannot be read or written.
+
+    Args:
+        file: The database. It is created when it is first used.
+        encryption_key: A 256-bit key.
+    """
+
+    def __init__(self, file: Path, encryption_key: bytes) -> None:
+        self._file = file
+        self._cipher = AESGCM(encryption_key)
+        self._lock = threading.RLock()
+        self._connection: sqlite3.Connection | None = None
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """Make the enclosed calls atomic. Other threads wait, so the block must not send requests."""
+        with self._database() as database:
+            if database.in_transaction:
+                yield
+                return
+            database.execute("BEGIN IMMEDIATE")
+            with database:
+                yield
+
+    def get(self, key: str) -> Document | None:
+        """Return a document, or None if there is none."""
+        return next(iter(self._select("WHERE key = ?", key)), None)
+
+    def find(self, alias: str) -> list[Document]:
+        """Return the documents that were stored with an alias."""
+        return self._select("JOIN aliases USING (key) WHERE alias = ?", alias)
+
+    def below(self, key: str, kind: str = "") -> list[Document]:
+        """Return the documents below a key, in key order; only those of one kind if it is given."""
+        if kind:
+            return self._select("WHERE kind = ? AND key > ? AND key < ?", kind.lower(), *_range(key))
+        return self._select("WHERE key > ? AND key < ?", *_range(key))
+
+    def has_below(self, key: str, kind: str) -> bool:
+        """Return whether :meth:`below` would find anything, without reading the documents."""
+        query = "SELECT 1 FROM documents WHERE kind = ? AND key > ? AND key < ? LIMIT 1"
+        with self._database() as database:
+            return database.execute(query, (kind.lower(), *_range(key))).fetchone() is not None
+
+    def kinds(self) -> list[str]:
+        """Return the kinds of the stored documents, in lowercase."""
+        with self._database() as database:
+            return [kind for (kind,) in database.execute("SELECT DISTINCT kind FROM documents")]
+
+    def put(self, key: str, kind: str, document: Mapping[str, Any], aliases: Iterable[str] = ()) -> None:
+        """Create or replace a document, and replace its aliases."""
+        plaintext, nonce = json.dumps(document).encode(), os.urandom(_NONCE_BYTES)
+        body = nonce + self._cipher.encrypt(nonce, plaintext, key.encode())
+        with self.transaction(), self._database() as database:
+            database.execute("DELETE FROM documents WHERE key = ?", (key,))
+            count = database.execute("SELECT count(*) FROM documents").fetchone()[0]
+            if count >= limits.CLOUD_DOCUMENTS_MAX:
+                message = f"At most {count} resources and directory objects can be stored. Delete some."
+                raise ApiError(409, "QuotaExceeded", message)
+            database.execute("INSERT INTO documents VALUES (?, ?, ?)", (key, kind.lower(), body))
+            database.executemany("INSERT INTO aliases VALUES (?, ?)", [(key, one) for one in set(aliases)])
+
+    def delete(self, key: str) -> None:
+        """Delete a document, if it exists, and all documents below it."""
+        with self._database() as database:
+            database.execute(
+                "DELETE FROM documents WHERE key = ? OR key > ? AND key < ?", (key, *_range(key))
+            )
+
+    def close(self) -> None:
+        """Release the database, which only one store can have open."""
+        with self._lock:
+            if self._connection:
+                self._connection.close()
+                self._connection = None
+
+    def _select(self, clause: str, *values: str) -> list[Document]:
+        with self._database() as database:
+            query = f"SELECT key, body FROM documents {clause} ORDER BY key"  # noqa: S608 - constant clauses
+            rows = database.execute(query, values).fetchall()
+        try:
+            return [
+                json.loads(self._cipher.decrypt(body[:_NONCE_BYTES], body[_NONCE_BYTES:], key.encode()))
+                for key, body in rows
+            ]
+        except (InvalidTag, ValueError, TypeError):
+            raise self._failure("is damaged, or belongs to another pool") from None
+
+    @contextmanager
+    def _database(self) -> Iterator[sqlite3.Connection]:
+        with self._lock:
+            try:
+                self._connection = self._connection or self._open()
+                yield self._connection
+            except sqlite3.Error as error:
+                raise self._failure(f"cannot be used: {error}") from None
+
+    def _open(self) -> sqlite3.Connection:
+        self._file.touch(0o600)
+        database = sqlite3.connect(self._file, isolation_level=None, check_same_thread=False)
+        try:
+            # An exclusive lock lets the write-ahead log work without shared memory, on any file system.
+            for setting in (
+                "locking_mode=EXCLUSIVE",
+                "journal_mode=WAL",
+                "synchronous=FULL",
+                "foreign_keys=ON",
+            ):
+                database.execute(f"PRAGMA {setting}")
+            version = database.execute("PRAGMA user_version").fetchone()[0]
+            if version == 0:
+                database.executescript(_SCHEMA)
+            elif version != _FORMAT:
+                raise self._failure(f"was {other_version(version, _FORMAT) or 'damaged'}")
+        except BaseException:
+            database.close()
+            raise
+        return database
+
+    def _failure(self, problem: str) -> ApiError:
+        return ApiError(500, "InternalServerError", f"{self._file} {problem}")
+
+
+def _range(key: str) -> tuple[str, str]:
+    """Return the exclusive bounds of the keys below ``key``. "0" is the character after "/"."""
+    return f"{key}/", f"{key}0"

@@ -1,0 +1,54 @@
+"""Decides which management actions a caller may perform, from the role assignments in the first pool."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property
+
+from hsm_pool.cloud.documents import Document
+from hsm_pool.cloud.messages import ApiError
+from hsm_pool.cloud.principals import OWNERS, Caller
+from hsm_pool.common import action_patterns
+from hsm_pool.common.resource_ids import ResourceId, contains
+
+
+class Permissions:
+    """A caller's permissions during one request.
+
+    Args:
+        caller: The authenticated caller.
+        read_grants: Asks the pool for the scope and the action patterns of each of the caller's roles. It is
+            called at most once, and never for an owner, who can therefore work while the pool is down.
+    """
+
+    def __init__(self, caller: Caller, read_grants: Callable[[], list[Document]]) -> None:
+        self.caller = caller
+        self._read_grants = read_grants
+
+    @cached_property
+    def _grants(self) -> list[Document]:
+        return self._read_grants()
+
+    def at(self, scope: ResourceId) -> list[Document]:
+        """Return the action patterns of each role that applies at a scope."""
+        return [grant for grant in self._grants if contains(grant["scope"], scope.key)]
+
+    def allows(self, action: str, scope: ResourceId) -> bool:
+        """Return whether the caller may perform an action at a scope."""
+        return self.caller.is_owner or any(
+            action_patterns.allows(grant["actions"], grant["notActions"], action) for grant in self.at(scope)
+        )
+
+    def require(self, action: str, scope: ResourceId, code: str = "AuthorizationFailed") -> None:
+        """Raise ApiError unless the caller may perform an action at a scope."""
+        if not self.allows(action, scope):
+            raise self.denial(action, scope, code)
+
+    def denial(self, action: str, scope: ResourceId, code: str = "AuthorizationFailed") -> ApiError:
+        """Return the error for an action that the caller may not perform."""
+        message = (
+            f"The client with object id '{self.caller.object_id}' does not have authorization to perform "
+            f"action '{action}' over scope '{scope}'. It needs a role at that scope or above it, "
+            f"unless it is {' or '.join(OWNERS)}."
+        )
+        return ApiError(403, code, message)

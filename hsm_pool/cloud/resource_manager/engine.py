@@ -1,0 +1,203 @@
+"""Applies Resource Manager's conventions to a request, and calls the handler of its resource type."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from hsm_pool.cloud.documents import Document, DocumentStore
+from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.principals import Caller
+from hsm_pool.cloud.resource_manager import lists
+from hsm_pool.cloud.resource_manager.authorization import Permissions
+from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from hsm_pool.cloud.resource_manager.locks import Locks
+from hsm_pool.cloud.resource_manager.provider import (
+    Access,
+    Call,
+    Handler,
+    Provider,
+    ResourceType,
+    group_not_found,
+    not_found,
+)
+from hsm_pool.common.resource_ids import GROUP_TYPE, ResourceId
+from hsm_pool.errors import InvalidField
+
+_VERBS: Final = {"GET": "read", "PUT": "write", "PATCH": "write", "DELETE": "delete", "POST": "action"}
+"""The last segment of the RBAC action that each HTTP method requires."""
+
+
+class Engine:
+    """Serves ``management.azure.com``. Thread-safe.
+
+    Args:
+        providers: The simulated resource types. One of them must serve resource groups.
+        other_type: Returns the handlers for any other type, or raises ApiError if it is not supported.
+        documents: The stored resources.
+        first_pool: The pool that stores role assignments.
+    """
+
+    def __init__(
+        self,
+        providers: Iterable[Provider],
+        other_type: Callable[[ResourceId], ResourceType],
+        documents: DocumentStore,
+        first_pool: FirstPool,
+    ) -> None:
+        self._locks = Locks(documents)
+        self._types = {kind.name.lower(): kind for one in (*providers, self._locks) for kind in one.types()}
+        self._other_type = other_type
+        self._documents = documents
+        self._first_pool = first_pool
+
+    def handle(self, request: Request, caller: Caller) -> Response:
+        """Handle a request from an authenticated caller.
+
+        Raises:
+            ApiError: The request is rejected or fails.
+            InvalidField: The request is malformed.
+        """
+        permissions = Permissions(caller, partial(self._first_pool.grants, request))
+        try:
+            target = ResourceId.from_segments(request.parts, "The path")
+        except InvalidField as error:
+            raise ApiError(400, "InvalidResourceName", error.message) from None
+        return self.dispatch(Call(request, target, permissions, self))
+
+    def dispatch(self, call: Call) -> Response:
+        """Run a request with all checks."""
+        kind = self._type_of(call.id)
+        method = "GET" if call.request.method == "HEAD" else call.request.method
+        handle = self._handler(call, kind, method)
+        if "api-version" not in call.request.query:
+            raise ApiError(400, "MissingApiVersionParameter", "The query parameter api-version is required.")
+        if kind.forward:
+            target = self._check_forwarded(call, method)
+        else:
+            call = self._check(call, kind, method)
+            target = call.id
+        if method != "GET" and kind.access is not Access.EVERYONE:
+            self._locks.check(method, target)
+        response = handle(call)
+        if method == "DELETE" and response.is_success:
+            self._documents.delete(target.key)
+            if not kind.forward:
+                self._first_pool.delete_role_assignments(call.request, target)
+        return response
+
+    def find(self, call: Call) -> Document | None:
+        """Return the resource ``call.id``, or None."""
+        find = self._type_of(call.id).find
+        return find(call) if find else None
+
+    def resources(self, call: Call) -> list[Document]:
+        """Return the resources in the group or subscription ``call.id``."""
+        stored = self._documents.below(call.id.key)
+        found = [item for item in stored if "location" in item and ResourceId.parse(item["id"]).group]
+        for kind in self._types.values():
+            if kind.listed and kind.list:
+                found += kind.list(call.to(call.id.child(kind.name)))
+        return found
+
+    def type_names(self) -> list[str]:
+        """Return the names of the types that have a provider, without their actions."""
+        return [kind.name for kind in self._types.values() if not kind.post]
+
+    def _type_of(self, target: ResourceId) -> ResourceType:
+        return self._types.get(target.type.lower()) or self._other_type(target)
+
+    def _handler(self, call: Call, kind: ResourceType, method: str) -> Handler:
+        if kind.forward:
+            return kind.forward
+        if call.id.is_collection:
+            handlers = {"GET": partial(self._list, kind) if kind.list else kind.get, "POST": kind.post}
+        else:
+            get = kind.get or (self._get if kind.find else None)
+            handlers = {"GET": get, "PUT": kind.put, "PATCH": kind.patch, "DELETE": kind.delete}
+        if handler := handlers.get(method):
+            return handler
+        allowed = {name for name, handler in handlers.items() if handler}
+        allow = ", ".join(sorted(allowed | {"HEAD"} if "GET" in allowed else allowed))
+        message = f"The method {method} is not supported for {call.id.type}."
+        raise ApiError(405, "MethodNotAllowed", message, {"Allow": allow})
+
+    def _check(self, call: Call, kind: ResourceType, method: str) -> Call:
+        """Authorize a request, check its group and parent, and return it with the stored form of its id."""
+        is_list = method == "GET" and call.id.is_collection and kind.list is not None
+        located = self._locate(call) if call.id.parent.root else call.id
+        call = replace(call, id=located or call.id)
+        if not is_list and not _is_allowed(call, kind, _VERBS[method]):
+            raise call.permissions.denial(f"{call.id.type}/{_VERBS[method]}", call.id)
+        if method == "PUT" and call.id.parent.type == GROUP_TYPE:
+            self._require_group(call)
+        if located is None and method != "DELETE":
+            if is_list and not _is_allowed(call, kind, "read"):
+                raise call.permissions.denial(f"{call.id.type}/read", call.id)
+            self._require_group(call)
+            code = "ResourceNotFound" if method == "GET" else "ParentResourceNotFound"
+            raise not_found(call.id.root or call.id, code)
+        return call
+
+    def _check_forwarded(self, call: Call, method: str) -> ResourceId:
+        """Check the group of a request that a pool authorizes, and return the id to which locks apply."""
+        if method == "PUT":
+            self._require_group(call)
+        deletes_root = method == "DELETE" and call.id == call.id.root
+        if method != "GET" and (self._locks.exist() or (deletes_root and self._documents.kinds())):
+            return self._locate(call) or call.id
+        return call.id
+
+    def _locate(self, call: Call) -> ResourceId | None:
+        """Return the request's id with the stored group, or None if its top-level resource does not exist.
+
+        A vault that Resource Manager did not create answers in any group, but has only one set of locks.
+        """
+        if call.id.root is None:
+            return call.id
+        root = self.find(call.to(call.id.root))
+        if root is None:
+            return None
+        subscription, _, *rest = call.id.pairs
+        group = ResourceId.parse(root["id"]).group
+        if group.lower() == call.id.group.lower():
+            return call.id
+        return ResourceId((subscription, ("resourceGroups", group), *rest))
+
+    def _require_group(self, call: Call) -> None:
+        if call.id.group and not self.find(call.to(ResourceId(call.id.pairs[:2]))):
+            raise group_not_found(call.id)
+
+    def _get(self, call: Call) -> Response:
+        found = self.find(call)
+        if found is None:
+            self._require_group(call)
+            raise not_found(call.id)
+        checks_existence = call.request.method == "HEAD" and call.id.type == GROUP_TYPE
+        return Response(204) if checks_existence else Response(200, found)
+
+    def _list(self, kind: ResourceType, call: Call) -> Response:
+        """List a collection. A caller without a role at its scope sees only the items that it may read."""
+        assert kind.list
+        items = list(kind.list(call))
+        if not _is_allowed(call, kind, "read"):
+            items = [item for item in items if "id" in item and _may_read(call, ResourceId.parse(item["id"]))]
+            if not items and call.id.group:
+                raise call.permissions.denial(f"{call.id.type}/read", call.id.parent)
+        if not items and call.id.parent.type == GROUP_TYPE:
+            self._require_group(call)
+        return lists.page(call, items, kind.filter_fields)
+
+
+def _is_allowed(call: Call, kind: ResourceType, verb: str) -> bool:
+    if kind.access is Access.EVERYONE:
+        return True
+    if kind.access is Access.NAMED_READERS and verb == "read" and call.permissions.caller.is_named:
+        return True
+    return call.permissions.allows(f"{call.id.type}/{verb}", call.id)
+
+
+def _may_read(call: Call, target: ResourceId) -> bool:
+    return call.permissions.allows(f"{target.type}/read", target)

@@ -1,0 +1,154 @@
+"""The interface between the Resource Manager engine and a resource type.
+
+A provider describes each of its types with a :class:`ResourceType`. Before a handler is called, the engine
+has checked the api-version, the caller's roles, the resource group, the parent resource and the locks.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import Any, Final, Protocol
+from urllib.parse import urlencode
+
+from hsm_pool.cloud.documents import Document
+from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.resource_manager.authorization import Permissions
+from hsm_pool.cloud.resource_manager.first_pool import API_VERSION
+from hsm_pool.common import azure_hosts, request_schema
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.resource_ids import ResourceId
+
+POLL_SOON: Final = {"Retry-After": "1"}
+"""Without this header, Azure's clients wait 30 seconds between polls."""
+
+
+@dataclass(frozen=True, slots=True)
+class Call:
+    """An authenticated request."""
+
+    request: Request
+    id: ResourceId
+    """The resource, collection or action that the request addresses."""
+    permissions: Permissions
+    engine: Dispatcher
+
+    @property
+    def subscription(self) -> ResourceId:
+        """The subscription in the request path. All subscription ids refer to the same resources."""
+        return ResourceId(self.id.pairs[:1])
+
+    def body(self, schema: request_schema.Schema) -> JsonFields:
+        """Return the request's JSON object.
+
+        Raises:
+            InvalidField: The body is malformed, or sets an access restriction that would not be enforced.
+        """
+        return JsonFields(request_schema.checked(self.request.json(), schema))
+
+    def to(
+        self,
+        target: ResourceId,
+        method: str = "GET",
+        body: Mapping[str, Any] | None = None,
+        api_version: str = API_VERSION,
+    ) -> Call:
+        """Return another request by the same caller, which ``engine.dispatch`` can run."""
+        request = replace(
+            self.request,
+            method=method,
+            target=f"{target.url_path}?{urlencode({'api-version': api_version})}",
+            body=b"" if body is None else json.dumps(body).encode(),
+        )
+        return replace(self, request=request, id=target)
+
+    def url(self, target: ResourceId) -> str:
+        """Return the URL of a resource, with this request's api-version."""
+        query = urlencode({"api-version": self.request.query["api-version"]})
+        return f"https://{azure_hosts.RESOURCE_MANAGER}{target.url_path}?{query}"
+
+
+Handler = Callable[[Call], Response]
+
+
+class Access(Enum):
+    """Who may use a resource type, in addition to the subscription's owners and callers with a role."""
+
+    ROLES = auto()
+    """Nobody else."""
+    NAMED_READERS = auto()
+    """The principals of ``mhsm run --as`` may read."""
+    EVERYONE = auto()
+    """Every authenticated caller. Such a type changes nothing, so locks do not apply."""
+
+
+@dataclass(frozen=True, slots=True)
+class ResourceType:
+    """The handlers of a resource type. A request for a missing handler gets a 405."""
+
+    name: str
+    """The full type, such as ``Microsoft.KeyVault/managedHSMs``. For an action, its name follows."""
+    find: Callable[[Call], Document | None] | None = None
+    """Returns the resource, or None if it does not exist. It serves GET and HEAD."""
+    list: Callable[[Call], Iterable[Document]] | None = None
+    """Returns the whole collection. The engine applies the filter, the caller's roles and paging."""
+    put: Handler | None = None
+    patch: Handler | None = None
+    delete: Handler | None = None
+    """After it succeeds, the engine deletes the documents and role assignments at and below the id."""
+    post: Handler | None = None
+    get: Handler | None = None
+    """Serves GET instead of ``find``, for a response with another status or with headers."""
+    forward: Handler | None = None
+    """Serves all requests for a type that a pool stores. The pool then authorizes, filters and pages."""
+    access: Access = Access.ROLES
+    filter_fields: Collection[str] = ()
+    """The fields that ``$filter`` may name."""
+    listed: bool = False
+    """Whether ``list`` contributes to lists of all resources. Stored documents with a location always do."""
+
+
+class Provider(Protocol):
+    """A module that implements resource types."""
+
+    def types(self) -> Sequence[ResourceType]:
+        """Return the types."""
+
+
+class Dispatcher(Protocol):
+    """What a provider may ask of the engine."""
+
+    def dispatch(self, call: Call) -> Response:
+        """Run a request with all checks, as if its caller had sent it.
+
+        Raises:
+            ApiError: The request is rejected. An error from a pool is returned as a response instead.
+            InvalidField: The request is malformed.
+        """
+
+    def find(self, call: Call) -> Document | None:
+        """Return the resource ``call.id``, or None. Only a pool checks the caller's roles."""
+
+    def resources(self, call: Call) -> list[Document]:
+        """Return the resources in the group or subscription ``call.id``. Only a pool checks roles."""
+
+    def type_names(self) -> list[str]:
+        """Return the names of the types that have a provider."""
+
+
+def accepted(call: Call, operation: ResourceId) -> Response:
+    """Return the response for a long-running operation, which the client polls at ``operation``."""
+    return Response(202, None, {"Location": call.url(operation), **POLL_SOON})
+
+
+def not_found(target: ResourceId, code: str = "ResourceNotFound") -> ApiError:
+    """Return the error for a missing resource."""
+    place = f" in the resource group '{target.group}'" if target.group else ""
+    return ApiError(404, code, f"The resource '{target.type}/{target.name}' was not found{place}.")
+
+
+def group_not_found(target: ResourceId) -> ApiError:
+    """Return the error for a missing resource group."""
+    return ApiError(404, "ResourceGroupNotFound", f"Resource group '{target.group}' could not be found.")

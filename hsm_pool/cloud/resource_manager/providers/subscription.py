@@ -1,0 +1,98 @@
+"""The tenant, the subscription, and its locations and resource providers."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from hsm_pool.cloud.documents import Document, DocumentStore
+from hsm_pool.cloud.messages import Response
+from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
+from hsm_pool.cloud.resource_manager.first_pool import API_VERSION
+from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType
+from hsm_pool.common import azure_subscription
+from hsm_pool.common.resource_ids import SUBSCRIPTION_TYPE
+
+REGISTER: Final = ResourceType(
+    "register",
+    post=lambda call: Response(200, _provider(call, call.id.pairs[1][1], [])),
+    access=Access.EVERYONE,
+)
+"""The action that registers a resource provider, in any namespace. All providers are always registered."""
+_REGIONS: Final = (
+    "Australia Central,Australia East,Australia Southeast,Austria East,Belgium Central,Brazil South,"
+    "Brazil Southeast,Canada Central,Canada East,Central India,Central US,Chile Central,East Asia,East US,"
+    "East US 2,France Central,France South,Germany North,Germany West Central,Indonesia Central,"
+    "Israel Central,Italy North,Japan East,Japan West,Korea Central,Korea South,Malaysia West,Mexico Central,"
+    "New Zealand North,North Central US,North Europe,Norway East,Norway West,Poland Central,Qatar Central,"
+    "South Africa North,South Africa West,South Central US,South India,Southeast Asia,Spain Central,"
+    "Sweden Central,Switzerland North,Switzerland West,UAE Central,UAE North,UK South,UK West,"
+    f"West Central US,West Europe,West India,West US,West US 2,West US 3,{DEFAULT_LOCATION}"
+).split(",")
+
+
+class Subscription:
+    """Describes the one simulated subscription to every caller."""
+
+    def __init__(self, tenant_id: str, documents: DocumentStore) -> None:
+        self._tenant_id = tenant_id
+        self._documents = documents
+
+    def types(self) -> Sequence[ResourceType]:
+        """Return the types."""
+        tenant, everyone = self._tenant_id, Access.EVERYONE
+        tenants, subscriptions = (
+            [azure_subscription.tenant(tenant)],
+            [azure_subscription.subscription(tenant)],
+        )
+        return [
+            ResourceType("Microsoft.Resources/tenants", list=lambda _: tenants, access=everyone),
+            ResourceType(SUBSCRIPTION_TYPE, self._find, lambda _: subscriptions, access=everyone),
+            ResourceType(f"{SUBSCRIPTION_TYPE}/locations", list=_locations, access=everyone),
+            ResourceType(f"{SUBSCRIPTION_TYPE}/providers", self._provider, self._providers, access=everyone),
+        ]
+
+    def _find(self, call: Call) -> Document:
+        requested = {"id": str(call.id), "subscriptionId": call.id.subscription}
+        return azure_subscription.subscription(self._tenant_id) | requested
+
+    def _provider(self, call: Call) -> Document:
+        return _provider(call, call.id.name, self._type_names(call))
+
+    def _providers(self, call: Call) -> list[Document]:
+        names = self._type_names(call)
+        namespaces = {name.partition("/")[0].lower(): name.partition("/")[0] for name in reversed(names)}
+        return [_provider(call, namespace, names) for namespace in namespaces.values()]
+
+    def _type_names(self, call: Call) -> list[str]:
+        """Return the simulated types and the types of recorded resources."""
+        names = ["Microsoft.Resources/resourceGroups", *call.engine.type_names()]
+        known = set(map(str.lower, names))
+        return names + [kind for kind in self._documents.kinds() if "/" in kind and kind not in known]
+
+
+def _provider(call: Call, namespace: str, type_names: Sequence[str]) -> Document:
+    own = [name.partition("/") for name in type_names if name.lower().startswith(f"{namespace.lower()}/")]
+    namespace = own[0][0] if own else namespace
+    return {
+        "id": f"{call.subscription}/providers/{namespace}",
+        "namespace": namespace,
+        "registrationState": "Registered",
+        "resourceTypes": [
+            {"resourceType": name, "apiVersions": [API_VERSION], "locations": _REGIONS} for _, _, name in own
+        ],
+    }
+
+
+def _locations(call: Call) -> list[Document]:
+    return [
+        {
+            "id": str(call.subscription.child("locations", location_name(region))),
+            "name": location_name(region),
+            "type": "Region",
+            "displayName": region,
+            "regionalDisplayName": region,
+            "metadata": {"regionType": "Physical", "regionCategory": "Recommended"},
+        }
+        for region in _REGIONS
+    ]

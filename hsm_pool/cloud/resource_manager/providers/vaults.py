@@ -1,0 +1,45 @@
+"""The resource type ``Microsoft.KeyVault/vaults`` and its children, which the first pool stores."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from hsm_pool.cloud.documents import Document
+from hsm_pool.cloud.messages import Response
+from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType
+
+TYPE: Final = "Microsoft.KeyVault/vaults"
+_OTHER_TYPES: Final = (
+    *(f"{TYPE}/{child}" for child in ("accessPolicies", "secrets", "keys", "keys/versions")),
+    "Microsoft.KeyVault/deletedVaults",
+    "Microsoft.KeyVault/locations/deletedVaults",
+    "Microsoft.KeyVault/locations/deletedVaults/purge",
+)
+
+
+class Vaults:
+    """Forwards requests for vaults to the first pool."""
+
+    def __init__(self, first_pool: FirstPool) -> None:
+        self._first_pool = first_pool
+
+    def types(self) -> Sequence[ResourceType]:
+        """Return the vault types."""
+        return [
+            ResourceType(TYPE, self._find, self._list, forward=self._forward, listed=True),
+            ResourceType(
+                "Microsoft.KeyVault/checkNameAvailability", forward=self._forward, access=Access.EVERYONE
+            ),
+            *(ResourceType(name, forward=self._forward) for name in _OTHER_TYPES),
+        ]
+
+    def _forward(self, call: Call) -> Response:
+        return self._first_pool.forward(call.request)
+
+    def _find(self, call: Call) -> Document | None:
+        return self._first_pool.find(call.request)
+
+    def _list(self, call: Call) -> list[Document]:
+        return self._first_pool.visible_items(call.request)

@@ -1,0 +1,105 @@
+"""Implements resource types whose whole state is one document."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from hsm_pool.cloud.documents import Document, DocumentStore
+from hsm_pool.cloud.messages import ApiError, Response
+from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
+from hsm_pool.cloud.resource_manager.provider import Call, ResourceType, not_found
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.request_schema import Schema
+from hsm_pool.common.resource_ids import ResourceId
+
+
+@dataclass(frozen=True, slots=True)
+class StoredResources:
+    """Serves reads and writes from the document store.
+
+    This class sets ``id``, ``name`` and ``type``, and handles ``location`` and ``tags``.
+    """
+
+    documents: DocumentStore
+    build: Callable[[Call, JsonFields, Document | None], Document]
+    """Validates a body and returns the other fields of the resource, given the stored one. For a PATCH, the
+    body is already merged with the stored resource. It runs in a transaction, so it must not send requests.
+    """
+    schema: Schema | None
+    """None stores any body, which is safe only for a type that has no effect."""
+    aliases: Callable[[Document], Iterable[str]] = lambda _: ()
+    """Returns the names by which ``DocumentStore.find`` finds a resource."""
+    render: Callable[[Document], Document] = lambda document: document
+    """Removes the fields that a response must not contain."""
+
+    def type(self, name: str) -> ResourceType:
+        """Return the handlers."""
+        return ResourceType(name, self._find, self._list, self._put, self._patch, self._delete)
+
+    def _find(self, call: Call) -> Document | None:
+        found = self.documents.get(call.id.key)
+        return found and self.render(found)
+
+    def _list(self, call: Call) -> list[Document]:
+        parent = call.id.parent
+        scope = parent if parent == call.subscription else call.id
+        return [self.render(found) for found in self.documents.below(scope.key, call.id.type)]
+
+    def _put(self, call: Call) -> Response:
+        body = self._body(call)
+        with self.documents.transaction():
+            stored = self.documents.get(call.id.key)
+            return Response(200 if stored else 201, self._save(call, body, stored))
+
+    def _patch(self, call: Call) -> Response:
+        body = self._body(call).value
+        with self.documents.transaction():
+            stored = self.documents.get(call.id.key)
+            if stored is None:
+                raise not_found(call.id)
+            patched = _merged(stored, body) | {"tags": body.get("tags", stored.get("tags"))}
+            return Response(200, self._save(call, JsonFields(_without_nulls(patched)), stored))
+
+    def _delete(self, call: Call) -> Response:
+        with self.documents.transaction():
+            existed = self.documents.get(call.id.key) is not None
+            self.documents.delete(call.id.key)
+        return Response(200 if existed else 204)
+
+    def _body(self, call: Call) -> JsonFields:
+        return call.body(self.schema) if self.schema else JsonFields(_without_nulls(call.request.json()))
+
+    def _save(self, call: Call, body: JsonFields, stored: Document | None) -> Document:
+        target = ResourceId.parse(stored["id"]) if stored else call.id
+        document = self.build(call, body, stored) | {
+            "id": str(target),
+            "name": target.name,
+            "type": target.type,
+        }
+        location = stored.get("location") if stored else None
+        if body.string("location") and location not in (None, location_of(body)):
+            message = f"The resource '{target.name}' already exists in location '{location}'."
+            raise ApiError(409, "InvalidResourceLocation", message)
+        if location or body.string("location"):
+            document |= {"location": location or location_of(body), "tags": tags_of(body, {})}
+        self.documents.put(target.key, target.type, document, self.aliases(document))
+        return self.render(document)
+
+
+def _without_nulls(fields: Mapping[str, Any]) -> Document:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def _merged(stored: Mapping[str, Any], patch: Mapping[str, Any]) -> Document:
+    """Apply a JSON merge patch (RFC 7396)."""
+    merged = dict(stored)
+    for name, value in patch.items():
+        if value is None:
+            merged.pop(name, None)
+        elif isinstance(value, dict) and isinstance(stored.get(name), dict):
+            merged[name] = _merged(stored[name], value)
+        else:
+            merged[name] = value
+    return merged

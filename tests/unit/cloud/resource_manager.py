@@ -1,0 +1,102 @@
+"""Resource Manager without a server. The test plays the supervisor, and the first pool has one vault."""
+
+from __future__ import annotations
+
+import json
+import uuid
+from dataclasses import replace
+
+from hsm_pool.cloud.documents import DocumentStore
+from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.principals import OWNERS, Caller
+from hsm_pool.cloud.resource_manager import state
+from hsm_pool.cloud.resource_manager.first_pool import FirstPool as PoolClient
+from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
+from hsm_pool.cloud.resource_manager.service import resource_manager
+from hsm_pool.cloud.routes import FirstPool, HsmRoute, Routes
+from hsm_pool.common.resource_ids import ResourceId
+
+TENANT, ADMIN = str(uuid.uuid4()), str(uuid.uuid4())
+S = "/subscriptions/s"
+GROUP = f"{S}/resourceGroups/Bank"
+HSMS = f"{GROUP}/providers/Microsoft.KeyVault/managedHSMs"
+PROVIDER = f"{S}/providers/Microsoft.KeyVault"
+VAULT_ID = f"{S}/resourceGroups/shop/providers/Microsoft.KeyVault/vaults/kv1"
+APPLICATION = Caller(str(uuid.uuid4()))
+"""A principal that has only the roles that a test grants."""
+
+
+class OneVault(PoolClient):
+    """A pool whose vault, kv1 in the group shop, answers in any group."""
+
+    def __init__(self):
+        self.changes, self.roles, self.cleared_scopes = [], [], []
+
+    def grant(self, scope, *actions, excluded=()):
+        patterns = {"actions": actions, "notActions": excluded, "dataActions": [], "notDataActions": []}
+        self.roles.append({"scope": ResourceId.parse(scope).key, **patterns})
+
+    def forward(self, request):
+        vault = {
+            "id": VAULT_ID,
+            "name": "kv1",
+            "type": "Microsoft.KeyVault/vaults",
+            "location": "x",
+            "tags": {},
+        }
+        match request.method, request.parts:
+            case "GET", ["_mhsm", "permissions"]:
+                return Response(200, {"value": self.roles})
+            case "DELETE", ["_mhsm", "roleAssignments"]:
+                self.cleared_scopes.append(request.query["scope"])
+                return Response(200)
+            case "GET", [*_, "vaults"]:
+                return Response(
+                    200, {"value": [vault] * (request.parts[3] in {"shop", "Microsoft.KeyVault"})}
+                )
+            case "GET", [*_, name]:
+                return (
+                    Response(200, vault)
+                    if name == "kv1"
+                    else Response(404, {"error": {"code": "ResourceNotFound"}})
+                )
+        self.changes.append((request.method, "/" + "/".join(request.parts)))
+        return Response(200, vault)
+
+
+class Cloud:
+    def __init__(self, directory, pool=None):
+        self.now = 1_800_000_000
+        self.store, self.pool = state.Store(directory / state.FILE), pool or OneVault()
+        self.documents = DocumentStore(directory / "documents.db", bytes(32))
+        self.routes = Routes(1, FirstPool("first", 2), 2, hsms={"first": HsmRoute("active", 2)})
+        first = state.ManagedHsm("first", "", "mhsm", "local", 0, (), 90, purge_protection=False)
+        hsms = ManagedHsms(self.store, lambda: self.routes, TENANT, first, lambda: self.now)
+        self.manager = resource_manager(TENANT, self.store, self.documents, hsms, self.pool)
+
+    def call(self, method, path, body=None, caller="development"):
+        target = path + ("&" if "?" in path else "?") + "api-version=2023-07-01"
+        if isinstance(caller, str):
+            caller = Caller(ADMIN, caller in OWNERS, caller, TENANT)
+        try:
+            return self.manager.handle(Request(method, target, {}, json.dumps(body).encode()), caller)
+        except ApiError as error:
+            return error.response
+
+    def code(self, *arguments, **options):
+        response = self.call(*arguments, **options)
+        return (response.value or {}).get("error", {}).get("code", response.status)
+
+    def create(self, name, **properties):
+        body = {"location": "West Europe", "properties": {"initialAdminObjectIds": [ADMIN], **properties}}
+        return self.call("PUT", f"{HSMS}/{name}", body)
+
+    def names(self, path):
+        return [one["name"] for one in self.call("GET", path).value["value"]]
+
+    def reconcile(self):
+        observed = {
+            name: HsmRoute(hsm.wanted(self.now).replace("running", "inactive"), 3, hsm.instance_id)
+            for name, hsm in self.store.read().hsms.items()
+        }
+        self.routes = replace(self.routes, hsms={**self.routes.hsms, **observed})
