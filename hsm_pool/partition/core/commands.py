@@ -53,6 +53,8 @@ class CreateKeyVersion:
     tags: Mapping[str, str] | None = None
     must_not_exist: bool = False
     empty_tags: bool = False
+    rotation_policy: RotationPolicy | None = None
+    """A policy to set in the same transaction. Its expiry time applies only to later versions."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -144,6 +144,20 @@ def _merged(before: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, An
     return merged
 
 
+def reason_to_deny_deployments(vault: VaultRecord) -> str:
+    """Return why Resource Manager may not read a vault's secrets for a template, or "" if it may.
+
+    Resource Manager is one of the trusted services that ``networkAcls.bypass`` admits through the firewall.
+    """
+    stored = json.loads(vault.resource or "{}").get("properties", {})
+    if str(stored.get("enabledForTemplateDeployment")).lower() != "true":
+        return "enabledForTemplateDeployment must be true"
+    bypass = JsonFields(stored).nested("networkAcls").value.get("bypass") or "AzureServices"
+    if vault.addresses is not None and _spelled(bypass) != "AzureServices":
+        return "networkAcls.bypass must be AzureServices"
+    return ""
+
+
 def tenant_id(vault: VaultRecord) -> str:
     """Return the tenant ID stored in a vault's Resource Manager properties, or "" if there is none."""
     return str(json.loads(vault.resource or "{}").get("properties", {}).get("tenantId", ""))

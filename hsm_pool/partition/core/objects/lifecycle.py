@@ -56,6 +56,7 @@ from hsm_pool.partition.core.model import (
     Payload,
     Record,
     RecordName,
+    RotationPolicy,
     SecretPayload,
     object_name,
     stored_bytes,
@@ -224,6 +225,8 @@ def _create(command: CreateKeyVersion, view: View) -> tuple[Reply, Changes]:
         tags=dict(command.tags or {}),
         empty_tags=command.empty_tags,
     )
+    if command.rotation_policy:
+        key = _with_rotation_policy(key, command.rotation_policy, command.time_ms)
     return _add_version(view, key, version)
 
 
@@ -390,12 +393,16 @@ def _update_rotation_policy(command: UpdateRotationPolicy, view: View) -> tuple[
     key = active_key(view, command.object_id)
     refuse_managed(view, key.object_id)
     external_keys.check_stored_in_pool(version_of(view, key), "rotate")
-    policy = rotation.checked(command.policy, in_vault=bool(key.object_id.vault))
-    if policy is not None:
-        created_ms = key.rotation_policy.created_ms if key.rotation_policy else command.time_ms
-        policy = replace(policy, created_ms=created_ms, updated_ms=max(command.time_ms, created_ms))
-    changed = replace(key, rotation_policy=policy)
+    changed = _with_rotation_policy(key, command.policy, command.time_ms)
     return RotationPolicyReply(changed), {object_name(key.object_id): changed}
+
+
+def _with_rotation_policy(key: ObjectRecord, given: RotationPolicy, time_ms: int) -> ObjectRecord:
+    policy = rotation.checked(given, in_vault=bool(key.object_id.vault))
+    if policy is not None:
+        created_ms = key.rotation_policy.created_ms if key.rotation_policy else time_ms
+        policy = replace(policy, created_ms=created_ms, updated_ms=max(time_ms, created_ms))
+    return replace(key, rotation_policy=policy)
 
 
 def _rotate(command: RotateKey, view: View) -> tuple[Reply, Changes]:

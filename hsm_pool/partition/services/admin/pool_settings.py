@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from hsm_pool.errors import InvalidField
+from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import UpdateSettings
 from hsm_pool.partition.core.state import View, pool_record
@@ -14,7 +14,7 @@ from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.call import Call
 
 THROUGH_ARM: Final = "AllowKeyManagementOperationsThroughARM"
-"""Azure's only setting. It is stored but has no effect: keys cannot be managed through Resource Manager."""
+"""Azure's only setting. It allows Resource Manager's routes for the Managed HSM's keys."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +49,15 @@ class PoolSettings:
         """
         _check(name)
         return self.all(call)[0]
+
+    def require_key_management_through_arm(self, call: Call) -> None:
+        """Raise PermissionDenied unless keys may be managed through Resource Manager. No role is needed."""
+        replica = self._partition.serving().replica
+        if not replica.read(pool_record, call.deadline).value.key_management_through_arm:
+            raise PermissionDenied(
+                "this Managed HSM does not allow key management through Resource Manager: "
+                f"its administrator must set {THROUGH_ARM} to true"
+            )
 
     def update(self, call: Call, name: str, *, value: bool) -> Setting:
         """Change a setting.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any, TypeVar
 
@@ -25,6 +25,7 @@ from hsm_pool.partition.core.model import (
     KeyReleasePolicy,
     KeyType,
     ObjectVersion,
+    RotationPolicy,
     SecretPayload,
 )
 from hsm_pool.partition.core.objects import lifecycle
@@ -74,6 +75,7 @@ class NewVersion:
     """
     empty_tags: bool = False
     """Whether a request to a vault explicitly set the tags to {}. Responses then include the empty object."""
+    rotation_policy: RotationPolicy | None = None
 
     def key_payload(
         self, material: KeyMaterial, operations: tuple[KeyOperation, ...], origin: KeyOrigin
@@ -227,12 +229,12 @@ def commit(
         nonlocal content
         content = content or produce()
         call.record.key_version = version_id
-        return _command(serving, new, object_id, *content, version_id)
+        return create_command(serving, new, object_id, *content, version_id)
 
     return mutations.transact(serving, call, call.access_to_key(new.key), read_name, prepare, request)
 
 
-def _command(
+def create_command(
     serving: Serving,
     new: NewVersion,
     object_id: ObjectId,
@@ -240,6 +242,10 @@ def _command(
     material: SecretBytes,
     version_id: str,
 ) -> CreateKeyVersion:
+    """Build the command that adds a version. ``object_id`` must be spelled as it is stored."""
+    policy = new.rotation_policy
+    if policy and not mutations.stores_client_details(serving):
+        policy = replace(policy, notify_first=False)
     return CreateKeyVersion(
         time_ms=serving.now_ms(),
         object_id=object_id,
@@ -252,6 +258,7 @@ def _command(
         tags=new.tags,
         must_not_exist=new.must_not_exist,
         empty_tags=new.empty_tags,
+        rotation_policy=policy,
     )
 
 

@@ -32,7 +32,7 @@ _RELEASE_ERROR: Final = "AKV.SKR.1001:"
 
 
 def _new_key(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
-    body, version, label = request.fields(), request.api_version, request.key().object_id.label
+    body, version = request.fields(), request.api_version
     key_type = (body.string("kty") or body.nested("key").string("kty")).upper().removesuffix("-HSM")
     attributes = body.nested("attributes")
     if attributes.flag("exportable") or body.nested("release_policy").value:
@@ -43,30 +43,36 @@ def _new_key(request: RestCall, compatibility: Compatibility) -> Iterator[Violat
         yield from check_feature(version, "the key type AKP", "2026-05-01-preview")
     if not request.call.vault:
         return
-    if key_documents.requests_hsm_key(body):
-        yield from _hsm_key(request, compatibility, label)
-    elif key_type in {"OCT", "AKP"}:
-        message = f"created {label} as a software key of type {'oct' if key_type == 'OCT' else key_type}"
-        yield Violation(compat_rules.VAULT_KEY_TYPES, message)
-    if attributes.flag("exportable") and _is_standard(request, compatibility):
-        message = f"created {label} as exportable in a standard vault"
-        yield Violation(compat_rules.STANDARD_SKU, message, azure_text=_RELEASE_ERROR)
+    yield from check_vault_key(compatibility, request.key().object_id, body)
     if blob := body.nested("key").base64url("key_hsm"):
         yield from _key_exchange_key(request, compatibility, key_transfer.parse(blob))
 
 
-def _hsm_key(request: RestCall, compatibility: Compatibility, label: str) -> Iterator[Violation]:
-    if _is_standard(request, compatibility):
-        message = f"requested HSM protection for {label} in a standard vault"
+def check_vault_key(compatibility: Compatibility, key: ObjectId, body: JsonFields) -> Iterator[Violation]:
+    """Yield the violations of a new key whose type or exportability its vault would not offer in Azure."""
+    key_type = (body.string("kty") or body.nested("key").string("kty")).upper()
+    if key_documents.requests_hsm_key(body):
+        yield from _hsm_key(compatibility, key)
+    elif key_type in {"OCT", "AKP"}:
+        message = f"created {key.label} as a software key of type {'oct' if key_type == 'OCT' else key_type}"
+        yield Violation(compat_rules.VAULT_KEY_TYPES, message)
+    if body.nested("attributes").flag("exportable") and _is_standard(compatibility, key.vault):
+        message = f"created {key.label} as exportable in a standard vault"
+        yield Violation(compat_rules.STANDARD_SKU, message, azure_text=_RELEASE_ERROR)
+
+
+def _hsm_key(compatibility: Compatibility, key: ObjectId) -> Iterator[Violation]:
+    if _is_standard(compatibility, key.vault):
+        message = f"requested HSM protection for {key.label} in a standard vault"
         yield Violation(compat_rules.STANDARD_SKU, message, 403, "Forbidden", "HardwareKeysNotSupported")
 
 
-def _is_standard(request: RestCall, compatibility: Compatibility) -> bool:
-    """Return whether the request's vault has the standard SKU.
+def _is_standard(compatibility: Compatibility, name: str) -> bool:
+    """Return whether a vault has the standard SKU.
 
     Return False for a vault without a SKU, so that the standard SKU's restrictions do not apply to it.
     """
-    vault = compatibility.stored_vault(request.call.vault)
+    vault = compatibility.stored_vault(name)
     resource = JsonFields(json.loads(vault.resource) if vault and vault.resource else {})
     return resource.nested("properties").nested("sku").string("name").lower() == "standard"
 
@@ -99,12 +105,17 @@ def with_import_key_expiry(new: NewVersion, compatibility: Compatibility) -> New
 
 
 def _rotation_policy(request: RestCall, _: Compatibility) -> Iterator[Violation]:
-    if not request.call.vault:
-        return
-    before = key_documents.rotation_policy(request.fields(), in_vault=True).time_before_expiry
+    if request.call.vault:
+        yield from check_rotation_policy(request.key().object_id, request.fields())
+
+
+def check_rotation_policy(key: ObjectId, policy: JsonFields) -> Iterator[Violation]:
+    """Yield a violation if a vault's key would rotate too shortly before it expires."""
+    before = key_documents.rotation_policy(policy, in_vault=True).time_before_expiry
     if before and rotation.duration_days(before, "") < _ROTATION_LEAD_DAYS_MIN:
-        label = request.key().object_id.label
-        yield Violation(compat_rules.ROTATION_LEAD_TIME, f"set {label} to rotate {before} before it expires")
+        yield Violation(
+            compat_rules.ROTATION_LEAD_TIME, f"set {key.label} to rotate {before} before it expires"
+        )
 
 
 def _secret_format(request: RestCall, _: Compatibility) -> Iterator[Violation]:
@@ -121,7 +132,7 @@ def _certificate(request: RestCall, compatibility: Compatibility) -> Iterator[Vi
     if names.value.get("ipAddresses") or names.value.get("uris"):
         yield from check_feature(version, "an IP address or URI as a subject name", "2025-06-01-preview")
     if policy.nested("key_props").string("kty").upper().endswith("-HSM"):
-        yield from _hsm_key(request, compatibility, request.key(ObjectKind.CERTIFICATE).object_id.label)
+        yield from _hsm_key(compatibility, request.key(ObjectKind.CERTIFICATE).object_id)
 
 
 def _imported_certificate(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:

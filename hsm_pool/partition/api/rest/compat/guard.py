@@ -43,10 +43,10 @@ def guard_vault(services: Services, routes: Iterable[Route]) -> list[Route]:
 
 
 def guard_resources(services: Services, routes: Iterable[Route]) -> list[Route]:
-    """Wrap the Resource Manager routes that create or update a vault with the Azure compatibility checks."""
+    """Wrap the Resource Manager routes that write a vault or its keys with the Azure compatibility checks."""
     return [
         replace(route, handle=_ResourceGuard(services, route).handle)
-        if route.operation.endswith(("/CreateVault", "/UpdateVault"))
+        if route.operation.rpartition("/")[2] in vault_resources.CHECKS
         else route
         for route in routes
     ]
@@ -104,7 +104,7 @@ class _ResourceGuard(_Guard):
         return checked_name(request.names["name"])
 
     def handle(self, request: RestCall) -> Response:
-        found = self._collect(request, vault_resources.check(request, self._compatibility))
+        found = self._collect(request, vault_resources.CHECKS[self._operation](request, self._compatibility))
         response = self._handle(request)
         self._record(request, found)
         return response

@@ -1,19 +1,24 @@
-"""Azure compatibility checks for the Resource Manager requests that create or update a vault."""
+"""Azure compatibility checks for the Resource Manager requests that create or update a vault or its keys."""
 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from hsm_pool.common import compat_rules
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.partition.api.rest import resource_child_documents
 from hsm_pool.partition.api.rest import resource_documents as documents
 from hsm_pool.partition.api.rest.call import RestCall
+from hsm_pool.partition.api.rest.compat import contents
 from hsm_pool.partition.api.rest.compat.violations import Violation
 from hsm_pool.partition.core.model import VaultRecord
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.services.compat.compatibility import Compatibility
+from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.vaults.vaults import checked_name
 
 _BAD_REQUEST: Final = "BadRequest"
 _PRIVATE_NETWORKS: Final = tuple(
@@ -21,7 +26,17 @@ _PRIVATE_NETWORKS: Final = tuple(
 )
 
 
-def check(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
+def check_key(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
+    """Yield the violations in a PUT of a vault's key."""
+    key = ObjectId(
+        checked_name(request.names["name"]), ObjectKind.KEY, values.key_id(request.names["object"])
+    )
+    body = resource_child_documents.key_body(request)
+    yield from contents.check_vault_key(compatibility, key, body)
+    yield from contents.check_rotation_policy(key, body.nested("rotationPolicy"))
+
+
+def check_vault(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
     """Yield the violations in a PUT or PATCH of a vault, or in a change of its access policies."""
     body = request.fields()
     properties = body.nested("properties")
@@ -80,3 +95,11 @@ def _ip_rules(properties: JsonFields) -> Iterator[Violation]:
         if any(map(network.subnet_of, _PRIVATE_NETWORKS)):
             message = f"added the private range {network} to a vault's IP rules"
             yield Violation(compat_rules.PRIVATE_IP_RULES, message, code=_BAD_REQUEST)
+
+
+CHECKS: Final[Mapping[str, contents.Check]] = {
+    "CreateVault": check_vault,
+    "UpdateVault": check_vault,
+    "PutKeyResource": check_key,
+}
+"""The compatibility check for each Resource Manager operation that has one."""
