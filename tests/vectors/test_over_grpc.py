@@ -21,6 +21,7 @@ from hsm_pool.errors import AlgorithmNotSupported, InvalidField
 from hsm_pool.limits import VERSIONS_PER_KEY_MAX
 from mhsm.crypto.v1 import crypto_pb2
 from tests.in_process.pool import InProcessPool
+from tests.selection import full_only
 from tests.vectors.cases import Case, Key, Outcome, sample
 from tests.vectors.checks import check, receiving_operations
 from tests.vectors.known_answers import known_answers, unsupported_private_keys
@@ -90,7 +91,12 @@ def imported(client: Pool) -> Callable[[KeyType, Key], str]:
     return version_name
 
 
-@pytest.mark.parametrize("scheme", Scheme, ids=lambda scheme: scheme.name)
+SLOW_SCHEMES = {Scheme.RSA_PKCS1V15, Scheme.RSA_PSS}
+"""These run with --full only. test_algorithms.py checks their vectors without gRPC in every run."""
+SCHEMES = [full_only(scheme) if scheme in SLOW_SCHEMES else scheme for scheme in Scheme]
+
+
+@pytest.mark.parametrize("scheme", SCHEMES, ids=lambda scheme: scheme.name)
 def test_vectors(
     client: Pool, imported: Callable[[KeyType, Key], str], scheme: Scheme, full: bool, seed: int
 ) -> None:
