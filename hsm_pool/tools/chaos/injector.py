@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
-from hsm_pool.tools.chaos.faults.fault import Fault
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
@@ -54,15 +54,15 @@ class FaultInjector:
     def _next(self) -> Fault:
         """Return the next fault in a random order, skipping faults whose prerequisites are not met now.
 
-        If every fault that was tried has an unmet prerequisite, return the last one anyway.
+        If no fault can be injected, return one that only records the reason.
         """
-        for _ in self._faults:
+        for _ in range(len(self._order) + len(self._faults)):  # the rest of this order, and a whole new one
             if not self._order:
                 self._order = self._rng.sample(self._faults, len(self._faults))
             fault = self._order.pop()
-            if not fault.missing(self._pool):
-                break
-        return fault
+            if not (why := fault.missing(self._pool)):
+                return fault
+        return Fault(fault.name, fault.description, lambda *_: ActiveFault(f"nothing: {why}"))
 
     def inject(self) -> FaultRecord:
         """Inject and revert the next fault, then wait for the pool to recover.
