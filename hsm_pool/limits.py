@@ -272,6 +272,18 @@ RETRY_SECONDS_MAX: Final = 2.0
 ROLE_DEFINITIONS_MAX: Final = 50
 """Maximum number of custom role definitions of a pool (Azure Managed HSM service limits)."""
 
+AZURE_ROLE_DEFINITIONS_MAX: Final = 200
+"""Maximum number of custom roles at Resource Manager scopes."""
+
+AZURE_ROLE_BYTES_MAX: Final = 32 * 1024
+"""Maximum total size of the actions and assignable scopes of such a role."""
+
+RESOURCE_SCOPE_BYTES_MAX: Final = 1_024
+"""Maximum size of a resource id that is the scope of a role."""
+
+ROLE_DELAY_SECONDS_MAX: Final = 600
+"""Maximum time by which a testing pool delays new role assignments (Azure's documented bound)."""
+
 ROLE_ASSIGNMENTS_AT_POOL_MAX: Final = 50
 """Maximum number of role assignments at the scope of the whole pool (Azure Managed HSM service limits)."""
 
@@ -279,7 +291,7 @@ ROLE_ASSIGNMENTS_AT_KEY_MAX: Final = 10
 """Maximum number of role assignments at one key's scope (Azure Managed HSM service limits)."""
 
 ROLE_ASSIGNMENTS_AT_VAULT_MAX: Final = 200
-"""Maximum number of role assignments at one vault's scope."""
+"""Maximum number of role assignments at one vault, or at another Resource Manager scope."""
 
 ROLE_ASSIGNMENTS_MAX: Final = 5_000
 """Maximum number of role assignments in a pool. Each new assignment is compared with all existing ones, which
@@ -293,7 +305,7 @@ ROLE_ASSIGNMENT_DESCRIPTION_LENGTH_MAX: Final = 2_048
 """Maximum length of a role assignment's description."""
 
 ROLE_ASSIGNMENT_DESCRIPTIONS_BYTES_MAX: Final = 256 * 1024
-"""Maximum total size in bytes of the descriptions and conditions of a pool's role assignments."""
+"""Maximum total size in bytes of the descriptions, conditions and resource ids of all role assignments."""
 
 ROLE_CONDITION_LENGTH_MAX: Final = 8_192
 """Maximum length of a role assignment's condition."""

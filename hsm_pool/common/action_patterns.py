@@ -1,4 +1,4 @@
-"""Matches Azure RBAC actions against the patterns of a role definition, such as ``Microsoft.KeyVault/*/read``."""
+"""Matches Azure RBAC actions against a role's patterns, such as ``Microsoft.KeyVault/*/read``."""
 
 from __future__ import annotations
 
@@ -14,6 +14,9 @@ def allows(patterns: Iterable[str], excluded: Iterable[str], action: str) -> boo
 
 
 def _matches(pattern: str, action: str) -> bool:
+    """As in Azure, ``vaults/*/read`` also matches ``vaults/read``."""
+    if "/*/" in pattern and _matches(pattern.replace("/*/", "/"), action):
+        return True
     first, *rest = pattern.lower().split("*")
     if not rest:
         return action == first

@@ -16,7 +16,8 @@ no other route matches the request.
 class Routed(Protocol):
     """The interface of a route: an HTTP method and a path template such as ``/keys/<name>``.
 
-    A segment in angle brackets is a path parameter, which matches any text.
+    A segment in angle brackets is a path parameter, which matches any text. If its name ends with ``+``,
+    it matches one or more segments, and only if no other route does.
     """
 
     @property
@@ -57,6 +58,8 @@ class _Node(Generic[R]):
     any: _Node[R] | None = None
     name: str = ""
     """The name of the path parameter that the ``any`` child matches."""
+    several: dict[str, _Node[R]] = field(default_factory=dict)
+    """The children for parameters that match several segments, keyed by the parameter's name."""
 
 
 class Router(Generic[R]):
@@ -102,6 +105,8 @@ def _add_child(node: _Node[R], part: str) -> _Node[R]:
         literal.spellings.add(part)
         return literal
     name = part.strip("<>")
+    if name.endswith("+"):
+        return node.several.setdefault(name, _Node())
     if node.any is None:
         node.any, node.name = _Node(), name
     if node.name != name:
@@ -124,6 +129,17 @@ class _Search(Generic[R]):
         if index == len(self.parts):
             self.allowed.update(node.routes)
             return node.routes.get(self.method)
+        return self._one(node, index) or self._several(node, index)
+
+    def _several(self, node: _Node[R], index: int) -> R | None:
+        for name, child in node.several.items():
+            for end in range(index + 1, len(self.parts) + 1):
+                if route := self.below(child, end):
+                    self.names[name] = "/".join(self.parts[index:end])
+                    return route
+        return None
+
+    def _one(self, node: _Node[R], index: int) -> R | None:
         part = self.parts[index]
         literal = node.literal.get(part.lower())
         if literal is None:

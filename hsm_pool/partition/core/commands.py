@@ -337,6 +337,8 @@ class DeleteRoleDefinition:
     """Deletes a custom role."""
 
     role_definition_id: str
+    azure: bool = False
+    """Whether it is a role of Azure RBAC instead of a local role."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -350,6 +352,16 @@ class CreateRoleAssignment:
     """The principal and role of each assignment that the pool's activation created at "/"."""
     remove_condition: bool = False
     """Whether an update may remove the condition of the existing assignment."""
+    time_ms: int = 0
+    """The real time from which a testing pool's delay is measured; 0 if no delay applies."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteScope:
+    """Removes some principals' role assignments at and below a Resource Manager scope, except in vaults."""
+
+    key: str
+    principals: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -639,6 +651,7 @@ Command = (
     | DeleteRoleDefinition
     | CreateRoleAssignment
     | DeleteRoleAssignment
+    | DeleteScope
     | NoteCheckpoint
     | UpdateSettings
     | EnablePurgeProtection

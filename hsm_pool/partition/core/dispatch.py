@@ -21,6 +21,7 @@ from hsm_pool.partition.core.commands import (
     ChangeExternalKeyManager,
     Command,
     CommitRestore,
+    DeleteScope,
     EmptyReply,
     EnablePurgeProtection,
     HoldEpoch,
@@ -87,6 +88,8 @@ def apply(command: Command, view: View) -> Outcome:  # noqa: C901 - one case per
             changes = epochs.apply(command, view)
         case StartRestore() | StageRecords() | CommitRestore() | CancelRestore() | AdvanceRestore():
             changes = restore.apply(command, view)
+        case DeleteScope():
+            changes = role_management.delete_scope(command, view)
         case SaveBaseline():
             changes = baseline.apply(command, view)
         case ResetParts():

@@ -8,7 +8,7 @@ partitions share.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from enum import IntEnum
 
 from hsm_pool.common.key_kinds import Curve as Curve  # noqa: PLC0414 - exported
@@ -385,6 +385,9 @@ class PoolRecord:
     """Whether the pool offers the test controls. It is set at activation and never changes."""
     clock_offset_ms: int = 0
     """How far a test has advanced the clock that keys, secrets, certificates and vaults use."""
+    role_delay_ms: int = 0
+    """How long a test has asked new role assignments to take; see core/access/role_delay.py."""
+    role_delay_id: int = 0
 
     @property
     def retention(self) -> Retention:
@@ -499,6 +502,9 @@ class RoleAssignment:
     """Whether the pool created the assignment automatically; None if an older release did not record this."""
     condition: str = ""
     """The condition (Azure ABAC) that restricts the role to some secrets; see core/access/conditions.py."""
+    effective_ms: int = 0
+    """When a delayed assignment takes effect, on the clock of objects; see core/access/role_delay.py."""
+    delay_id: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -507,6 +513,17 @@ class PrincipalRecord:
 
     principal_id: str
     assignments: tuple[RoleAssignment, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class AzurePermissions:
+    """What a role of Azure RBAC allows, as patterns of full action names, and where it can be assigned."""
+
+    actions: tuple[str, ...] = ()
+    not_actions: tuple[str, ...] = ()
+    data_actions: tuple[str, ...] = ()
+    not_data_actions: tuple[str, ...] = ()
+    assignable_scopes: tuple[str, ...] = ("/",)
 
 
 @dataclass(frozen=True, slots=True)
@@ -521,6 +538,8 @@ class RoleDefinitionRecord:
     description: str
     data_actions: tuple[str, ...]
     not_data_actions: tuple[str, ...]
+    azure: AzurePermissions | None = None
+    """Set for a role of Azure RBAC. It has no ``data_actions``, so it grants nothing as a local role."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -706,13 +725,18 @@ def estimated_bytes(record: Record) -> int:  # noqa: C901 - one case per record 
             return 300 + sum(
                 112
                 + 2 * len(record.principal_id.encode())
-                + len(assignment.scope)
+                + len(assignment.scope.encode())
+                + (24 if assignment.delay_id else 0)
                 + _text_bytes((assignment.description, assignment.principal_type, assignment.condition))
                 for assignment in record.assignments
             )
         case RoleDefinitionRecord():
             texts = (record.role_name, record.description, *record.data_actions, *record.not_data_actions)
-            return 300 + _text_bytes(texts)
+            return (
+                300
+                + _text_bytes(texts)
+                + sum(map(_text_bytes, astuple(record.azure) if record.azure else ()))
+            )
         case PaymentRecord():
             return 200 + len(record.lmks.ciphertext) + len(record.activity.ciphertext)
         case RolesRecord():

@@ -7,11 +7,13 @@ certificate version that is still pending is stored without an expiry time.
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import Any, assert_never
 
 from hsm_pool.partition.core.model import (
     AccessPolicy,
     Admission,
+    AzurePermissions,
     BaselineRecord,
     CertificatePayload,
     CertificateRecord,
@@ -131,6 +133,8 @@ def encode(record: Record) -> tuple[int, bytes]:  # noqa: C901 - one case per re
                     key_management_through_arm=record.key_management_through_arm,
                     testing=record.testing,
                     clock_offset_ms=record.clock_offset_ms,
+                    role_delay_ms=record.role_delay_ms,
+                    role_delay_id=record.role_delay_id,
                 )
             )
             kind = POOL
@@ -242,6 +246,8 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
             key_management_through_arm=pool.key_management_through_arm,
             testing=pool.testing,
             clock_offset_ms=pool.clock_offset_ms,
+            role_delay_ms=pool.role_delay_ms,
+            role_delay_id=pool.role_delay_id,
         )
     if which == "restore" and record_type == RESTORE:
         restore = message.restore
@@ -380,6 +386,8 @@ def encode_principal(record: PrincipalRecord) -> record_pb2.PrincipalRecord:
             description=assignment.description,
             principal_type=assignment.principal_type,
             implicit=assignment.implicit,
+            effective_ms=assignment.effective_ms,
+            delay_id=assignment.delay_id,
         )
     return message
 
@@ -398,6 +406,8 @@ def decode_principal(message: record_pb2.PrincipalRecord) -> PrincipalRecord:
                 entry.principal_type,
                 entry.implicit if entry.HasField("implicit") else None,
                 entry.role_definition_id.partition(_IF)[2],
+                entry.effective_ms,
+                entry.delay_id,
             )
             for entry in message.assignments
         ),
@@ -412,6 +422,7 @@ def encode_role_definition(record: RoleDefinitionRecord) -> record_pb2.RoleDefin
         description=record.description,
         data_actions=record.data_actions,
         not_data_actions=record.not_data_actions,
+        azure=record_pb2.AzurePermissions(**asdict(record.azure)) if record.azure else None,
     )
 
 
@@ -423,6 +434,9 @@ def decode_role_definition(message: record_pb2.RoleDefinitionRecord) -> RoleDefi
         message.description,
         tuple(message.data_actions),
         tuple(message.not_data_actions),
+        AzurePermissions(*(tuple(getattr(message.azure, name)) for name in AzurePermissions.__slots__))
+        if message.HasField("azure")
+        else None,
     )
 
 

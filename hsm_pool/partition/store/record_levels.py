@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-CURRENT: Final = 5
+CURRENT: Final = 6
 """The record level that this release supports."""
 
 VAULTS_AND_EXTERNAL_KEYS: Final = 1
@@ -22,3 +22,5 @@ TEST_CONTROLS: Final = 4
 PAYMENT: Final = 4
 EXTENDED_CONDITIONS: Final = 5
 """Below this level, an assignment whose condition has IgnoreCase, sets, NOT and the like grants nothing."""
+RESOURCE_MANAGER: Final = 6
+"""From this level on, a partition enforces the roles at Resource Manager scopes, and can delay them."""

@@ -18,7 +18,7 @@ import orjson
 from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.errors import AuditUnavailable, MHSMError, Overloaded, Unauthenticated
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse, error_body
-from hsm_pool.partition.api.rest import errors, vault_errors
+from hsm_pool.partition.api.rest import errors, management_actions, vault_errors
 from hsm_pool.partition.api.rest.call import OWN_ROUTES, RestCall, Route
 from hsm_pool.partition.api.rest.compat.violations import strict_response
 from hsm_pool.partition.api.rest.injected_faults import fault_response, resource_of
@@ -68,7 +68,7 @@ class RestDispatcher:
         self._challenge = challenge
         self._faults = faults
         self._router, self._vault_router = _router(routes), _router(vault_routes)
-        self._route_cache: dict[tuple[str, str, bool], tuple[Route, Mapping[str, str]]] = {}
+        self._route_cache: dict[tuple[str, str, bool, bool], tuple[Route, Mapping[str, str]]] = {}
         """A cache of route lookups for recent request targets."""
         self._audit_batch: list[bytes] = []
         """Audit records of the requests handled inline since the last :meth:`flush_audit`."""
@@ -122,6 +122,8 @@ class RestDispatcher:
                 return fault_response(call.record) or response
 
             incoming = IncomingRequest(caller, method, request.address, deadline, vault)
+            if route.path.startswith(management_actions.ROUTES):
+                incoming.management = management_actions.of(request, route.path)
             response = self._pipeline.execute(
                 incoming, run, audit_batch=self._audit_batch if inline else None
             )
@@ -150,11 +152,13 @@ class RestDispatcher:
         return None
 
     def _find(self, request: HttpRequest, *, in_vault: bool) -> tuple[Route, Mapping[str, str]]:
-        cache_key = request.method, request.target, in_vault
+        is_azure_host = request.headers.get("host", "").lower() in management_actions.HOSTS
+        cache_key = request.method, request.target, in_vault, is_azure_host
         found = self._route_cache.get(cache_key)
         if found is None:
             router = self._vault_router if in_vault else self._router
-            found = router.find(request.method, request.parts)
+            parts = management_actions.routed_parts(request) if is_azure_host else request.parts
+            found = router.find(request.method, parts)
             if len(request.target) <= _CACHED_TARGET_LENGTH:
                 if len(self._route_cache) >= _CACHED_TARGETS_MAX:
                     self._route_cache.clear()

@@ -22,7 +22,8 @@ from hsm_pool.errors import (
 )
 from hsm_pool.partition.api.http.messages import error_body
 from hsm_pool.partition.audit.record import http_status
-from hsm_pool.partition.core.access.roles import vault_of_scope
+from hsm_pool.partition.core.access.azure_rbac import ManagementDenied
+from hsm_pool.partition.core.access.resource_scopes import PREFIXES
 
 _CODE: Final = {
     "INVALID_ARGUMENT": "BadParameter",
@@ -58,6 +59,8 @@ def body_of(error: MHSMError, correlation_id: str, path: Sequence[str] = ()) -> 
 def _resource_code(error: MHSMError, path: Sequence[str]) -> str:
     """Return Resource Manager's error code if it differs from the data plane's, and otherwise ""."""
     match error:
+        case InvalidField() if "azure_code" in error.metadata:
+            return error.metadata["azure_code"]
         case PermissionDenied():
             return "AuthorizationFailed"
         case VaultNotFound() | KeyNotFound() | KeySoftDeleted():
@@ -73,8 +76,10 @@ def _resource_code(error: MHSMError, path: Sequence[str]) -> str:
 
 def code_of_error(error: MHSMError) -> str:
     """Return the Azure error code for an MHSMError."""
-    if isinstance(error, RoleAssignmentExists) and vault_of_scope(error.metadata.get("scope", "")):
-        return "RoleAssignmentExists"  # Resource Manager's code; only it assigns roles at vaults
+    if isinstance(error, ManagementDenied):
+        return "AuthorizationFailed"
+    if isinstance(error, RoleAssignmentExists) and error.metadata.get("scope", "").startswith(PREFIXES):
+        return "RoleAssignmentExists"  # Resource Manager's code; only it has these scopes
     if isinstance(error, VaultExists) and error.metadata.get("cause") == "other_group":
         return "VaultAlreadyExists"
     return _CODE_BY_REASON.get(error.reason) or _CODE.get(error.code) or code_of(error.reason)

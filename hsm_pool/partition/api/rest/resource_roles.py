@@ -1,8 +1,6 @@
-"""Resource Manager's routes for the roles of vaults (Microsoft.Authorization).
+"""Resource Manager's routes for role assignments and role definitions (Microsoft.Authorization).
 
-A role can be assigned only at the scope of a vault or of an object in a vault. At the scope of a subscription
-or resource group, the API only lists the assignments of the vaults that it contains. A vault role that is
-assigned at the pool-wide scope "/" appears as inherited from Azure's root scope.
+A vault role that is assigned at the pool-wide scope "/" appears as inherited from Azure's root scope.
 """
 
 from __future__ import annotations
@@ -14,26 +12,31 @@ from urllib.parse import quote
 
 from hsm_pool import limits
 from hsm_pool.common import resource_filters
-from hsm_pool.errors import InvalidField
+from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.errors import InvalidField, RoleAssignmentNotFound, RoleDefinitionNotFound, VaultNotFound
 from hsm_pool.partition.api.rest import resource_documents as documents
+from hsm_pool.partition.api.rest import resource_role_definitions as definitions
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.api.rest.resource_documents import AUTHORIZATION, GROUP, SUBSCRIPTION, VAULT
+from hsm_pool.partition.api.rest.management_actions import SCOPE_ASSIGNMENTS
+from hsm_pool.partition.api.rest.resource_documents import AUTHORIZATION
 from hsm_pool.partition.api.rest.role_routes import (
     assignment_name,
     condition_fields,
+    definition_id,
     new_assignment,
-    vault_definition,
-    vault_definitions,
 )
-from hsm_pool.partition.core.access import roles
-from hsm_pool.partition.core.commands import Reply, RoleAssignmentReply
-from hsm_pool.partition.core.model import RoleAssignment
-from hsm_pool.partition.services.admin.roles import Roles, VaultAssignment
+from hsm_pool.partition.core.access import resource_scopes, roles
+from hsm_pool.partition.core.commands import Reply, RoleAssignmentReply, RoleDefinitionReply
+from hsm_pool.partition.core.model import RoleAssignment, RoleDefinitionRecord
+from hsm_pool.partition.services.admin.azure_roles import Placed
+from hsm_pool.partition.services.admin.roles import Roles
 from hsm_pool.partition.services.pipeline.mutations import Request
 
 _SERVICE: Final = "/mhsm.roles.v1.RoleService/"
-_ASSIGNABLE: Final = (VAULT, f"{VAULT}/<kind>/<object>")
+_PERMISSIONS: Final = "/mhsm.resources.v1.ResourceManager/ListPermissions"
+_DEFINITIONS: Final = f"/subscriptions/<scope+>{AUTHORIZATION}/roleDefinitions"
+_ASSIGNMENTS: Final = f"/subscriptions/<scope+>{AUTHORIZATION}/roleAssignments"
 _FILTER_FIELDS: Final = ("atScope", "principalId", "assignedTo")
 _PRINCIPAL_TYPES: Final = {
     name: name for name in ("User", "Group", "ServicePrincipal", "ForeignGroup", "Device")
@@ -48,27 +51,66 @@ class ResourceRoleRoutes:
 
     def routes(self) -> Sequence[Route]:
         """Return all routes."""
-        table: list[tuple[str, str, str, Callable[[RestCall], Response]]] = []
-        for scope in (SUBSCRIPTION, GROUP, *_ASSIGNABLE):
-            definitions = f"{scope}{AUTHORIZATION}/roleDefinitions"
-            assignments = f"{scope}{AUTHORIZATION}/roleAssignments"
-            table += [
-                ("GET", definitions, "ListRoleDefinitions", vault_definitions),
-                ("GET", f"{definitions}/<id>", "GetRoleDefinition", self._definition),
-                ("GET", assignments, "ListRoleAssignments", self._list),
-            ]
-            if scope in _ASSIGNABLE:
-                table += [
-                    ("GET", f"{assignments}/<id>", "GetRoleAssignment", self._get),
-                    ("PUT", f"{assignments}/<id>", "CreateRoleAssignment", self._put),
-                    ("DELETE", f"{assignments}/<id>", "DeleteRoleAssignment", self._delete),
-                ]
-            else:
-                table.append(("GET", f"{assignments}/<id>", "GetRoleAssignment", _reject_scope))
-        return [Route(method, path, _SERVICE + name, handle) for method, path, name, handle in table]
+        table: list[tuple[str, str, str, Callable[[RestCall], Response]]] = [
+            ("GET", _DEFINITIONS, "ListRoleDefinitions", self._list_definitions),
+            ("GET", f"{_DEFINITIONS}/<id>", "GetRoleDefinition", self._definition),
+            ("PUT", f"{_DEFINITIONS}/<id>", "CreateRoleDefinition", self._define),
+            ("DELETE", f"{_DEFINITIONS}/<id>", "DeleteRoleDefinition", self._delete_definition),
+            ("GET", _ASSIGNMENTS, "ListRoleAssignments", self._list),
+            ("GET", f"{_ASSIGNMENTS}/<id>", "GetRoleAssignment", self._get),
+            ("PUT", f"{_ASSIGNMENTS}/<id>", "CreateRoleAssignment", self._put),
+            ("DELETE", f"{_ASSIGNMENTS}/<id>", "DeleteRoleAssignment", self._delete),
+            ("DELETE", SCOPE_ASSIGNMENTS, "DeleteRoleAssignment", self._delete_scope),
+        ]
+        return [
+            *(Route(method, path, _SERVICE + name, handle) for method, path, name, handle in table),
+            Route("GET", "/_mhsm/permissions", _PERMISSIONS, self._permissions),
+        ]
+
+    def _permissions(self, request: RestCall) -> Response:
+        found = self._roles.azure.permissions(request.call)
+        return Response(
+            {"value": [{"scope": key, **definitions.permission_fields(role)} for key, role in found]}
+        )
+
+    # -- definitions ---------------------------------------------------------------------
+
+    def _list_definitions(self, request: RestCall) -> Response:
+        """List the roles that can be assigned at or below the request's scope."""
+        wanted = resource_filters.parse(request.parameter("$filter"), ("roleName", "type", "atScopeAndBelow"))
+        scope = _url_scope(request)
+
+        def matches(role: RoleDefinitionRecord) -> bool:
+            assert role.azure
+            kind = definitions.role_type(role.azure)
+            return wanted({"rolename": role.role_name, "type": kind, "atscopeandbelow": "true"}) and (
+                resource_scopes.is_assignable(role.azure, scope.key)
+                or any(
+                    contains(scope.key, resource_scopes.resource_key(one))
+                    for one in role.azure.assignable_scopes
+                )
+            )
+
+        found = filter(matches, self._roles.azure.definitions(request.call))
+        return request.page("", [definitions.document(scope, role) for role in found], "")
 
     def _definition(self, request: RestCall) -> Response:
-        return vault_definition(request, self._roles)
+        found = self._roles.azure.definition(request.call, definition_id(request))
+        return Response(definitions.document(_url_scope(request), found))
+
+    def _define(self, request: RestCall) -> Response:
+        properties = request.fields(restrictions.ROLE_DEFINITION).nested("properties")
+        new = definitions.parse(request.names["id"], properties)
+        return Response(self._roles.azure.define(request.call, new, _mutation(request)), 201)
+
+    def _delete_definition(self, request: RestCall) -> Response:
+        try:
+            guid = definition_id(request)
+            return Response(self._roles.azure.delete_definition(request.call, guid, _mutation(request)))
+        except RoleDefinitionNotFound:
+            return Response(None, 204)
+
+    # -- assignments ---------------------------------------------------------------------
 
     def _list(self, request: RestCall) -> Response:
         """List the role assignments at the request's scope, at its parent scopes and at its child scopes.
@@ -76,33 +118,37 @@ class ResourceRoleRoutes:
         The filter ``atScope()`` omits the assignments at child scopes.
         """
         wanted = resource_filters.parse(request.parameter("$filter"), _FILTER_FIELDS)
-        subscription = request.names["subscription"]
         listed = _url_scope(request)
+        named_vault = resource_scopes.vault_in(listed)
+        listed_scope = resource_scopes.stored_form(listed)
 
-        def resource_scope(found: VaultAssignment) -> str:
+        def resource_scope(found: Placed) -> str:
             assignment, vault = found
             if vault is None:
-                return ""
-            if vault.name == request.names.get("name", "").lower():  # a vault is found in any group
-                prefix = "/".join(listed.split("/")[: VAULT.count("/") + 1])
+                return assignment.scope.removesuffix("/")
+            if vault.name == named_vault:  # some vaults are found in any group
+                prefix = str(ResourceId(listed.pairs[: resource_scopes.VAULT_DEPTH]))
             else:
-                prefix = documents.vault_id(vault, subscription)
+                prefix = documents.vault_id(vault, listed.subscription)
             return prefix + assignment.scope.removeprefix(roles.vault_scope(vault.name))
 
-        def matches(found: VaultAssignment) -> bool:
-            scope, principal = resource_scope(found), found[0].principal_id
-            applies = _contains(scope, listed)
+        def matches(found: Placed, listed_key: str) -> bool:
+            (assignment, vault), key = found, ""
+            if vault:
+                key = resource_scopes.key_in(vault, assignment.scope)
+            elif assignment.scope != roles.WHOLE_POOL:
+                key = resource_scopes.resource_key(assignment.scope)
+            applies, principal = contains(key, listed_key), assignment.principal_id
             fields = {"atscope": "true" if applies else "", "principalid": principal, "assignedto": principal}
-            return (applies or _contains(listed, scope)) and wanted(fields)
+            return (applies or contains(listed_key, key)) and wanted(fields)
 
-        scope = _scope(request) if "name" in request.names else roles.WHOLE_POOL
-        page = self._roles.vault_assignments(request.call, scope, matches, request.position())
-        items = [_document(request, found[0], resource_scope(found)) for found in page.items]
-        return request.page(quote(request.path), items, page.last)
+        page = self._roles.azure.assignments(request.call, listed_scope, matches, request.position())
+        items = [_document(listed, found[0], resource_scope(found)) for found in page.items]
+        return request.page(quote("/" + "/".join(request.http.parts)), items, page.last)
 
     def _get(self, request: RestCall) -> Response:
         found = self._roles.assignment(request.call, _scope(request), assignment_name(request))
-        return Response(_document(request, found, _url_scope(request)))
+        return Response(_document_at(request, found))
 
     def _put(self, request: RestCall) -> Response:
         properties = request.fields(restrictions.ROLE_ASSIGNMENT).nested("properties")
@@ -112,52 +158,57 @@ class ResourceRoleRoutes:
             raise properties.field_error(f"must have at most {maximum} characters", "description")
         has_type = bool(properties.string("principalType"))
         new = replace(
-            new_assignment(request, _scope(request), _url_scope(request)),
+            new_assignment(request, _scope(request), str(_url_scope(request))),
             description=description,
             principal_type=properties.choice("principalType", _PRINCIPAL_TYPES, "") if has_type else "",
         )
         return Response(self._roles.assign(request.call, new, _mutation(request)), 201)
 
     def _delete(self, request: RestCall) -> Response:
-        name = assignment_name(request)
-        return Response(
-            self._roles.delete_assignment(request.call, _scope(request), name, _mutation(request))
-        )
+        try:
+            scope, name = _scope(request), assignment_name(request)
+            return Response(self._roles.delete_assignment(request.call, scope, name, _mutation(request)))
+        except (RoleAssignmentNotFound, VaultNotFound):
+            return Response(None, 204)
+
+    def _delete_scope(self, request: RestCall) -> Response:
+        self._roles.azure.delete_scope(request.call, resource_scopes.parse(request.parameter("scope")))
+        return Response({})
 
 
-def _reject_scope(_: RestCall) -> Response:
-    """Reject a GET of a role assignment whose scope is not a vault or an object in a vault.
-
-    Terraform reads an assignment before creating it, so a Terraform user who chooses an unsupported scope
-    gets this error from that read.
-    """
-    raise InvalidField("the scope of a role assignment must be a vault or an object in it", field="scope")
-
-
-def _contains(outer: str, inner: str) -> bool:
-    return f"{inner.lower()}/".startswith(f"{outer.lower()}/")
-
-
-def _url_scope(request: RestCall) -> str:
-    return request.path.rpartition(AUTHORIZATION)[0]
+def _url_scope(request: RestCall) -> ResourceId:
+    """Return the scope at the start of the URL path, with the fixed words of a vault's id as in Azure."""
+    scope = ResourceId.from_segments(request.http.parts, "path").parent
+    if not resource_scopes.vault_in(scope):
+        return scope
+    subscription, group, _, (_, name), *children = scope.pairs
+    return ResourceId((subscription, group, ("providers", "Microsoft.KeyVault"), ("vaults", name), *children))
 
 
 def _scope(request: RestCall) -> str:
-    """Return the request's scope in the internal format, such as ``/vaults/kv1/secrets/password``."""
-    names = request.names
-    vault = roles.vault_scope(names["name"])
-    return f"{vault}/{names['kind'].lower()}/{names['object']}" if "kind" in names else vault
+    """Return the request's scope in the stored format, such as ``/vaults/kv1/secrets/password``."""
+    scope = _url_scope(request)
+    if not scope.subscription:
+        raise InvalidField("the scope must be a subscription, resource group or resource", field="scope")
+    return resource_scopes.stored_form(scope)
 
 
 def _mutation(request: RestCall) -> Request[Mapping[str, Any]]:
     def render(reply: Reply) -> Mapping[str, Any]:
+        if isinstance(reply, RoleDefinitionReply):
+            return definitions.document(_url_scope(request), reply.definition)
         assert isinstance(reply, RoleAssignmentReply)
-        return _document(request, reply.assignment, _url_scope(request))
+        return _document_at(request, reply.assignment)
 
     return request.mutation(render)
 
 
-def _document(request: RestCall, found: RoleAssignment, scope: str) -> dict[str, Any]:
+def _document_at(request: RestCall, found: RoleAssignment) -> dict[str, Any]:
+    scope = _url_scope(request)
+    return _document(scope, found, str(scope))
+
+
+def _document(requested: ResourceId, found: RoleAssignment, scope: str) -> dict[str, Any]:
     """Build the Resource Manager JSON for a role assignment. An empty ``scope`` is the root scope."""
     return {
         "id": f"{scope}{AUTHORIZATION}/roleAssignments/{found.name}",
@@ -166,7 +217,7 @@ def _document(request: RestCall, found: RoleAssignment, scope: str) -> dict[str,
         "properties": {
             "principalId": found.principal_id,
             "principalType": found.principal_type or "ServicePrincipal",
-            "roleDefinitionId": documents.role_definition_id(request, found.role_definition_id),
+            "roleDefinitionId": definitions.definition_id(requested, found.role_definition_id),
             "scope": scope or roles.WHOLE_POOL,
             **({"description": found.description} if found.description else {}),
             **condition_fields(found),

@@ -10,17 +10,15 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-from hsm_pool.common import resource_filters
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField, RoleAssignmentNotFound, RoleDefinitionNotFound
 from hsm_pool.partition.api.rest import resource_documents, restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.core.access import conditions, role_management
 from hsm_pool.partition.core.access import roles as core_roles
-from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
 from hsm_pool.partition.core.commands import Reply, RoleAssignmentReply, RoleDefinitionReply
 from hsm_pool.partition.core.model import RoleAssignment, RoleDefinitionRecord
-from hsm_pool.partition.services.admin.roles import NewAssignment, NewDefinition, Roles
+from hsm_pool.partition.services.admin.roles import NewAssignment, NewDefinition
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.registry import Services
@@ -64,16 +62,12 @@ class RoleRoutes:
     # -- definitions ---------------------------------------------------------------------
 
     def _list_definitions(self, request: RestCall) -> Response:
-        if resource_documents.is_for_azure_host(request):  # Resource Manager has this path for its tenant
-            return vault_definitions(request)
         page = self._roles.definitions(request.call, request.page_size(), request.position())
         return request.page(
             _path(request, _DEFINITIONS), [_definition(entry) for entry in page.items], page.last
         )
 
     def _definition(self, request: RestCall) -> Response:
-        if resource_documents.is_for_azure_host(request):
-            return vault_definition(request, self._roles)
         return Response(_definition(self._roles.definition(request.call, definition_id(request))))
 
     def _define(self, request: RestCall) -> Response:
@@ -125,28 +119,6 @@ class RoleRoutes:
     def _delete_assignment(self, request: RestCall) -> Response:
         name = assignment_name(request)
         return Response(self._roles.delete_assignment(request.call, _scope(request), name, _mutation()))
-
-
-def vault_definitions(request: RestCall) -> Response:
-    """List the built-in Key Vault roles in Resource Manager's format."""
-    wanted = resource_filters.parse(request.parameter("$filter"), ("roleName", "type", "atScopeAndBelow"))
-    found = [
-        resource_documents.role_definition(request, role)
-        for role in VAULT_ROLES.values()
-        if wanted({"rolename": role.role_name, "type": "BuiltInRole", "atscopeandbelow": "true"})
-    ]
-    return request.page("", found, "")
-
-
-def vault_definition(request: RestCall, service: Roles) -> Response:
-    """Return one built-in Key Vault role in Resource Manager's format."""
-    found = service.definition(request.call, definition_id(request))
-    role = VAULT_ROLES.get(found.role_definition_id)
-    if role is None:
-        raise RoleDefinitionNotFound(
-            f"role definition {found.role_definition_id} is not a built-in Key Vault role"
-        )
-    return Response(resource_documents.role_definition(request, role))
 
 
 def definition_id(request: RestCall) -> str:

@@ -22,6 +22,7 @@ from dataclasses import replace
 from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.common.resource_ids import contains
 from hsm_pool.errors import (
     InvalidField,
     LimitExceeded,
@@ -30,7 +31,14 @@ from hsm_pool.errors import (
     RoleDefinitionNotFound,
     VaultNotFound,
 )
-from hsm_pool.partition.core.access import conditions, roles
+from hsm_pool.partition.core.access import (
+    azure_role_rules,
+    azure_roles,
+    conditions,
+    resource_scopes,
+    role_delay,
+    roles,
+)
 from hsm_pool.partition.core.access.host_access import HOST_ROLES, HostRole
 from hsm_pool.partition.core.access.vault_access import PREFIX as VAULT_PREFIX
 from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR, VAULT_ROLES, VaultRole
@@ -39,11 +47,13 @@ from hsm_pool.partition.core.commands import (
     CreateRoleDefinition,
     DeleteRoleAssignment,
     DeleteRoleDefinition,
+    DeleteScope,
     RoleAssignmentReply,
     RoleDefinitionReply,
 )
 from hsm_pool.partition.core.model import (
     ROLES,
+    AzurePermissions,
     PrincipalRecord,
     Record,
     RecordName,
@@ -85,8 +95,8 @@ _BUILT_IN: Final[Mapping[str, roles.BuiltInRole | VaultRole | HostRole]] = {
 
 
 def custom_definitions(view: View) -> list[RoleDefinitionRecord]:
-    """Return the custom role definitions, sorted by ID."""
-    found = [record for record in view.access_records() if isinstance(record, RoleDefinitionRecord)]
+    """Return the Managed HSM's custom role definitions, sorted by ID."""
+    found = [one for one in view.access_records() if isinstance(one, RoleDefinitionRecord) and not one.azure]
     return sorted(found, key=lambda record: record.role_definition_id)
 
 
@@ -100,7 +110,7 @@ def definition(view: View, role_definition_id: str) -> RoleDefinitionRecord:
     if built_in:
         return built_in_record(built_in)
     record = view.get(role_definition_name(role_definition_id))
-    if not isinstance(record, RoleDefinitionRecord):
+    if not isinstance(record, RoleDefinitionRecord) or record.azure:
         raise RoleDefinitionNotFound(f"there is no role definition {role_definition_id}")
     return record
 
@@ -131,6 +141,11 @@ def assignments(view: View) -> list[RoleAssignment]:
         for assignment in record.assignments
     ]
     return sorted(found, key=lambda assignment: (assignment.scope, assignment.name))
+
+
+def position(found: RoleAssignment) -> str:
+    """Return a page token. A resource id may not fit, but no two assignments at such scopes share a name."""
+    return f"{'' if found.scope.startswith(resource_scopes.RESOURCES) else found.scope} {found.name}"
 
 
 def assignments_of(view: View, principal_id: str) -> tuple[RoleAssignment, ...]:
@@ -168,7 +183,24 @@ def initial(assigned: list[RoleAssignment]) -> Changes:
 
 def _create_definition(command: CreateRoleDefinition, view: View) -> tuple[RoleDefinitionReply, Changes]:
     record = command.definition
-    counter = counter_change(view)
+    name, counter = role_definition_name(record.role_definition_id), counter_change(view)
+    stored = view.get(name)
+    is_local = record.role_definition_id in _BUILT_IN or (
+        isinstance(stored, RoleDefinitionRecord) and not stored.azure
+    )
+    if is_local if record.azure else stored and not is_local:
+        raise InvalidField(
+            "a Managed HSM's role and a role of Azure RBAC must not have the same GUID",
+            field="role_definition_id",
+        )
+    if record.azure:
+        azure_role_rules.check_definition(view, record, assignments(view))
+    else:
+        _check_definition(view, record)
+    return RoleDefinitionReply(record), {name: record, **counter}
+
+
+def _check_definition(view: View, record: RoleDefinitionRecord) -> None:
     full_names = {role.role_name.casefold() for role in _BUILT_IN.values()}
     # The CLI accepts built-in names without "Managed HSM", so a custom role must not use those either.
     built_in_names = full_names | {name.removeprefix("managed hsm ") for name in full_names}
@@ -185,13 +217,18 @@ def _create_definition(command: CreateRoleDefinition, view: View) -> tuple[RoleD
         raise LimitExceeded(
             f"the pool already has the maximum of {limits.ROLE_DEFINITIONS_MAX} custom role definitions"
         )
-    return RoleDefinitionReply(record), {role_definition_name(record.role_definition_id): record, **counter}
 
 
 def _delete_definition(command: DeleteRoleDefinition, view: View) -> tuple[RoleDefinitionReply, Changes]:
     if command.role_definition_id in _BUILT_IN:
         raise InvalidField("a built-in role cannot be deleted", field="role_definition_id")
-    record = definition(view, command.role_definition_id)
+    if not command.azure:
+        record = definition(view, command.role_definition_id)
+    elif found := azure_roles.find(view, command.role_definition_id):
+        azure_role_rules.check_deletion(view, command.role_definition_id, assignments(view))
+        record = found
+    else:
+        raise RoleDefinitionNotFound(f"there is no role definition {command.role_definition_id}")
     return RoleDefinitionReply(record), {
         role_definition_name(command.role_definition_id): None,
         **counter_change(view),
@@ -202,11 +239,11 @@ def _create_assignment(command: CreateRoleAssignment, view: View) -> tuple[RoleA
     new = command.assignment
     new = replace(new, scope=roles.stored_scope(view, new.scope))
     counter = counter_change(view)
-    definition(view, new.role_definition_id)
     _check_kind(view, new)
     existing = assignments(view)
     at_scope = [other for other in existing if roles.same_scope(view, other.scope, new.scope)]
     replaced = next((other for other in at_scope if other.name == new.name), None)
+    _check_name(command, new, replaced, existing)
     if replaced:
         if not (command.upsert and _same_grant(replaced, new)):
             raise _exists(replaced, new)
@@ -216,11 +253,32 @@ def _create_assignment(command: CreateRoleAssignment, view: View) -> tuple[RoleA
             if _same_grant(other, new) and not _is_implicit(other, command.initial):
                 raise _exists(other, new)
         _check_room(view, existing, new)
-    if new.description or new.condition:
+        new = role_delay.applied(view, new, command.time_ms) if command.time_ms else new
+    if _variable_bytes(new):
         _check_descriptions([new, *(other for other in existing if other != replaced)])
     before = assignments_of(view, new.principal_id)
     changed = PrincipalRecord(new.principal_id, (*(other for other in before if other != replaced), new))
     return RoleAssignmentReply(new), {principal_name(new.principal_id): changed, **counter}
+
+
+def _check_name(
+    command: CreateRoleAssignment,
+    new: RoleAssignment,
+    replaced: RoleAssignment | None,
+    existing: list[RoleAssignment],
+) -> None:
+    """Check that a request to Resource Manager does not reuse the name of a different assignment."""
+    if replaced:
+        is_azure = command.upsert and new.scope.startswith(resource_scopes.PREFIXES)
+        reused = is_azure and not _same_grant(replaced, new)
+    else:
+        # Assignments in different vaults, or of the pool's own scopes, may share a name.
+        scopes = [other.scope for other in existing if other.name == new.name]
+        reused = new.scope.startswith(resource_scopes.RESOURCES) and any(
+            scope.startswith(resource_scopes.PREFIXES) for scope in scopes
+        )
+    if reused:
+        raise azure_role_rules.update_not_permitted(new.name)
 
 
 def _updated(stored: RoleAssignment, command: CreateRoleAssignment) -> RoleAssignment:
@@ -282,10 +340,16 @@ def _check_descriptions(found: Iterable[RoleAssignment]) -> None:
     keeps that transaction small enough for etcd.
     """
     maximum = limits.ROLE_ASSIGNMENT_DESCRIPTIONS_BYTES_MAX
-    if sum(len(entry.description.encode()) + len(entry.condition) for entry in found) > maximum:
+    if sum(map(_variable_bytes, found)) > maximum:
         raise LimitExceeded(
-            f"the descriptions and conditions of all role assignments must not exceed {maximum} bytes"
+            f"the descriptions and conditions of all role assignments must not exceed {maximum} bytes, "
+            "including the resource ids that are their scopes"
         )
+
+
+def _variable_bytes(entry: RoleAssignment) -> int:
+    resource = entry.scope if entry.scope.startswith(resource_scopes.RESOURCES) else ""
+    return len((entry.description + entry.condition + resource).encode())
 
 
 def _check_kind(view: View, new: RoleAssignment) -> None:
@@ -295,20 +359,33 @@ def _check_kind(view: View, new: RoleAssignment) -> None:
         InvalidField: A Managed HSM role is assigned in a vault, or a vault role at a Managed HSM key scope.
             This is also raised if the assignment has a condition but gives no access to secrets, because
             conditions apply only to secrets.
+        RoleDefinitionNotFound: The role does not exist.
     """
-    vault, of_vaults = roles.vault_of_scope(new.scope), new.role_definition_id in VAULT_ROLES
-    if vault and not of_vaults:
-        raise InvalidField(
-            "only the built-in Key Vault roles can be assigned in a vault", field="role_definition_id"
-        )
+    if new.scope.startswith(resource_scopes.PREFIXES):
+        _check_azure_kind(view, new)
+        return
+    definition(view, new.role_definition_id)
     if new.role_definition_id in HOST_ROLES and new.scope != roles.WHOLE_POOL:
         raise InvalidField("the Payment HSM Host role must be assigned at the scope '/'", field="scope")
-    if of_vaults and not vault and new.scope != roles.WHOLE_POOL:
+    if new.role_definition_id in VAULT_ROLES and new.scope != roles.WHOLE_POOL:
         raise InvalidField(
             "a Key Vault role must be assigned at the scope '/' or '/vaults/{vault}'", field="scope"
         )
     if new.condition:
         conditions.check_applies(roles.actions_of(view, new.role_definition_id), new.scope)
+
+
+def _check_azure_kind(view: View, new: RoleAssignment) -> None:
+    """Outside vaults, an unknown role is taken for one of another Azure service. It grants nothing."""
+    vault, guid = roles.vault_of_scope(new.scope), new.role_definition_id
+    role = azure_roles.find(view, guid)
+    if role is None and (vault or guid in _BUILT_IN or view.get(role_definition_name(guid))):
+        definition(view, guid)
+        raise InvalidField(
+            "a Managed HSM's local role cannot be assigned in a vault or at a Resource Manager scope",
+            field="role_definition_id",
+        )
+    azure_role_rules.check_assignment(view, new, (role and role.azure) or AzurePermissions())
     if vault and view.get(vault_name(vault)) is None:
         raise VaultNotFound(f"there is no vault {vault}")
 
@@ -322,7 +399,8 @@ def _check_room(view: View, existing: list[RoleAssignment], new: RoleAssignment)
             )
     else:
         is_vault = new.scope == roles.vault_scope(roles.vault_of_scope(new.scope))
-        maximum = limits.ROLE_ASSIGNMENTS_AT_VAULT_MAX if is_vault else limits.ROLE_ASSIGNMENTS_AT_KEY_MAX
+        is_wide = is_vault or new.scope.startswith(resource_scopes.RESOURCES)
+        maximum = limits.ROLE_ASSIGNMENTS_AT_VAULT_MAX if is_wide else limits.ROLE_ASSIGNMENTS_AT_KEY_MAX
         if sum(roles.same_scope(view, other.scope, new.scope) for other in existing) >= maximum:
             raise LimitExceeded(
                 f"{new.scope} already has the maximum of {maximum} role assignments", scope=new.scope
@@ -361,6 +439,17 @@ def without_scope(view: View, scope: str) -> Changes:
     ):
         left = tuple(other for other in assignments_of(view, principal_id) if not is_removed(other.scope))
         changes[principal_name(principal_id)] = PrincipalRecord(principal_id, left) if left else None
+    return {**changes, **counter_change(view)} if changes else changes
+
+
+def delete_scope(command: DeleteScope, view: View) -> Changes:
+    """Return the changes that delete the principals' assignments at and below a Resource Manager scope."""
+    changes: dict[RecordName, Record | None] = {}
+    for principal_id in command.principals:
+        before = assignments_of(view, principal_id)
+        left = tuple(one for one in before if not contains(command.key, roles.comparable(one.scope)))
+        if left != before:
+            changes[principal_name(principal_id)] = PrincipalRecord(principal_id, left) if left else None
     return {**changes, **counter_change(view)} if changes else changes
 
 

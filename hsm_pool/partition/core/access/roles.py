@@ -17,8 +17,9 @@ from ipaddress import ip_address, ip_network
 from typing import Final, TypeVar
 
 from hsm_pool import limits
-from hsm_pool.errors import InvalidField, PermissionDenied
-from hsm_pool.partition.core.access import conditions, vault_access
+from hsm_pool.common.resource_ids import contains
+from hsm_pool.errors import InvalidField, PermissionDenied, VaultNotFound
+from hsm_pool.partition.core.access import azure_rbac, conditions, resource_scopes, role_delay, vault_access
 from hsm_pool.partition.core.access.host_access import HOST_ROLES, HostAction
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES, VaultAction
 from hsm_pool.partition.core.cluster import restore
@@ -278,6 +279,10 @@ class Access:
     """Whether the operation returns a list; access policies have separate permissions for that."""
     name_pending: bool = False
     """Whether the object's name is not known yet. The operation must check again once it is."""
+    management: azure_rbac.Management | None = None
+    """What a Resource Manager request needs in Azure RBAC. ``action`` at "/" is then an alternative to it."""
+    time_ms: int = 0
+    """The real time of the request, which decides whether a delayed role assignment applies."""
 
 
 class DeniedByAccessPolicy(PermissionDenied):
@@ -291,6 +296,9 @@ def check(view: View, access: Access) -> None:
         PermissionDenied: No assignment or access policy allows it, or the vault's network rules deny it.
         RestoreState: A restore is in progress, so the roles may be incomplete.
     """
+    if access.management:
+        _check_management(view, access, access.management)
+        return
     vault = vault_of_scope(access.scope)
     if not _allowed(view, access.principals, (access.action,), access.scope, vault, access=access):
         denied = PermissionDenied(
@@ -300,7 +308,9 @@ def check(view: View, access: Access) -> None:
         )
         error = _classify_denial(view, access.principals, vault, denied)
         is_rbac = bool(vault) and not isinstance(error, DeniedByAccessPolicy)
-        if is_rbac and _allowed(view, access.principals, (access.action,), access.scope, vault):
+        if is_rbac and _allowed(
+            view, access.principals, (access.action,), access.scope, vault, time_ms=access.time_ms
+        ):
             message = f"{error.message}: the role assignment's condition is not met"
             error = PermissionDenied(
                 message, action=access.action.full_name, scope=access.scope, condition="unmet"
@@ -309,6 +319,27 @@ def check(view: View, access: Access) -> None:
     # Check the network last, so that an unauthorized caller cannot learn that the vault exists.
     if vault and access.address:
         _check_network(view, vault, access.address)
+
+
+def allows_locally(view: View, access: Access) -> bool:
+    """Return whether a role at the pool's own scope "/" allows a request, whatever Azure RBAC allows."""
+    return _allowed(view, access.principals, (access.action,), WHOLE_POOL, "", access=access)
+
+
+def _check_management(view: View, access: Access, wanted: azure_rbac.Management) -> None:
+    if not allows_locally(view, access):
+        azure_rbac.check(view, access.principals, access.time_ms, wanted)
+    name = resource_scopes.vault_in(wanted.resource)
+    if name and wanted.action.startswith(azure_rbac.ASSIGNMENTS):
+        # The assignments of a vault are stored under its name alone, so their operations ignore the group.
+        vault = view.get(vault_name(name))
+        group = wanted.resource.group
+        if (
+            not isinstance(vault, VaultRecord)
+            or vault.deleted
+            or not resource_scopes.is_in_group(vault, group)
+        ):
+            raise VaultNotFound(f"vault {name} was not found in this resource group")
 
 
 def permitted(access: Access, decide: Callable[[V], T]) -> Callable[[V], T]:
@@ -330,6 +361,7 @@ def check_anywhere(
     actions: tuple[Action, ...],
     vault: str = "",
     in_vaults: tuple[Action, ...] = (),
+    time_ms: int = 0,
 ) -> None:
     """Check that the caller may perform at least one of the data actions, at any scope.
 
@@ -342,12 +374,13 @@ def check_anywhere(
         vault: The target vault; "" if there is none or it is not known yet.
         in_vaults: Vault data actions that also pass the check. They are for a request whose target is not
             known yet, and so may be either in the Managed HSM or in a vault.
+        time_ms: See :attr:`Access.time_ms`.
 
     Raises:
         PermissionDenied: No assignment allows any of the actions.
         RestoreState: A restore is in progress, so the roles may be incomplete.
     """
-    if not _allowed(view, principals, (*actions, *in_vaults), None, vault):
+    if not _allowed(view, principals, (*actions, *in_vaults), None, vault, time_ms=time_ms):
         names = " or ".join(action.full_name for action in actions)
         where = f"any scope of {vault_scope(vault)}" if vault else "any scope"
         denied = PermissionDenied(f"not authorized to access {names} on {where}", action=names)
@@ -379,10 +412,12 @@ def _allowed(
     vault: str,
     *,
     access: Access | None = None,
+    time_ms: int = 0,
 ) -> bool:
     """Return whether the principals may perform at least one of the actions.
 
-    If ``access`` is None, the conditions of role assignments are treated as met.
+    If ``access`` is None, the conditions of role assignments are treated as met, and the time of the request
+    is ``time_ms``.
     """
     if any(action not in _WHILE_RESTORING for action in actions):
         restore.refuse_while_restoring(view)
@@ -399,12 +434,22 @@ def _allowed(
         if not isinstance(record, PrincipalRecord):
             continue
         for assignment in record.assignments:
-            if (scope is None and _can_apply_in(assignment.scope, vault)) or (
+            if (scope is None and _can_apply_in(view, assignment.scope, vault)) or (
                 scope is not None and covers(view, assignment.scope, scope)
             ):
-                allowed = actions_of(view, assignment.role_definition_id)
-                if any(action in allowed for action in actions) and (
-                    not assignment.condition or access is None or _meets(view, access, assignment.condition)
+                allowed = (
+                    azure_rbac.data_actions(view, assignment)
+                    if assignment.scope.startswith(resource_scopes.PREFIXES)
+                    else actions_of(view, assignment.role_definition_id)
+                )
+                if (
+                    any(action in allowed for action in actions)
+                    and (
+                        not assignment.condition
+                        or access is None
+                        or _meets(view, access, assignment.condition)
+                    )
+                    and role_delay.is_over(view, assignment, access.time_ms if access else time_ms)
                 ):
                     return True
     return False
@@ -473,12 +518,12 @@ def _allowed_by_any_policy(view: View, principals: tuple[str, ...], actions: tup
     return False
 
 
-def _can_apply_in(assigned: str, vault: str) -> bool:
+def _can_apply_in(view: View, assigned: str, vault: str) -> bool:
     """Return whether a role assigned at scope ``assigned`` can apply to anything in ``vault``.
 
     If ``vault`` is empty, the result is always true.
     """
-    return not vault or assigned == WHOLE_POOL or vault_of_scope(assigned) == vault
+    return not vault or vault_of_scope(assigned) == vault or covers(view, assigned, vault_scope(vault))
 
 
 def covers(view: View, assigned: str, wanted: str) -> bool:
@@ -486,8 +531,12 @@ def covers(view: View, assigned: str, wanted: str) -> bool:
 
     The scopes "/" and "/keys" both cover every Managed HSM key.
 
-    A vault role can be assigned for all vaults (at "/"), for one vault, or for one object in a vault.
+    A vault role can be assigned for all vaults (at "/" or the subscription), for those of a resource group,
+    for one vault, or for one object in a vault.
     """
+    if assigned.startswith(resource_scopes.RESOURCES):
+        key = resource_scopes.key_of(view, wanted) if vault_of_scope(wanted) else ""
+        return contains(resource_scopes.resource_key(assigned), key)
     if vault_of_scope(wanted):
         return assigned == WHOLE_POOL or f"{wanted.lower()}/".startswith(f"{assigned.lower()}/")
     return assigned in _WHOLE_POOL_SCOPES or same_scope(view, assigned, wanted)
@@ -500,7 +549,15 @@ def same_scope(view: View, scope: str, other: str) -> bool:
     """
     if scope == other or is_whole_pool(scope) or is_whole_pool(other):
         return scope == other
+    if scope.startswith(resource_scopes.RESOURCES) or other.startswith(resource_scopes.RESOURCES):
+        return comparable(scope) == comparable(other)
     return key_names.same(view, _key_in(scope), _key_in(other))
+
+
+def comparable(scope: str) -> str:
+    """Return a scope without the differences of letter case and subscription id."""
+    is_resource = scope.startswith(resource_scopes.RESOURCES)
+    return resource_scopes.resource_key(scope) if is_resource else scope.lower()
 
 
 def stored_scope(view: View, scope: str) -> str:
@@ -511,7 +568,7 @@ def stored_scope(view: View, scope: str) -> str:
     Raises:
         InvalidField: Several keys differ from this name in case only.
     """
-    key = None if is_whole_pool(scope) else key_names.find(view, _key_in(scope))
+    key = key_names.find(view, _key_in(scope)) if scope.startswith((_KEYS, _VAULTS)) else None
     return key_scope(key.object_id) if key else scope
 
 
@@ -562,11 +619,15 @@ def vault_of_scope(scope: str) -> str:
 
 
 def parse_scope(scope: str) -> str:
-    """Validate and normalize a scope: "/", "/keys", "/keys/{key}", a vault or a vault object.
+    """Validate and normalize a scope: "/", "/keys", "/keys/{key}", a vault, a vault object or a resource id.
 
     Raises:
         InvalidField: The scope has none of these forms.
     """
+    if scope.lower().startswith(resource_scopes.RESOURCES):
+        scope = resource_scopes.stored_form(resource_scopes.parse(scope))
+        if scope.startswith(resource_scopes.RESOURCES):
+            return scope
     if found := _VAULT_SCOPE.fullmatch(scope):
         return vault_scope(found[1].lower()) + (found[2] or "")
     if scope not in _WHOLE_POOL_SCOPES and not _KEY_SCOPE.fullmatch(scope):

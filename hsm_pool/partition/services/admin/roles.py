@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from hsm_pool import limits
 from hsm_pool.errors import InvalidField, VersionsDiffer
 from hsm_pool.partition.audit.record import RoleChange
-from hsm_pool.partition.core.access import conditions, role_management, roles
+from hsm_pool.partition.core.access import conditions, resource_scopes, role_management, roles
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
 from hsm_pool.partition.core.commands import (
     CreateRoleAssignment,
@@ -17,11 +17,11 @@ from hsm_pool.partition.core.commands import (
     DeleteRoleAssignment,
     DeleteRoleDefinition,
 )
-from hsm_pool.partition.core.model import RoleAssignment, RoleDefinitionRecord, VaultRecord
-from hsm_pool.partition.core.objects import vaults
+from hsm_pool.partition.core.model import RoleAssignment, RoleDefinitionRecord
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.runtime.activation import initial_roles
 from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.services.admin import azure_roles
 from hsm_pool.partition.services.pipeline import mutations, values
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.pipeline.mutations import Request
@@ -32,11 +32,6 @@ A = TypeVar("A")
 T = TypeVar("T", RoleAssignment, RoleDefinitionRecord)
 
 _ALL_SCOPES = ""
-
-VaultAssignment = tuple[RoleAssignment, VaultRecord | None]
-"""An assignment of a vault role, paired with its vault. The vault is None if the assignment applies to all
-vaults.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +73,7 @@ class Roles:
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
+        self.azure = azure_roles.AzureRoles(partition)
 
     def define(self, call: Call, new: NewDefinition, request: Request[A]) -> A:
         """Create or replace a custom role definition.
@@ -168,9 +164,13 @@ class Roles:
                     "a partition runs a version that does not support this condition: upgrade it first"
                 )
             assignment = replace(assignment, condition=new.condition)
+        is_new_role = assignment.role_definition_id not in VAULT_ROLES
+        if scope.startswith(resource_scopes.PREFIXES if is_new_role else resource_scopes.RESOURCES):
+            azure_roles.require_support(serving)
+        access = call.access(scope)
         initial = frozenset(initial_roles(self._partition.settings))
-        command = CreateRoleAssignment(assignment, new.upsert, initial, remove_condition=new.condition == "")
-        return mutations.commit(serving, call, call.access(scope), command, request)
+        command = CreateRoleAssignment(assignment, new.upsert, initial, new.condition == "", access.time_ms)
+        return mutations.commit(serving, call, access, command, request)
 
     def assignment(self, call: Call, scope: str, name: str) -> RoleAssignment:
         """Return a role assignment.
@@ -209,41 +209,11 @@ class Roles:
                 if _listed_at(state, assignment.scope, scope)
                 and principal_id in {"", assignment.principal_id}
             ]
-            return _page(found, [_position(assignment) for assignment in found], size, after)
+            return _page(found, list(map(role_management.position, found)), size, after)
 
         access = call.access(scope or roles.WHOLE_POOL)
         replica = self._partition.serving().replica
         return replica.read_all(roles.permitted(access, decide), call.deadline)
-
-    def vault_assignments(
-        self, call: Call, scope: str, wanted: Callable[[VaultAssignment], bool], after: str
-    ) -> Page[VaultAssignment]:
-        """Return a page of vault role assignments. Assignments in soft-deleted vaults are omitted.
-
-        Args:
-            call: The request context.
-            scope: The scope at which the caller needs permission to read role assignments.
-            wanted: Returns whether to include an assignment.
-            after: The token from the previous page, or "" for the first page. A token stays valid even if
-                assignments are deleted between pages.
-        """
-
-        def decide(state: State) -> Page[VaultAssignment]:
-            by_name = {vault.name: vault for vault in vaults.all_vaults(state)}
-            found: list[VaultAssignment] = []
-            for assignment in role_management.assignments(state):
-                if assignment.role_definition_id not in VAULT_ROLES or _position(assignment) <= after:
-                    continue
-                vault = by_name.get(roles.vault_of_scope(assignment.scope))
-                exists = not vault.deleted if vault else assignment.scope == roles.WHOLE_POOL
-                if exists and wanted((assignment, vault)):
-                    if len(found) == limits.PAGE_SIZE_MAX:
-                        return Page(found, _position(found[-1][0]))
-                    found.append((assignment, vault))
-            return Page(found, "")
-
-        decision = roles.permitted(call.access(roles.parse_scope(scope)), decide)
-        return self._partition.serving().replica.read_all(decision, call.deadline)
 
     def delete_assignment(self, call: Call, scope: str, name: str, request: Request[A]) -> A:
         """Delete a role assignment.
@@ -255,10 +225,6 @@ class Roles:
         command = DeleteRoleAssignment(scope, values.guid(name, "name"))
         call.record.role = RoleChange(assignment=command.name, scope=scope)
         return mutations.commit(self._partition.serving(), call, call.access(scope), command, request)
-
-
-def _position(assignment: RoleAssignment) -> str:
-    return f"{assignment.scope} {assignment.name}"
 
 
 def _listed_at(state: State, assigned: str, listed: str) -> bool:

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from hsm_pool.errors import Unauthenticated
 from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.core.access.azure_rbac import Management
 from hsm_pool.partition.core.access.roles import (
     ACTION_OF_OPERATION,
     WHOLE_POOL,
@@ -45,6 +46,8 @@ class Call:
     deadline: Deadline
     vault: str = field(default="", kw_only=True)
     """The target vault; "" for the Managed HSM, or until the request has been parsed."""
+    management: Management | None = field(default=None, kw_only=True)
+    """What a Resource Manager request needs. Every ``Access`` of the call then asks for this."""
 
     @property
     def caller(self) -> Caller:
@@ -67,12 +70,17 @@ class Call:
         return self._access(action, scope)
 
     def _access(self, action: Action, scope: str) -> Access:
+        principals, time_ms = self.caller.principals, wall_time_ms()
+        if self.management:
+            return Access(
+                principals, operations.to_manage(action), management=self.management, time_ms=time_ms
+            )
         if not self.vault:
-            return Access(self.caller.principals, action, scope)
+            return Access(principals, action, scope, time_ms=time_ms)
         action = operations.in_vault(self.rule.method, action)
         scope = vault_scope(self.vault) if scope == WHOLE_POOL else scope
         listing = "/List" in self.rule.method
-        return Access(self.caller.principals, action, scope, self.record.address, listing)
+        return Access(principals, action, scope, self.record.address, listing, time_ms=time_ms)
 
     def requester(self) -> Requester:
         """Return a ``Requester``, which holds this call's required permission and its audit record.
@@ -109,6 +117,11 @@ class Call:
         found = _reference(name, version_id, field, self.vault, kind)
         self.record.object_id, self.record.key_version = found
         return found
+
+
+def wall_time_ms() -> int:
+    """Return the real time by which delayed role assignments are both stamped and checked."""
+    return time.time_ns() // 1_000_000
 
 
 @lru_cache(maxsize=4_096)

@@ -253,7 +253,7 @@ _ROWS: tuple[Rule, ...] = (
         replace(_read("GetEkmPrivateEndpointOperation", _A.EKM_READ), polled=True),
     ),
     *_of(
-        # Managing vaults requires permission to change the pool's settings.
+        # Through Resource Manager, a management action is an alternative to these; see to_manage().
         "mhsm.vaults.v1.VaultService",
         _change("CreateVault", _A.SETTINGS_WRITE, "VaultPut"),
         _read("GetVault", _A.SETTINGS_READ, "VaultGet"),
@@ -340,6 +340,8 @@ _ROWS: tuple[Rule, ...] = (
         # Azure's clients call this at login, whatever state the pool is in.
         "mhsm.resources.v1.ResourceManager",
         _no_role("ListSubscriptions", polled=True),
+        # Resource Manager calls this to authorize each request. It returns only the caller's own roles.
+        replace(_no_role("ListPermissions", polled=True), load=Load.OPERATION),
     ),
     *_of(
         "mhsm.pool.v1.PoolService",
@@ -422,6 +424,16 @@ def in_vault(method: str, action: Action) -> Action:
     if not isinstance(action, DataAction):
         return action
     return _ROTATION_POLICIES.get(method, _IN_VAULTS.get(action, action))
+
+
+def to_manage(action: Action) -> DataAction:
+    """Return the local data action that allows a Resource Manager request without a role of Azure RBAC.
+
+    ``action`` is that of the request's row. The objects in a vault need permission to change the pool's
+    settings, with which the caller could also give itself an access policy.
+    """
+    is_local = isinstance(action, DataAction) and action.value.startswith(("role", "settings/"))
+    return DataAction(action.value) if is_local else _A.SETTINGS_WRITE
 
 
 def audit_name(method: str) -> str:

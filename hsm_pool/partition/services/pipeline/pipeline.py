@@ -33,6 +33,7 @@ from hsm_pool.errors import (
 )
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.core.access.azure_rbac import Management
 from hsm_pool.partition.deadline import Deadline, WouldBlock, boot_time
 from hsm_pool.partition.services.pipeline import operations
 from hsm_pool.partition.services.pipeline.admission import CallQueues
@@ -60,6 +61,8 @@ class IncomingRequest:
     """
     vault: str = ""
     """The target vault, if the API knows it from the host name."""
+    management: Management | None = None
+    """What the request needs in Azure RBAC, if it is a request to Resource Manager."""
 
 
 class UnreadBody(Protocol):
@@ -223,7 +226,7 @@ class RequestPipeline:
             self._audit_log.check()
         rule = authorize(request.caller, request.method)
         call = Call(request.caller, rule, record, request.deadline)
-        call.vault = request.vault
+        call.vault, call.management = request.vault, request.management
         return call
 
     def _run_queued(self, call: Call, handler: Callable[[Call], R], body: UnreadBody | None) -> R:

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from hsm_pool.errors import (
     AvailabilityError,
     NotActivated,
     PermissionDenied,
     PoolLocked,
+    VaultNotFound,
 )
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.pipeline import operations
 from hsm_pool.partition.services.pipeline.authorization import Caller
-from hsm_pool.partition.services.pipeline.call import Call
+from hsm_pool.partition.services.pipeline.call import Call, wall_time_ms
 from hsm_pool.partition.services.pipeline.operations import CEREMONY_SERVICE
 from hsm_pool.partition.services.pipeline.testing_guard import require_testing_pool
 
@@ -62,14 +65,20 @@ class RoleCheck:
 
         def decide(view: View) -> None:
             vault_actions = tuple(operations.in_vault(rule.method, action) for action in rule.actions)
-            if rule.scoped or (vault_actions != rule.actions and not call.vault):
+            if call.management:
+                with suppress(VaultNotFound):  # each operation has its own response for a missing vault
+                    roles.check(view, call.access())
+            elif rule.scoped or (vault_actions != rule.actions and not call.vault):
                 actions = vault_actions if call.vault else rule.actions
-                roles.check_anywhere(view, caller.principals, actions, call.vault, vault_actions)
+                roles.check_anywhere(
+                    view, caller.principals, actions, call.vault, vault_actions, wall_time_ms()
+                )
             else:
                 roles.check(view, call.access())
 
         address = call.record.address if call.vault else ""
-        serving.replica.read(decide, call.deadline, (rule.method, caller.principals, call.vault, address))
+        cache_key = None if call.management else (rule.method, caller.principals, call.vault, address)
+        serving.replica.read(decide, call.deadline, cache_key)
 
     def _check_without_state(self, caller: Caller, method: str) -> None:
         """Authorize a call while the partition lacks the pool's keys, and so cannot read role assignments.

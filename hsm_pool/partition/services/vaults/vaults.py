@@ -1,4 +1,7 @@
-"""Vault management operations. Changing a vault requires permission to change the pool's settings."""
+"""Vault management operations.
+
+They require permission for the pool's settings or, through Resource Manager, a role of Azure RBAC.
+"""
 
 from __future__ import annotations
 
@@ -7,15 +10,16 @@ import re
 import uuid
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from ipaddress import ip_network
 from typing import Final, TypeVar
 
 from hsm_pool import limits
+from hsm_pool.common.resource_ids import ResourceId, contains
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import InvalidField, MHSMError
-from hsm_pool.partition.core.access import roles
+from hsm_pool.errors import InvalidField, MHSMError, PermissionDenied, VaultExists, VaultNotFound
+from hsm_pool.partition.core.access import azure_rbac, resource_scopes, roles
 from hsm_pool.partition.core.access.vault_access import PERMISSIONS, STORAGE_PERMISSIONS, VAULT_ADMINISTRATOR
 from hsm_pool.partition.core.commands import (
     AdvanceVaultPurge,
@@ -106,6 +110,15 @@ class FoundVault:
     object_count: int
 
 
+@dataclass(frozen=True, slots=True)
+class _Found:
+    """A stored vault, and what the caller may do beyond the request's own action."""
+
+    vault: VaultRecord | None
+    is_administrator: bool
+    assignment_denial: PermissionDenied | None
+
+
 class Vaults:
     """The service that creates, updates, deletes, recovers and purges vaults. Each partition has one."""
 
@@ -146,13 +159,14 @@ class Vaults:
     def list_vaults(self, call: Call, size: int, after: str, *, deleted: bool = False) -> Page[FoundVault]:
         """Return one page of vaults, sorted by name.
 
-        If ``deleted`` is true, list the soft-deleted vaults. Otherwise list the active ones.
+        If ``deleted`` is true, list the soft-deleted vaults. Otherwise list the active ones. Vaults that the
+        caller may not read are omitted.
         """
-        size = values.page_size(size)
+        size, access = values.page_size(size), call.access()
 
         def decide(state: State) -> Page[FoundVault]:
             found = [
-                vault for vault in vaults.all_vaults(state) if vault.deleted == deleted and vault.name > after
+                vault for vault in _listed(state, access) if vault.deleted == deleted and vault.name > after
             ]
             page = [FoundVault(vault, state.key_count(vault.name)) for vault in found[:size]]
             return Page(page, page[-1].vault.name if len(found) > size else "")
@@ -183,23 +197,43 @@ class Vaults:
         the action to take. If another request changes the vault before the commit, ``decide`` is called
         again.
 
+        A caller that only Azure RBAC authorizes gets no access to a new vault, and can change a vault's
+        permission model only if it may also assign roles there.
+
         Raises:
             MHSMError: ``decide`` raised it, or the command is rejected.
         """
         name = call.record.vault = checked_name(name)
         serving = self._partition.serving()
+        access = call.access()
 
-        def prepare(stored: VaultRecord | None) -> vaults.VaultCommand:
-            wanted = decide(stored)
+        def read(view: View) -> _Found:
+            return _Found(
+                _stored(name, view), roles.allows_locally(view, access), _assignment_denial(view, access)
+            )
+
+        def prepare(found: _Found) -> vaults.VaultCommand:
+            stored, wanted = found.vault, decide(found.vault)
             if isinstance(wanted, NewVault):
-                return _create_command(serving, name, wanted)
+                new = wanted if found.is_administrator else replace(wanted, administrators=())
+                return _create_command(serving, name, new)
             if isinstance(wanted, VaultChange):
+                if found.assignment_denial and stored and wanted.role_based not in {None, stored.role_based}:
+                    raise found.assignment_denial
                 return _update_command(serving, name, wanted)
             if isinstance(wanted, Deletion):
                 return DeleteVault(serving.now_ms(), name)
             return RecoverDeletedVault(name)
 
-        return mutations.transact(serving, call, call.access(), partial(_stored, name), prepare, request)
+        try:
+            return mutations.transact(serving, call, access, read, prepare, request)
+        except VaultNotFound as error:
+            if error.metadata.get("cause") == azure_rbac.OTHER_GROUP and call.rule.method.endswith(
+                "/CreateVault"
+            ):
+                message = f"the vault name {name} is already in use in another resource group"
+                raise VaultExists(message, cause=azure_rbac.OTHER_GROUP) from None
+            raise
 
     def delete(self, call: Call, name: str, request: Request[A]) -> A:
         """Soft-delete a vault.
@@ -261,6 +295,30 @@ class Vaults:
 def _stored(name: str, view: View) -> VaultRecord | None:
     record = view.get(vault_name(name))
     return record if isinstance(record, VaultRecord) else None
+
+
+def _listed(state: State, access: roles.Access) -> list[VaultRecord]:
+    found = vaults.all_vaults(state)
+    wanted = access.management
+    if not wanted or wanted.action != azure_rbac.READ_VAULT or roles.allows_locally(state, access):
+        return found
+    held = azure_rbac.grants(state, access.principals, access.time_ms)
+    scopes = {grant[0] for grant in held if azure_rbac.permits(grant, wanted.action, grant[0])}
+    keys = ((vault, resource_scopes.key_in(vault)) for vault in found)
+    return [vault for vault, key in keys if any(contains(scope, key) for scope in scopes)]
+
+
+def _assignment_denial(view: View, access: roles.Access) -> PermissionDenied | None:
+    """Return the error that a request to assign a role in the vault would get from Azure RBAC, if any."""
+    if not access.management or roles.allows_locally(view, access):
+        return None
+    vault = ResourceId(access.management.resource.pairs[: resource_scopes.VAULT_DEPTH])
+    try:
+        wanted = azure_rbac.Management(f"{azure_rbac.ASSIGNMENTS}/write", vault)
+        azure_rbac.check(view, access.principals, access.time_ms, wanted)
+    except PermissionDenied as denied:
+        return denied
+    return None
 
 
 def _create_command(serving: Serving, name: str, new: NewVault) -> CreateVault:

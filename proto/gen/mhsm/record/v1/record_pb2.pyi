@@ -1151,6 +1151,8 @@ class PoolRecord(_message.Message):
     KEY_MANAGEMENT_THROUGH_ARM_FIELD_NUMBER: _builtins.int
     TESTING_FIELD_NUMBER: _builtins.int
     CLOCK_OFFSET_MS_FIELD_NUMBER: _builtins.int
+    ROLE_DELAY_MS_FIELD_NUMBER: _builtins.int
+    ROLE_DELAY_ID_FIELD_NUMBER: _builtins.int
     recoverable_days: _builtins.int
     """Days a deleted key can be recovered."""
     header_digest: _builtins.bytes
@@ -1175,6 +1177,10 @@ class PoolRecord(_message.Message):
     """Whether the pool offers the test controls. Set at activation and never changed."""
     clock_offset_ms: _builtins.int
     """How far the clock of objects is ahead of real time, in milliseconds; 0 unless testing is set."""
+    role_delay_ms: _builtins.int
+    """How long new role assignments take to apply, in milliseconds; 0 unless testing is set."""
+    role_delay_id: _builtins.int
+    """Identifies the current setting of role_delay_ms; 0 without a delay."""
     @_builtins.property
     def drained(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Indices of the drained partitions."""
@@ -1210,10 +1216,12 @@ class PoolRecord(_message.Message):
         key_management_through_arm: _builtins.bool = ...,
         testing: _builtins.bool = ...,
         clock_offset_ms: _builtins.int = ...,
+        role_delay_ms: _builtins.int = ...,
+        role_delay_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["admissions", b"admissions", "clock_offset_ms", b"clock_offset_ms", "drained", b"drained", "epoch", b"epoch", "header_digest", b"header_digest", "holders", b"holders", "housekeeper", b"housekeeper", "key_management_through_arm", b"key_management_through_arm", "keys_max", b"keys_max", "next_epoch", b"next_epoch", "purge_protection", b"purge_protection", "recoverable_days", b"recoverable_days", "security_version_floor", b"security_version_floor", "security_versions", b"security_versions", "testing", b"testing", "versions_per_key_max", b"versions_per_key_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["admissions", b"admissions", "clock_offset_ms", b"clock_offset_ms", "drained", b"drained", "epoch", b"epoch", "header_digest", b"header_digest", "holders", b"holders", "housekeeper", b"housekeeper", "key_management_through_arm", b"key_management_through_arm", "keys_max", b"keys_max", "next_epoch", b"next_epoch", "purge_protection", b"purge_protection", "recoverable_days", b"recoverable_days", "role_delay_id", b"role_delay_id", "role_delay_ms", b"role_delay_ms", "security_version_floor", b"security_version_floor", "security_versions", b"security_versions", "testing", b"testing", "versions_per_key_max", b"versions_per_key_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1345,18 +1353,24 @@ class RoleAssignment(_message.Message):
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     PRINCIPAL_TYPE_FIELD_NUMBER: _builtins.int
     IMPLICIT_FIELD_NUMBER: _builtins.int
+    EFFECTIVE_MS_FIELD_NUMBER: _builtins.int
+    DELAY_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """GUID, unique at its scope."""
     role_definition_id: _builtins.str
     """GUID of the role."""
     scope: _builtins.str
-    """Scope: "/", "/keys" or "/keys/{key}"."""
+    """Scope: "/", "/keys", "/keys/{key}", "/vaults/{vault}..." or, from record level 6, a resource id."""
     description: _builtins.str
     """Free text from the client."""
     principal_type: _builtins.str
     """"User", "Group" and so on, as the client stated it. It does not affect access."""
     implicit: _builtins.bool
     """Whether the pool granted it without a request for it. Absent if that was not recorded."""
+    effective_ms: _builtins.int
+    """When a delayed assignment takes effect, in Unix milliseconds on the clock of objects."""
+    delay_id: _builtins.int
+    """The pool's role_delay_id when the assignment was created. It is pending only while that id is current."""
     def __init__(
         self,
         *,
@@ -1366,10 +1380,12 @@ class RoleAssignment(_message.Message):
         description: _builtins.str = ...,
         principal_type: _builtins.str = ...,
         implicit: _builtins.bool | None = ...,
+        effective_ms: _builtins.int = ...,
+        delay_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_implicit", b"_implicit", "implicit", b"implicit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_implicit", b"_implicit", "description", b"description", "implicit", b"implicit", "name", b"name", "principal_type", b"principal_type", "role_definition_id", b"role_definition_id", "scope", b"scope"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_implicit", b"_implicit", "delay_id", b"delay_id", "description", b"description", "effective_ms", b"effective_ms", "implicit", b"implicit", "name", b"name", "principal_type", b"principal_type", "role_definition_id", b"role_definition_id", "scope", b"scope"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__implicit: _TypeAlias = _typing.Literal["implicit"]  # noqa: Y015
     _WhichOneofArgType__implicit: _TypeAlias = _typing.Literal["_implicit", b"_implicit"]  # noqa: Y015
@@ -1416,6 +1432,7 @@ class RoleDefinitionRecord(_message.Message):
     DESCRIPTION_FIELD_NUMBER: _builtins.int
     DATA_ACTIONS_FIELD_NUMBER: _builtins.int
     NOT_DATA_ACTIONS_FIELD_NUMBER: _builtins.int
+    AZURE_FIELD_NUMBER: _builtins.int
     role_definition_id: _builtins.str
     """GUID."""
     role_name: _builtins.str
@@ -1430,6 +1447,10 @@ class RoleDefinitionRecord(_message.Message):
     def not_data_actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Data actions excluded from data_actions."""
 
+    @_builtins.property
+    def azure(self) -> Global___AzurePermissions:
+        """Set for a role of Azure RBAC. The two lists above are then empty, so older versions grant nothing."""
+
     def __init__(
         self,
         *,
@@ -1438,14 +1459,63 @@ class RoleDefinitionRecord(_message.Message):
         description: _builtins.str = ...,
         data_actions: _abc.Iterable[_builtins.str] | None = ...,
         not_data_actions: _abc.Iterable[_builtins.str] | None = ...,
+        azure: Global___AzurePermissions | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["azure", b"azure"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_actions", b"data_actions", "description", b"description", "not_data_actions", b"not_data_actions", "role_definition_id", b"role_definition_id", "role_name", b"role_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["azure", b"azure", "data_actions", b"data_actions", "description", b"description", "not_data_actions", b"not_data_actions", "role_definition_id", b"role_definition_id", "role_name", b"role_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RoleDefinitionRecord: _TypeAlias = RoleDefinitionRecord  # noqa: Y015
+
+@_typing.final
+class AzurePermissions(_message.Message):
+    """What a role of Azure RBAC allows. The patterns are full names, and may contain wildcards."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACTIONS_FIELD_NUMBER: _builtins.int
+    NOT_ACTIONS_FIELD_NUMBER: _builtins.int
+    DATA_ACTIONS_FIELD_NUMBER: _builtins.int
+    NOT_DATA_ACTIONS_FIELD_NUMBER: _builtins.int
+    ASSIGNABLE_SCOPES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Management actions."""
+
+    @_builtins.property
+    def not_actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Management actions excluded from actions."""
+
+    @_builtins.property
+    def data_actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Data actions."""
+
+    @_builtins.property
+    def not_data_actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Data actions excluded from data_actions."""
+
+    @_builtins.property
+    def assignable_scopes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The resource ids at and below which the role can be assigned."""
+
+    def __init__(
+        self,
+        *,
+        actions: _abc.Iterable[_builtins.str] | None = ...,
+        not_actions: _abc.Iterable[_builtins.str] | None = ...,
+        data_actions: _abc.Iterable[_builtins.str] | None = ...,
+        not_data_actions: _abc.Iterable[_builtins.str] | None = ...,
+        assignable_scopes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["actions", b"actions", "assignable_scopes", b"assignable_scopes", "data_actions", b"data_actions", "not_actions", b"not_actions", "not_data_actions", b"not_data_actions"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AzurePermissions: _TypeAlias = AzurePermissions  # noqa: Y015
 
 @_typing.final
 class RolesRecord(_message.Message):

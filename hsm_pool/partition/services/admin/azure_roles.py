@@ -1,0 +1,176 @@
+"""The operations on Azure RBAC that have no counterpart among the Managed HSM's local roles."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final, TypeVar
+
+from hsm_pool import limits
+from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.errors import InvalidField, RoleDefinitionNotFound, VersionsDiffer
+from hsm_pool.partition.audit.record import RoleChange
+from hsm_pool.partition.core.access import azure_rbac, azure_roles, resource_scopes, role_management, roles
+from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
+from hsm_pool.partition.core.cluster import restore
+from hsm_pool.partition.core.commands import Command, CreateRoleDefinition, DeleteRoleDefinition, DeleteScope
+from hsm_pool.partition.core.model import AzurePermissions, RoleAssignment, RoleDefinitionRecord, VaultRecord
+from hsm_pool.partition.core.objects import vaults
+from hsm_pool.partition.core.state import State, View
+from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.pipeline import mutations, values
+from hsm_pool.partition.services.pipeline.call import Call, wall_time_ms
+from hsm_pool.partition.services.pipeline.mutations import Request
+from hsm_pool.partition.services.pipeline.pages import Page
+from hsm_pool.partition.store import record_levels
+
+A = TypeVar("A")
+_PRINCIPALS_PER_TRANSACTION: Final = 8
+"""How many principals' records, each with the most assignments, fit into one transaction."""
+
+Placed = tuple[RoleAssignment, VaultRecord | None]
+"""A role assignment, and its vault if it is in one."""
+
+
+class AzureRoles:
+    """Azure RBAC's custom roles, lists and permissions on one partition."""
+
+    def __init__(self, partition: Partition) -> None:
+        self._partition = partition
+
+    def permissions(self, call: Call) -> list[azure_rbac.Grant]:
+        """Return the roles of the caller and its groups that are in effect."""
+
+        def decide(view: View) -> list[azure_rbac.Grant]:
+            restore.refuse_while_restoring(view)
+            return list(azure_rbac.grants(view, call.caller.principals, wall_time_ms()))
+
+        return self._partition.serving().replica.read(decide, call.deadline).value
+
+    def definitions(self, call: Call) -> list[RoleDefinitionRecord]:
+        """Return all roles, the built-in ones first."""
+        return self._read(call, lambda state: [*azure_roles.BUILT_IN.values(), *azure_roles.custom(state)])
+
+    def definition(self, call: Call, role_definition_id: str) -> RoleDefinitionRecord:
+        """Return a role. An unknown role that is assigned has no permissions, and its GUID as its name.
+
+        Raises:
+            RoleDefinitionNotFound: The role is neither known nor assigned.
+        """
+        guid = values.guid(role_definition_id, "role_definition_id")
+
+        def decide(state: State) -> RoleDefinitionRecord:
+            if found := azure_roles.find(state, guid):
+                return found
+            for one in role_management.assignments(state):
+                if one.role_definition_id == guid and one.scope.startswith(resource_scopes.RESOURCES):
+                    description = "This role is not simulated, and grants nothing."
+                    return RoleDefinitionRecord(guid, guid, description, (), (), AzurePermissions())
+            raise RoleDefinitionNotFound(f"there is no role definition {guid}")
+
+        return self._read(call, decide)
+
+    def define(self, call: Call, new: RoleDefinitionRecord, request: Request[A]) -> A:
+        """Create or replace a custom role, whose fields are already validated.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        require_support(self._partition.serving())
+        assert new.azure
+        scopes = new.azure.assignable_scopes
+        return self._change(call, new.role_definition_id, scopes, CreateRoleDefinition(new), request)
+
+    def delete_definition(self, call: Call, role_definition_id: str, request: Request[A]) -> A:
+        """Delete a custom role.
+
+        Raises:
+            MHSMError: The command is rejected.
+        """
+        guid = values.guid(role_definition_id, "role_definition_id")
+        return self._change(call, guid, (), DeleteRoleDefinition(guid, azure=True), request)
+
+    def assignments(
+        self, call: Call, scope: str, wanted: Callable[[Placed, str], bool], after: str
+    ) -> Page[Placed]:
+        """Return a page of Azure RBAC's assignments, and of the vault roles at "/".
+
+        ``wanted`` receives each assignment, except those in soft-deleted vaults, and the key of the stored
+        ``scope``. The page token ``after`` stays valid even if assignments are deleted between pages.
+        """
+
+        def decide(state: State) -> Page[Placed]:
+            active = {vault.name: vault for vault in vaults.all_vaults(state) if not vault.deleted}
+            key = resource_scopes.key_of(state, scope)
+            found: list[Placed] = []
+            for one in sorted(role_management.assignments(state), key=role_management.position):
+                vault = active.get(roles.vault_of_scope(one.scope))
+                is_root = one.scope == roles.WHOLE_POOL and one.role_definition_id in VAULT_ROLES
+                exists = vault or is_root or one.scope.startswith(resource_scopes.RESOURCES)
+                if exists and role_management.position(one) > after and wanted((one, vault), key):
+                    if len(found) == limits.PAGE_SIZE_MAX:
+                        return Page(found, role_management.position(found[-1][0]))
+                    found.append((one, vault))
+            return Page(found, "")
+
+        return self._read(call, decide)
+
+    def delete_scope(self, call: Call, deleted: ResourceId) -> None:
+        """Delete the assignments at and below a resource or group, except those in vaults.
+
+        Raises:
+            InvalidField: The scope is the subscription, which cannot be deleted.
+        """
+        if not deleted.parent.subscription:
+            raise InvalidField("scope must be a resource group or a resource", field="scope")
+        call.record.role = RoleChange(scope=str(deleted))
+        affected = {
+            one.principal_id
+            for one in self._read(call, role_management.assignments)
+            if one.scope.startswith(resource_scopes.RESOURCES)
+            and contains(deleted.key, resource_scopes.resource_key(one.scope))
+        }
+        # The caller's own assignments may be what authorizes this request, so they go last, together.
+        own = tuple(sorted(affected.intersection(call.caller.principals)))
+        others, size = tuple(sorted(affected.difference(own))), _PRINCIPALS_PER_TRANSACTION
+        batches = [*(others[start : start + size] for start in range(0, len(others), size)), own]
+        serving = self._partition.serving()
+        for batch in filter(None, batches):
+            command = DeleteScope(deleted.key, batch)
+            mutations.commit(serving, call, call.access(), command, mutations.without_response())
+
+    def _read(self, call: Call, decide: Callable[[State], A]) -> A:
+        replica = self._partition.serving().replica
+        return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
+
+    def _change(
+        self, call: Call, guid: str, scopes: tuple[str, ...], command: Command, request: Request[A]
+    ) -> A:
+        """Commit a change of a custom role, which needs permission at all its old and new ``scopes``."""
+        call.record.role, access = RoleChange(guid), call.access()
+
+        def authorize(view: View) -> None:
+            if guid in azure_roles.BUILT_IN:
+                raise InvalidField("a built-in role cannot be changed", field="role_definition_id")
+            old = azure_roles.find(view, guid)
+            for scope in (*scopes, *(old.azure.assignable_scopes if old and old.azure else ())):
+                wanted = access.management and azure_rbac.Management(
+                    access.management.action, ResourceId.parse(scope)
+                )
+                roles.check(view, replace(access, management=wanted))
+
+        serving = self._partition.serving()
+        return mutations.transact(serving, call, access, authorize, lambda _: command, request)
+
+
+def require_support(serving: Serving) -> None:
+    """Check that every partition enforces Azure RBAC's scopes and roles.
+
+    Raises:
+        VersionsDiffer: A partition runs an older version.
+    """
+    if serving.replica.record_level() < record_levels.RESOURCE_MANAGER:
+        raise VersionsDiffer(
+            "a partition runs a version that does not support Resource Manager's roles: upgrade it first"
+        )
