@@ -12,6 +12,7 @@ import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final
 
@@ -34,9 +35,13 @@ CREATE TABLE aliases (
     key TEXT NOT NULL REFERENCES documents ON DELETE CASCADE, alias TEXT NOT NULL, PRIMARY KEY (key, alias)
 );
 CREATE INDEX aliases_by_alias ON aliases (alias);
+CREATE TABLE baseline_documents AS SELECT * FROM documents;
+CREATE TABLE baseline_aliases AS SELECT * FROM aliases;
+CREATE TABLE last_reset AS SELECT '' AS id;
 PRAGMA user_version = {_FORMAT};
 COMMIT;
 """
+_READ_ONLY: Final[ContextVar[ApiError | None]] = ContextVar("read_only", default=None)
 
 Document = dict[str, Any]
 
@@ -57,6 +62,7 @@ class DocumentStore:
         self._cipher = AESGCM(encryption_key)
         self._lock = threading.RLock()
         self._connection: sqlite3.Connection | None = None
+        self._reads = 0
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -66,8 +72,20 @@ class DocumentStore:
                 yield
                 return
             database.execute("BEGIN IMMEDIATE")
+            changes = database.total_changes
             with database:
                 yield
+                if database.total_changes != changes and (error := _READ_ONLY.get()):
+                    raise error
+
+    @contextmanager
+    def read_only(self, error: ApiError) -> Iterator[None]:
+        """Raise ``error`` instead of committing a change that this thread makes in the block."""
+        token = _READ_ONLY.set(error)
+        try:
+            yield
+        finally:
+            _READ_ONLY.reset(token)
 
     def get(self, key: str) -> Document | None:
         """Return a document, or None if there is none."""
@@ -109,10 +127,43 @@ class DocumentStore:
 
     def delete(self, key: str) -> None:
         """Delete a document, if it exists, and all documents below it."""
-        with self._database() as database:
+        with self.transaction(), self._database() as database:
             database.execute(
                 "DELETE FROM documents WHERE key = ? OR key > ? AND key < ?", (key, *_range(key))
             )
+
+    def set_baseline(self, *, empty: bool = False) -> None:
+        """Make the current documents, or none, the state that :meth:`reset` restores."""
+        with self.transaction(), self._database() as database:
+            database.execute("DELETE FROM baseline_documents")
+            database.execute("DELETE FROM baseline_aliases")
+            if not empty:
+                database.execute("INSERT INTO baseline_documents SELECT * FROM documents")
+                database.execute("INSERT INTO baseline_aliases SELECT * FROM aliases")
+
+    def reset(self, reset_id: str) -> None:
+        """Replace all documents with the baseline, unless the last reset had the same id."""
+        with self.transaction(), self._database() as database:
+            if database.execute("UPDATE last_reset SET id = ? WHERE id != ?", (reset_id, reset_id)).rowcount:
+                database.execute("DELETE FROM documents")
+                database.execute("INSERT INTO documents SELECT * FROM baseline_documents")
+                database.execute("INSERT INTO aliases SELECT * FROM baseline_aliases")
+
+    def reset_id(self) -> str:
+        """Return the id of the last :meth:`reset`, or "" if there was none."""
+        return str(self._value("SELECT id FROM last_reset"))
+
+    def has_baseline(self) -> bool:
+        """Return whether the baseline has any documents."""
+        return bool(self._value("SELECT EXISTS (SELECT 1 FROM baseline_documents)"))
+
+    def is_empty(self) -> bool:
+        """Return whether neither the store nor its baseline has any documents."""
+        return not (self._value("SELECT EXISTS (SELECT 1 FROM documents)") or self.has_baseline())
+
+    def read_count(self) -> int:
+        """Return how many documents all threads have read so far."""
+        return self._reads
 
     def close(self) -> None:
         """Release the database, which only one store can have open."""
@@ -121,10 +172,15 @@ class DocumentStore:
                 self._connection.close()
                 self._connection = None
 
+    def _value(self, query: str) -> object:
+        with self._database() as database:
+            return database.execute(query).fetchone()[0]
+
     def _select(self, clause: str, *values: str) -> list[Document]:
         with self._database() as database:
             query = f"SELECT key, body FROM documents {clause} ORDER BY key"  # noqa: S608 - constant clauses
             rows = database.execute(query, values).fetchall()
+            self._reads += len(rows)
         try:
             return [
                 json.loads(self._cipher.decrypt(body[:_NONCE_BYTES], body[_NONCE_BYTES:], key.encode()))
