@@ -49,9 +49,11 @@ def decode_fault(message: testing_pb2.Fault) -> Fault:
 
 def encode_faults(record: FaultsRecord) -> record_pb2.FaultsRecord:
     """Convert a pool's list of injected test faults to the protobuf message in which it is stored."""
-    return record_pb2.FaultsRecord(faults=map(encode_fault, record.faults), last_id=record.last_id)
+    return record_pb2.FaultsRecord(
+        faults=map(encode_fault, record.faults), last_id=record.last_id, reset_id=record.reset_id
+    )
 
 
 def decode_faults(message: record_pb2.FaultsRecord) -> FaultsRecord:
     """Convert a pool's injected faults from their stored protobuf form."""
-    return FaultsRecord(tuple(map(decode_fault, message.faults)), message.last_id)
+    return FaultsRecord(tuple(map(decode_fault, message.faults)), message.last_id, message.reset_id)

@@ -316,6 +316,8 @@ class FaultsRecord:
 
     faults: tuple[Fault, ...] = ()
     last_id: int = 0
+    reset_id: str = ""
+    """A random id of the pool's latest reset, by which Resource Manager notices it."""
 
 
 @dataclass(frozen=True, slots=True)

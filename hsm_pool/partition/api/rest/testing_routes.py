@@ -18,6 +18,7 @@ from hsm_pool.partition.services.testing.clock import ClockReading
 from hsm_pool.partition.services.testing.reset import SeededNames
 
 _SERVICE: Final = "/mhsm.testing.v1.TestingService/"
+_LATEST_RESET: Final = "/mhsm.resources.v1.ResourceManager/GetLatestReset"
 _RESETS: Final = {"before": ConnectionReset.BEFORE, "after": ConnectionReset.AFTER}
 _FAULT_FIELDS: Final = (
     "status",
@@ -50,6 +51,7 @@ class TestingRoutes:
             Route("DELETE", "/_mhsm/faults/<id>", _SERVICE + "ClearFaults", self._clear_faults),
             Route("POST", "/_mhsm/baseline", _SERVICE + "SetBaseline", self._set_baseline),
             Route("POST", "/_mhsm/reset", _SERVICE + "Reset", self._reset),
+            Route("GET", "/_mhsm/reset", _LATEST_RESET, self._latest_reset),
         )
 
     def _set_baseline(self, request: RestCall) -> Response:
@@ -72,6 +74,9 @@ class TestingRoutes:
             raise InvalidField("the request body must be empty", field="")
         remaining = self._services.resets.reset(request.call, request.mutation(lambda _: {}))
         return Response({"remaining_objects": remaining}, 202 if remaining else 200)
+
+    def _latest_reset(self, request: RestCall) -> Response:
+        return Response({"reset_id": self._services.resets.latest_id(request.call)})
 
     def _get_clock(self, request: RestCall) -> Response:
         return Response(_clock(self._services.clock.read(request.call)))

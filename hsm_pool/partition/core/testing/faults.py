@@ -63,7 +63,7 @@ def _add(fault: Fault, record: FaultsRecord) -> tuple[FaultsReply, Changes]:
             raise LimitExceeded(f"a pool can have at most {limits.FAULTS_MAX} active faults: clear some")
         faults.remove(finished)
     added = replace(fault, fault_id=record.last_id + 1, matched=0, injected=0)
-    return FaultsReply((added,)), {FAULTS: FaultsRecord((*faults, added), added.fault_id)}
+    return FaultsReply((added,)), {FAULTS: replace(record, faults=(*faults, added), last_id=added.fault_id)}
 
 
 def _draw(command: DrawFault, record: FaultsRecord) -> tuple[FaultsReply, Changes]:

@@ -46,6 +46,8 @@ _NAME: Final = "name"
 They are reset together because a certificate consists of a certificate, a key and a secret with the same
 name.
 """
+COMPLETION: Final = "completion"
+"""The last reset step, which stores the id of the reset."""
 _SCAN_OBJECTS: Final = 1_000
 
 
@@ -109,6 +111,8 @@ def changes_for(view: View, part: RecordName, command: ResetParts) -> Changes:
     match part:
         case ("controls",):
             wanted = _controls(view, command.clock_offset_ms)
+        case ("completion", reset_id):
+            wanted = {FAULTS: replace(faults.stored(view), reset_id=reset_id)}
         case ("name", vault, name):
             wanted = _objects(view, vault, name)
         case ("vault", name):

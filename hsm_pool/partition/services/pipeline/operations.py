@@ -342,6 +342,7 @@ _ROWS: tuple[Rule, ...] = (
         _no_role("ListSubscriptions", polled=True),
         # Resource Manager calls this to authorize each request. It returns only the caller's own roles.
         replace(_no_role("ListPermissions", polled=True), load=Load.OPERATION),
+        _no_role("GetLatestReset", polled=True),
     ),
     *_of(
         "mhsm.pool.v1.PoolService",

@@ -6,6 +6,7 @@ import uuid
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from itertools import chain
 from typing import Any, Final, TypeVar
 
 from hsm_pool import limits
@@ -16,7 +17,7 @@ from hsm_pool.partition.core.model import RecordName, RoleAssignment, request_na
 from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import Changes, State
-from hsm_pool.partition.core.testing import baseline, reset
+from hsm_pool.partition.core.testing import baseline, faults, reset
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.activation import initial_roles
 from hsm_pool.partition.runtime.partition import Partition
@@ -25,6 +26,7 @@ from hsm_pool.partition.services.compat.compatibility import Compatibility
 from hsm_pool.partition.services.pipeline import mutations, values
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.vaults.vaults import checked_name
+from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.committer import Mutation
 
 T = TypeVar("T")
@@ -114,6 +116,8 @@ class Resets:
         # What was seeded on an advanced clock must not end up in the future.
         offset_ms = max((record.clock_offset_ms for record in records), default=0)
         last = command = ResetParts((), initial, call.caller.principals, offset_ms)
+        stores_id = serving.replica.record_level() >= record_levels.RESOURCE_MANAGER
+        completion = [(reset.COMPLETION, str(uuid.uuid4()))] if stores_id else []
 
         def commands(state: State, parts: Iterable[RecordName]) -> Iterator[ResetParts]:
             batches = _batches(parts, lambda part: reset.changes_for(state, part, command))
@@ -123,7 +127,7 @@ class Resets:
             for step in commands(state, reset.first_parts(seeded)):
                 _commit_step(serving, call, step, request)
             state = _current_state(serving, call)
-            for step in commands(state, reset.other_parts(state, seeded, command)):
+            for step in commands(state, chain(reset.other_parts(state, seeded, command), completion)):
                 if last.parts:
                     _commit_step(serving, call, last, request)
                     if not until.remaining():
@@ -135,6 +139,10 @@ class Resets:
         with suppress(MHSMError):  # the reset is committed
             _finish_purges(serving, call.deadline)
         return 0
+
+    def latest_id(self, call: Call) -> str:
+        """Return the random id of the latest completed reset, or "" if there was none."""
+        return self._partition.serving().replica.read(faults.stored, call.deadline).value.reset_id
 
 
 def _current_state(serving: Serving, call: Call) -> State:

@@ -1725,8 +1725,11 @@ class FaultsRecord(_message.Message):
 
     FAULTS_FIELD_NUMBER: _builtins.int
     LAST_ID_FIELD_NUMBER: _builtins.int
+    RESET_ID_FIELD_NUMBER: _builtins.int
     last_id: _builtins.int
     """The highest id given to a fault so far."""
+    reset_id: _builtins.str
+    """A random id of the latest reset, by which Resource Manager notices it."""
     @_builtins.property
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_testing_pb2.Fault]:
         """The faults, oldest first."""
@@ -1736,10 +1739,11 @@ class FaultsRecord(_message.Message):
         *,
         faults: _abc.Iterable[_testing_pb2.Fault] | None = ...,
         last_id: _builtins.int = ...,
+        reset_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["faults", b"faults", "last_id", b"last_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["faults", b"faults", "last_id", b"last_id", "reset_id", b"reset_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
