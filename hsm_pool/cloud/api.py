@@ -30,6 +30,7 @@ from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.service import resource_manager
+from hsm_pool.cloud.settings import CA_CERTIFICATE
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.http_requests import RequestHandler
@@ -86,7 +87,12 @@ class CloudApi:
         hsms = ManagedHsms(store, read_routes, principals.tenant_id, resource)
         first_pool = FirstPool(pool_url, settings.identity.ca_file)
         self._resource_manager = resource_manager(
-            principals.tenant_id, store, self._documents, hsms, first_pool
+            principals.tenant_id,
+            store,
+            self._documents,
+            hsms,
+            first_pool,
+            str(directory.parent / CA_CERTIFICATE),
         )
 
     def handle(self, request: Request, *, tls: bool = True) -> Response:

@@ -77,6 +77,8 @@ class HsmRoute:
     """A unique id that distinguishes this Managed HSM from a purged one that had the same name."""
     public: bool = True
     """Whether its network rules admit callers on this machine."""
+    purge_protection: bool = False
+    """Whether its partitions have been told to enforce purge protection."""
 
 
 @dataclass(frozen=True, slots=True)

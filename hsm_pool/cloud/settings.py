@@ -14,6 +14,8 @@ from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import write_atomically
 
 FILE: Final = "cloud.json"
+CA_CERTIFICATE: Final = "pki/cloud-ca.crt"
+"""The path, in the first pool's data directory, of the CA that signs certificates for Azure's host names."""
 API_CERTIFICATE: Final = "cloud.pem"
 """The token issuer's file with the certificate and key for sign-in, Resource Manager and Graph."""
 DEFAULT_NAME: Final = "mhsm"

@@ -38,25 +38,10 @@ class FirstPool:
         Raises:
             ApiError: The pool does not respond.
         """
-        headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
-        headers["host"] = azure_hosts.RESOURCE_MANAGER
-        method = "GET" if request.method == "HEAD" else request.method
         connection = http.client.HTTPSConnection(
             self._authority, timeout=limits.RESOURCE_MANAGER_SECONDS, context=self._context
         )
-        try:
-            connection.request(method, request.target, request.body, headers)
-            response = connection.getresponse()
-            body = response.read(_RESPONSE_BYTES_MAX)
-            forwarded = {name: value for name in _RESPONSE_HEADERS if (value := response.getheader(name))}
-            return Response(response.status, json.loads(body) if body else None, forwarded)
-        except (http.client.InvalidURL, UnicodeError):
-            raise ApiError(400, "InvalidRequestUri", "The URL has characters that must be encoded.") from None
-        except (OSError, ValueError, http.client.HTTPException):
-            message = "The pool that stores vaults did not respond. The request may have been applied."
-            raise ApiError(503, "ServiceUnavailable", message, {"Retry-After": "1"}) from None
-        finally:
-            connection.close()
+        return send(request, connection)
 
     def find(self, request: Request) -> Document | None:
         """Send a GET request and return its resource, or None if the resource does not exist.
@@ -101,6 +86,30 @@ class FirstPool:
         response = self.forward(replace(request, method="DELETE", target=target, body=b""))
         if not _has_no_access(response):
             response.result()
+
+
+def send(request: Request, connection: http.client.HTTPConnection) -> Response:
+    """Send a request once to a pool, with the caller's token, and close the connection.
+
+    Raises:
+        ApiError: The pool does not respond.
+    """
+    headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
+    headers["host"] = azure_hosts.RESOURCE_MANAGER
+    method = "GET" if request.method == "HEAD" else request.method
+    try:
+        connection.request(method, request.target, request.body, headers)
+        response = connection.getresponse()
+        body = response.read(_RESPONSE_BYTES_MAX)
+        forwarded = {name: value for name in _RESPONSE_HEADERS if (value := response.getheader(name))}
+        return Response(response.status, json.loads(body) if body else None, forwarded)
+    except (http.client.InvalidURL, UnicodeError):
+        raise ApiError(400, "InvalidRequestUri", "The URL has characters that must be encoded.") from None
+    except (OSError, ValueError, http.client.HTTPException):
+        message = "The pool did not respond. The request may have been applied."
+        raise ApiError(503, "ServiceUnavailable", message, {"Retry-After": "1"}) from None
+    finally:
+        connection.close()
 
 
 def _has_no_access(response: Response) -> bool:

@@ -7,6 +7,7 @@ from hsm_pool.cloud.resource_manager.engine import Engine
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Provider
 from hsm_pool.cloud.resource_manager.providers.groups import Groups
+from hsm_pool.cloud.resource_manager.providers.hsm_keys import HsmKeys
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.providers.recorded import RecordedTypes
 from hsm_pool.cloud.resource_manager.providers.roles import Roles
@@ -16,13 +17,19 @@ from hsm_pool.cloud.resource_manager.state import Store
 
 
 def resource_manager(
-    tenant_id: str, store: Store, documents: DocumentStore, hsms: ManagedHsms, first_pool: FirstPool
+    tenant_id: str,
+    store: Store,
+    documents: DocumentStore,
+    hsms: ManagedHsms,
+    first_pool: FirstPool,
+    cloud_ca_file: str = "",
 ) -> Engine:
     """Return the engine with all providers."""
     providers: list[Provider] = [
         Subscription(tenant_id, documents),
         Groups(store, hsms),
         hsms,
+        HsmKeys(hsms, cloud_ca_file),
         Vaults(first_pool),
         Roles(first_pool),
     ]

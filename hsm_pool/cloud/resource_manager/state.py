@@ -90,6 +90,8 @@ class Resources:
     groups: dict[str, Group] = field(default_factory=dict)
     hsms: dict[str, ManagedHsm] = field(default_factory=dict)
     first_pool_tags: Mapping[str, str] = field(default_factory=dict)
+    first_pool_purge_protection: bool = False
+    """Whether purge protection was enabled for the first pool after it was created."""
 
 
 def read(file: Path) -> Resources:
@@ -111,6 +113,7 @@ def read(file: Path) -> Resources:
             {item.name.lower(): item for item in groups},
             {item.name.lower(): item for item in hsms},
             stored["first_pool_tags"],
+            stored.get("first_pool_purge_protection") is True,
         )
     except FileNotFoundError:
         return Resources()
@@ -153,6 +156,7 @@ class Store:
                 "groups": list(map(asdict, resources.groups.values())),
                 "managed_hsms": list(map(asdict, resources.hsms.values())),
                 "first_pool_tags": resources.first_pool_tags,
+                "first_pool_purge_protection": resources.first_pool_purge_protection,
             }
             self._cached = None, Resources()
             write_atomically(self._file, json.dumps(stored).encode())

@@ -10,14 +10,13 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.cloud.settings import API_CERTIFICATE
+from hsm_pool.cloud.settings import API_CERTIFICATE, CA_CERTIFICATE
 from hsm_pool.common import azure_hosts, cloud_identity
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.identity.issuer_files import SIGNING_KEY, load_or_create_key, tenant_id_of
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
-CA_CERTIFICATE: Final = "pki/cloud-ca.crt"
 _CA_KEY: Final = "pki/cloud-ca.key"
 
 

@@ -7,10 +7,12 @@ Manager has stored, and publishes their status and ports in the gateway's routin
 from __future__ import annotations
 
 import errno
+import os
 import shutil
 import socket
 import sys
 import time
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -24,6 +26,7 @@ from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.common import azure_hosts
 from hsm_pool.common import settings as settings_module
+from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings
 from hsm_pool.identity.issuer_files import tenant_id_of
@@ -189,7 +192,7 @@ class LocalCloud:
         """Return the ``gateway`` section of connection.json, which tells clients how to use the proxy."""
         return {
             "proxy_url": f"http://127.0.0.1:{self._settings.proxy_port}",
-            "ca_file": str(self._directory / cloud_certificates.CA_CERTIFICATE),
+            "ca_file": str(self._directory / cloud_settings.CA_CERTIFICATE),
             "tenant_id": self._tenant_id,
             "subscription_id": self._tenant_id,
             "hsm_name": self._settings.hsm_name,
@@ -202,7 +205,12 @@ class LocalCloud:
         self._read_wanted()
         hsms = {name: self._reconcile_one(name, hsm) for name, hsm in self._wanted.hsms.items()}
         first = self._routes.first_pool
-        hsms[first.name.lower()] = routes.HsmRoute(self._observer.status(), first.port)
+        protected = first.purge_protection or (
+            self._wanted.first_pool_purge_protection and _request_purge_protection(self._directory)
+        )
+        hsms[first.name.lower()] = routes.HsmRoute(
+            self._observer.status(), first.port, purge_protection=protected
+        )
         return replace(self._routes, hsms=hsms)
 
     def _reconcile_one(self, name: str, hsm: state.ManagedHsm) -> routes.HsmRoute:
@@ -220,7 +228,11 @@ class LocalCloud:
             if len(self._hosted) >= limits.MANAGED_HSMS_MAX:
                 return routes.HsmRoute("starting", instance_id=hsm.instance_id)
             pool = self._hosted[name] = _HostedPool(self._directory, name)
-        return replace(pool.route(), instance_id=hsm.instance_id, public=bool(hsm.public))
+        directory = cloud_settings.hosted_directory(self._directory, name)
+        protected = bool(hsm.purge_protection) and _request_purge_protection(directory)
+        return replace(
+            pool.route(), purge_protection=protected, instance_id=hsm.instance_id, public=bool(hsm.public)
+        )
 
     def _purge(self, hsm: state.ManagedHsm) -> None:
         if hsm.instance_id in self._purged:
@@ -250,6 +262,15 @@ class LocalCloud:
                 self._wanted = state.read(file)
             except state.StateUnreadable as error:
                 _log.error("resources are unreadable", reason=str(error))
+
+
+def _request_purge_protection(directory: Path) -> bool:
+    """Tell each partition of a pool to enforce purge protection. Return False if it has no nodes yet."""
+    nodes = [node for index in range(PARTITIONS) if (node := directory / "nodes" / str(index)).is_dir()]
+    for node in nodes:
+        with suppress(FileExistsError):  # O_EXCL follows no link, which the node's user could have created
+            os.close(os.open(node / PURGE_PROTECTION_FILE, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o644))
+    return bool(nodes)
 
 
 def _listen(address: str, port: int) -> socket.socket:

@@ -95,8 +95,15 @@ class Cloud:
         return [one["name"] for one in self.call("GET", path).value["value"]]
 
     def reconcile(self):
+        stored = self.store.read()
         observed = {
-            name: HsmRoute(hsm.wanted(self.now).replace("running", "inactive"), 3, hsm.instance_id)
-            for name, hsm in self.store.read().hsms.items()
+            name: HsmRoute(
+                hsm.wanted(self.now).replace("running", "inactive"),
+                3,
+                hsm.instance_id,
+                purge_protection=hsm.purge_protection,
+            )
+            for name, hsm in stored.hsms.items()
         }
+        observed["first"] = HsmRoute("active", 2, purge_protection=stored.first_pool_purge_protection)
         self.routes = replace(self.routes, hsms={**self.routes.hsms, **observed})

@@ -9,7 +9,7 @@ import pytest
 from hsm_pool import limits
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.errors import InvalidField
-from tests.unit.cloud.resource_manager import GROUP, HSMS, PROVIDER, TENANT, VAULT_ID, Cloud, S
+from tests.unit.cloud.resource_manager import APPLICATION, GROUP, HSMS, PROVIDER, TENANT, VAULT_ID, Cloud, S
 
 DELETED = f"{PROVIDER}/locations/westeurope/deletedManagedHSMs"
 
@@ -112,6 +112,41 @@ def test_purge_protection_lasts_until_the_retention_period_ends(cloud):
     assert cloud.names(f"{PROVIDER}/deletedManagedHSMs") == []
 
 
+@pytest.mark.parametrize("hsm", [f"{HSMS}/hsm1", HSMS.replace("Bank", "mhsm") + "/first"])
+def test_purge_protection_can_be_enabled_later_but_never_disabled(cloud, hsm):
+    def state_after(method, **properties):
+        found = cloud.call(method, hsm, {"properties": properties}).value["properties"]
+        return found["enablePurgeProtection"], found["provisioningState"]
+
+    cloud.create("hsm1")
+    cloud.reconcile()
+    assert state_after("PATCH", enablePurgeProtection=False) == (False, "Succeeded")
+    assert state_after("PATCH", enablePurgeProtection=True) == (True, "Updating")
+    cloud.reconcile()
+    assert state_after("PUT") == (True, "Succeeded")
+    with pytest.raises(InvalidField, match="cannot be turned off"):
+        state_after("PATCH", enablePurgeProtection=False)
+    if cloud.code("DELETE", hsm) != "Conflict":
+        assert cloud.code("POST", f"{DELETED}/hsm1/purge") == "Forbidden"
+
+
+def test_a_deleted_hsm_is_only_in_its_location(cloud):
+    cloud.create("hsm1")
+    cloud.call("DELETE", f"{HSMS}/hsm1")
+    elsewhere = f"{DELETED}/hsm1".replace("westeurope", "eastus")
+    assert cloud.code("GET", elsewhere) == cloud.code("POST", f"{elsewhere}/purge") == "ResourceNotFound"
+    assert cloud.code("GET", elsewhere.replace("eastus", "West%20Europe")) == 200
+
+
+def test_keys_need_a_management_action_and_a_running_hsm(cloud):
+    key = f"{HSMS}/hsm1/keys/k"
+    assert cloud.code("GET", key) == "ResourceNotFound"
+    cloud.create("hsm1")
+    cloud.pool.grant(GROUP, "*/read")
+    assert cloud.code("PUT", key, {}, APPLICATION) == "AuthorizationFailed"
+    assert cloud.code("GET", key, None, APPLICATION) == "Conflict"
+
+
 def test_the_quota_counts_running_hsms(cloud):
     assert [cloud.create(f"hsm{number}").status for number in (1, 2)] == [200, 200]
     assert cloud.create("hsm3").value["error"]["code"] == "QuotaExceeded"
@@ -149,7 +184,6 @@ def test_only_owners_change_resources(cloud, method, path):
     [
         {"initialAdminObjectIds": ["client/application"]},
         {"initialAdminObjectIds": [str(uuid.uuid4())]},
-        {"enablePurgeProtection": True},
         {"enableSoftDelete": False},
         {"softDeleteRetentionInDays": 30},
         {"regions": [{"name": "uksouth"}]},

@@ -17,7 +17,7 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.state import ManagedHsm
-from hsm_pool.cloud.routes import Status
+from hsm_pool.cloud.routes import HsmRoute, Status
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.json_fields import JsonFields
@@ -80,7 +80,8 @@ def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHs
     """Return a copy of a Managed HSM resource with the changes in a request body applied.
 
     If ``merge`` is true (PATCH), omitted fields keep their values. Otherwise (PUT), an omitted SKU, identity,
-    network setting or set of tags is reset. Properties that can be set only at creation never change.
+    network setting or set of tags is reset. Properties that can be set only at creation never change, and
+    purge protection can only be turned on.
 
     Raises:
         InvalidField: The request is invalid, or changes a property that can be set only at creation.
@@ -101,7 +102,14 @@ def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHs
     if len(json.dumps(written)) > limits.VAULT_RESOURCE_BYTES_MAX:
         raise body.field_error(f"must have at most {limits.VAULT_RESOURCE_BYTES_MAX} bytes", "properties")
     public = _admits_loopback(JsonFields(written, "properties"))
-    return replace(hsm, written=written, public=public, tags=tags_of(body, hsm.tags if merge else {}))
+    protected = hsm.purge_protection or bool(properties.flag("enablePurgeProtection"))
+    return replace(
+        hsm,
+        purge_protection=protected,
+        written=written,
+        public=public,
+        tags=tags_of(body, hsm.tags if merge else {}),
+    )
 
 
 def _retention_days(properties: JsonFields) -> int | None:
@@ -122,8 +130,8 @@ def _check_fixed_fields(hsm: ManagedHsm, body: JsonFields) -> None:
         raise body.field_error(fixed, "location")
     if properties.flag("enableSoftDelete") is False:
         raise properties.field_error("must be true", "enableSoftDelete")
-    if properties.flag("enablePurgeProtection") not in (None, hsm.purge_protection):
-        raise properties.field_error(fixed, "enablePurgeProtection")
+    if hsm.purge_protection and properties.flag("enablePurgeProtection") is False:
+        raise properties.field_error("cannot be turned off", "enablePurgeProtection")
     if _retention_days(properties) not in (None, hsm.retention_days):
         raise properties.field_error(fixed, "softDeleteRetentionInDays")
     administrators = {item.lower() for item in properties.strings("initialAdminObjectIds") or ()}
@@ -155,10 +163,12 @@ def resource_id(hsm: ManagedHsm, subscription: str) -> str:
     return f"{subscription}/resourceGroups/{hsm.group}/providers/{TYPE}/{hsm.name}"
 
 
-def document(hsm: ManagedHsm, status: Status, subscription: str, tenant_id: str) -> dict[str, Any]:
-    """Build the ManagedHsm resource JSON."""
-    state, message = _PROVISIONING.get(status, ("Provisioning", "Resource creation is in progress."))
-    written, active = hsm.written, status == "active"
+def document(hsm: ManagedHsm, route: HsmRoute, subscription: str, tenant_id: str) -> dict[str, Any]:
+    """Build the ManagedHsm resource JSON. ``route`` is what the supervisor reports about its pool."""
+    state, message = _PROVISIONING.get(route.status, ("Provisioning", "Resource creation is in progress."))
+    if state == "Succeeded" and hsm.purge_protection and not route.purge_protection:
+        state, message = "Updating", "Purge protection is being enabled."
+    written, active = hsm.written, route.status == "active"
     return {
         "id": resource_id(hsm, subscription),
         "name": hsm.name,

@@ -15,6 +15,7 @@ from typing import Final
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Response
+from hsm_pool.cloud.resource_manager.fields import location_name
 from hsm_pool.cloud.resource_manager.provider import (
     POLL_SOON,
     Access,
@@ -25,7 +26,7 @@ from hsm_pool.cloud.resource_manager.provider import (
 )
 from hsm_pool.cloud.resource_manager.providers import hsm_documents as documents
 from hsm_pool.cloud.resource_manager.state import ManagedHsm, Resources, Store
-from hsm_pool.cloud.routes import Routes, Status
+from hsm_pool.cloud.routes import HsmRoute, Routes
 from hsm_pool.cloud.settings import HSM_NAME_RULE, is_hsm_name
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema
@@ -96,6 +97,17 @@ class ManagedHsms:
             if hsm.group.lower() == group.lower():
                 self._soft_delete(resources, hsm)
 
+    def port(self, target: ResourceId) -> int:
+        """Return the local REST port of a Managed HSM's pool.
+
+        Raises:
+            ApiError: The Managed HSM does not exist, or its pool is not running yet.
+        """
+        route = _route(self._require(self._store.read(), target), self._read_routes())
+        if not route.port:
+            raise ApiError(409, "Conflict", f"The Managed HSM '{target.name}' is not provisioned yet.")
+        return route.port
+
     # -- reads ---------------------------------------------------------------------------
 
     def _list(self, call: Call) -> list[Document]:
@@ -119,7 +131,7 @@ class ManagedHsms:
         return [documents.deleted_document(item, str(call.subscription)) for item in deleted]
 
     def _get_deleted(self, call: Call) -> Response:
-        hsm = self._require_deleted(self._store.read(), call.id.name)
+        hsm = self._require_deleted_at(self._store.read(), call.id)
         return Response(200, documents.deleted_document(hsm, str(call.subscription)))
 
     def _check_name(self, call: Call) -> Response:
@@ -139,7 +151,7 @@ class ManagedHsms:
         """
         hsms = self._store.read().hsms.values()
         hsm = next((item for item in hsms if item.instance_id == call.id.name), None)
-        if hsm and hsm.deleted_at and _status(hsm, self._read_routes()) != hsm.wanted(self._now()):
+        if hsm and hsm.deleted_at and _route(hsm, self._read_routes()).status != hsm.wanted(self._now()):
             return _accepted(call, hsm)
         return Response(200, {"status": "Succeeded"})
 
@@ -221,7 +233,7 @@ class ManagedHsms:
 
     def _purge(self, call: Call) -> Response:
         with self._store.transaction() as resources:
-            hsm = self._require_deleted(resources, call.id.parent.name)
+            hsm = self._require_deleted_at(resources, call.id.parent)
             if hsm.purge_protection and self._now() < hsm.purge_at:
                 message = f"The Managed HSM '{hsm.name}' has purge protection until its scheduled purge date."
                 raise ApiError(403, "Forbidden", message)
@@ -239,6 +251,7 @@ class ManagedHsms:
             resources.hsms[hsm.name.lower()] = hsm
         elif hsm.public:
             resources.first_pool_tags = hsm.tags
+            resources.first_pool_purge_protection = hsm.purge_protection
         else:
             raise ApiError(400, "BadRequest", "The pool that mhsm up started cannot have network rules.")
 
@@ -257,14 +270,15 @@ class ManagedHsms:
         return hsm.instance_id == self._first_pool.instance_id
 
     def _running(self, resources: Resources) -> list[ManagedHsm]:
-        first = replace(self._first_pool, tags=resources.first_pool_tags)
+        protected = self._first_pool.purge_protection or resources.first_pool_purge_protection
+        first = replace(self._first_pool, tags=resources.first_pool_tags, purge_protection=protected)
         return [first, *(item for item in resources.hsms.values() if not item.deleted_at)]
 
     def _deleted(self, resources: Resources) -> list[ManagedHsm]:
         """Return the soft-deleted Managed HSMs, including those whose purge has not finished."""
         routes, first = self._read_routes(), self._first_pool.name.lower()
         deleted = [item for name, item in resources.hsms.items() if item.deleted_at and name != first]
-        return [item for item in deleted if _status(item, routes) != "purged"]
+        return [item for item in deleted if _route(item, routes).status != "purged"]
 
     def _find(self, resources: Resources, target: ResourceId) -> ManagedHsm | None:
         hsm = _named(self._running(resources), target.name)
@@ -282,12 +296,19 @@ class ManagedHsms:
             raise ApiError(404, "ResourceNotFound", f"No deleted Managed HSM is named '{name}'.")
         return hsm
 
+    def _require_deleted_at(self, resources: Resources, target: ResourceId) -> ManagedHsm:
+        """Return the deleted Managed HSM that an id names. It must be in the id's location."""
+        hsm = self._require_deleted(resources, target.name)
+        if hsm.location != location_name(target.parent.name):
+            raise not_found(target)
+        return hsm
+
     def _document(self, call: Call, hsm: ManagedHsm, routes: Routes) -> Document:
-        return documents.document(hsm, _status(hsm, routes), str(call.subscription), self._tenant_id)
+        return documents.document(hsm, _route(hsm, routes), str(call.subscription), self._tenant_id)
 
     def _response(self, call: Call, hsm: ManagedHsm) -> Response:
         document = self._document(call, hsm, self._read_routes())
-        provisioning = document["properties"]["provisioningState"] == "Provisioning"
+        provisioning = document["properties"]["provisioningState"] in {"Provisioning", "Updating"}
         return Response(200, document, POLL_SOON if provisioning else {})
 
 
@@ -301,9 +322,9 @@ def _group_name(resources: Resources, call: Call) -> str:
     return group.name if group else call.id.group
 
 
-def _status(hsm: ManagedHsm, routes: Routes) -> Status:
+def _route(hsm: ManagedHsm, routes: Routes) -> HsmRoute:
     route = routes.hsms.get(hsm.name.lower())
-    return route.status if route and route.instance_id == hsm.instance_id else "starting"
+    return route if route and route.instance_id == hsm.instance_id else HsmRoute("starting")
 
 
 def _accepted(call: Call, hsm: ManagedHsm) -> Response:

@@ -1,0 +1,60 @@
+"""The resource type ``Microsoft.KeyVault/managedHSMs/keys``, which each Managed HSM's own pool serves.
+
+The caller needs a management action here. The pool then requires a local role, and the setting
+``AllowKeyManagementOperationsThroughARM``.
+"""
+
+from __future__ import annotations
+
+import http.client
+import socket
+import ssl
+from collections.abc import Sequence
+from typing import Final
+
+from hsm_pool import limits
+from hsm_pool.cloud.messages import Response
+from hsm_pool.cloud.resource_manager import first_pool
+from hsm_pool.cloud.resource_manager.provider import Call, ResourceType
+from hsm_pool.cloud.resource_manager.providers import hsm_documents
+from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
+from hsm_pool.common import azure_hosts
+
+_TYPE: Final = f"{hsm_documents.TYPE}/keys"
+
+
+class HsmKeys:
+    """Forwards requests for keys to their Managed HSM, with the caller's token.
+
+    Args:
+        hsms: The Managed HSM resources.
+        ca_file: The certificate of the CA that signs the pools' certificates for Azure's host names.
+    """
+
+    def __init__(self, hsms: ManagedHsms, ca_file: str) -> None:
+        self._hsms = hsms
+        self._ca_file = ca_file
+
+    def types(self) -> Sequence[ResourceType]:
+        """Return the key types."""
+        return [ResourceType(name, forward=self._forward) for name in (_TYPE, f"{_TYPE}/versions")]
+
+    def _forward(self, call: Call) -> Response:
+        verb = "read" if call.request.method in {"GET", "HEAD"} else "write"
+        call.permissions.require(f"{call.id.type}/{verb}", call.id)
+        hsm = call.id.root or call.id
+        host = f"{hsm.name.lower()}.{azure_hosts.HSM_DOMAIN}"
+        return first_pool.send(call.request, _LoopbackConnection(host, self._hsms.port(hsm), self._ca_file))
+
+
+class _LoopbackConnection(http.client.HTTPConnection):
+    """A TLS connection to a local port, whose server must have a certificate for ``host``."""
+
+    def __init__(self, host: str, port: int, ca_file: str) -> None:
+        super().__init__(host, port)
+        self._ca_file = ca_file
+
+    def connect(self) -> None:
+        context = ssl.create_default_context(cafile=self._ca_file)
+        self.sock = socket.create_connection(("127.0.0.1", self.port), limits.RESOURCE_MANAGER_SECONDS)
+        self.sock = context.wrap_socket(self.sock, server_hostname=self.host)
