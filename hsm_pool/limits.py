@@ -46,6 +46,9 @@ VAULT_RESOURCE_BYTES_MAX: Final = 64 * 1024
 including tags.
 """
 
+VAULT_PRIVATE_ENDPOINTS_MAX: Final = 64
+"""Maximum number of private endpoints that are connected to one vault."""
+
 VAULT_NETWORKS_MAX: Final = 1_000
 """Maximum number of allowed networks of a vault (Azure Key Vault)."""
 
@@ -698,6 +701,15 @@ ISOLATION_DRAIN_SECONDS: Final = 2.0
 
 FEDERATED_TOKEN_SECONDS: Final = 365 * 86_400
 """Lifetime of the token in AZURE_FEDERATED_TOKEN_FILE. Nothing renews it while a program runs."""
+
+FEDERATED_CREDENTIALS_MAX: Final = 20
+"""Maximum number of federated credentials of a managed identity or an application, as in Azure."""
+
+IDENTITY_NAME_LENGTH_MAX: Final = 2_048
+"""Maximum length of the name or resource id in ``mhsm run --identity``."""
+
+RECORDED_TYPES_REPORTED_MAX: Final = 100
+"""How many of the most recently written recorded types ``mhsm run`` can report."""
 
 GRAPH_IDS_MAX: Final = 1000
 """Maximum number of object ids that one request looks up (Microsoft Graph)."""
