@@ -447,6 +447,33 @@ def _delete_vault(context: Context) -> Valid:
     return Valid(_existing_vault(context)[0])
 
 
+@case(HSM, "PUT", f"{_VAULT}/secrets/<object>")
+def _put_secret_resource(_: Context) -> Valid:
+    properties = {"value": "text", "contentType": "text/plain", "attributes": {"enabled": True}}
+    return Valid({**_IN_GROUP, "name": VAULT, "object": new_name()}, {"tags": TAGS, "properties": properties})
+
+
+@case(HSM, "PATCH", f"{_VAULT}/secrets/<object>")
+def _patch_secret_resource(context: Context) -> Valid:
+    valid = _put_secret_resource(context)
+    path = context.route.path.replace("<", "{").replace(">", "}").format(**valid.names)
+    context.ok("PUT", path, {"properties": {"value": "old"}})
+    return valid
+
+
+@case(HSM, "PUT", f"{_VAULT}/keys/<object>", f"{_VAULT.replace('vaults', 'managedHSMs')}/keys/<object>")
+def _put_key_resource(context: Context) -> Valid:
+    context.ok("PATCH", "/settings/AllowKeyManagementOperationsThroughARM", {"value": "true"})
+    rotate = {"trigger": {"timeAfterCreate": "P90D"}, "action": {"type": "rotate"}}
+    properties = {
+        "kty": "EC",
+        "curveName": "P-256",
+        "keyOps": ["sign"],
+        "rotationPolicy": {"lifetimeActions": [rotate]},
+    }
+    return Valid({**_IN_GROUP, "name": VAULT, "object": new_name()}, {"properties": properties})
+
+
 @case(HSM, "PUT", f"{_VAULT}/accessPolicies/<operation>")
 def _add_access_policies(context: Context) -> Valid:
     return Valid(_existing_vault(context)[0], {"properties": {"accessPolicies": _access_policies()}})

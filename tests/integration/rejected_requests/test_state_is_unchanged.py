@@ -36,7 +36,7 @@ pytestmark = pytest.mark.slow
 READ_ONLY_OPERATIONS = {
     *("Encrypt", "Decrypt", "Sign", "Verify", "WrapKey", "UnwrapKey", "SecureWrapKey", "SecureUnwrapKey"),
     *("GetRandomBytes", "ReleaseKey", "BackupKey", "BackupSecret", "BackupCertificate"),
-    *("CheckEkmConnection", "ListVaults"),
+    *("CheckEkmConnection", "ListVaults", "DeleteChildResource", "GetDeploymentSecret"),
 }
 """Operations behind a POST or PUT that store nothing."""
 DOWNLOAD = RouteKey(False, "POST", "/securitydomain/download")

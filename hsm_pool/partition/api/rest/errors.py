@@ -69,8 +69,6 @@ def _resource_code(error: MHSMError, path: Sequence[str]) -> str:
             return "ConflictError"
         case InvalidField() if error.metadata.get("field") == "name" and "vaults" in path[-2:-1]:
             return "VaultNameNotValid"
-        case InvalidField() if error.metadata.get("cause") == "disallowed_operation":
-            return "DisallowedResourceOperation"
     return ""
 
 

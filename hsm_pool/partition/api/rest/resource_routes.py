@@ -17,6 +17,7 @@ from hsm_pool.errors import InvalidField, VaultExists, VaultNotFound
 from hsm_pool.partition.api.rest import resource_documents as documents
 from hsm_pool.partition.api.rest import resource_lists, restrictions, vault_restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
+from hsm_pool.partition.api.rest.resource_child_routes import ResourceChildRoutes
 from hsm_pool.partition.api.rest.resource_documents import GROUP, SUBSCRIPTION, VAULT
 from hsm_pool.partition.api.rest.resource_roles import ResourceRoleRoutes
 from hsm_pool.partition.core.commands import Networks, Reply, VaultReply
@@ -36,6 +37,7 @@ class ResourceRoutes:
 
     def __init__(self, services: Services) -> None:
         self._vaults = services.vaults
+        self._children = ResourceChildRoutes(services)
         self._roles = ResourceRoleRoutes(services.roles)
 
     def routes(self) -> Sequence[Route]:
@@ -61,7 +63,7 @@ class ResourceRoutes:
             ("GET", _DELETED, _VAULTS + "GetVault", self._get_deleted),
             ("POST", f"{_DELETED}/purge", _VAULTS + "PurgeDeletedVault", self._purge),
         ]
-        return [*(Route(*row) for row in table), *self._roles.routes()]
+        return [*(Route(*row) for row in table), *self._children.routes(), *self._roles.routes()]
 
     # -- subscriptions -------------------------------------------------------------------
 

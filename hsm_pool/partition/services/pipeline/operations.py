@@ -264,6 +264,19 @@ _ROWS: tuple[Rule, ...] = (
         _change("PurgeDeletedVault", _A.SETTINGS_WRITE, "VaultPurge"),
     ),
     *_of(
+        # REST only: a vault's secrets and keys as resources. Even reading them needs more than GetVault does.
+        "mhsm.resources.v1.ResourceManager",
+        _read("ListSecretResources", _A.SETTINGS_WRITE),
+        _read("GetSecretResource", _A.SETTINGS_WRITE),
+        _change("PutSecretResource", _A.SETTINGS_WRITE, by_request_id=False),
+        _change("PatchSecretResource", _A.SETTINGS_WRITE, by_request_id=False),
+        _read("ListKeyResources", _A.SETTINGS_WRITE),
+        _read("GetKeyResource", _A.SETTINGS_WRITE),
+        _change("PutKeyResource", _A.SETTINGS_WRITE, by_request_id=False),
+        _no_role("DeleteChildResource"),  # always rejected
+        replace(_no_role("GetDeploymentSecret"), load=Load.OPERATION),  # its handler checks the roles
+    ),
+    *_of(
         "mhsm.secrets.v1.SecretService",
         _change("SetSecret", _V.SECRETS_SET, "SecretSet", scoped=True),
         _read("GetSecret", _V.SECRETS_GET, "SecretGet", scoped=True),
