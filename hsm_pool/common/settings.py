@@ -30,6 +30,8 @@ Azure's identity libraries skip instance discovery.
 """
 REQUESTED_RESOURCE_CLAIM = "mhsm_resource"
 """The claim in which the built-in issuer records the resource of a token request."""
+PRIVATE_NETWORK_CLAIM = "mhsm_private_network"
+"""The claim that is true in the tokens of a program under ``mhsm run --network private``."""
 PAYMENT_HOST = "payment-host"
 """The name of the client certificate that ``mhsm up --payment`` creates for sending host commands."""
 PLAIN_PAYMENT_HOST = "payment-host-plain"

@@ -428,7 +428,7 @@ class VaultRecord:
     issuers: Mapping[str, str] = field(default_factory=dict)
     """Each certificate issuer's JSON, by name."""
     resource: str = ""
-    """Azure Resource Manager properties, as JSON. They are stored but do not affect the partition."""
+    """Azure Resource Manager properties, as JSON. Only the group and private endpoints affect access."""
     deleted_time_ms: int = 0
     scheduled_purge_time_ms: int = 0
     purging: bool = False

@@ -19,7 +19,7 @@ from joserfc.jws import JWSRegistry
 
 from hsm_pool import limits
 from hsm_pool.common.guids import GUID
-from hsm_pool.common.settings import REQUESTED_RESOURCE_CLAIM, TokenSettings
+from hsm_pool.common.settings import PRIVATE_NETWORK_CLAIM, REQUESTED_RESOURCE_CLAIM, TokenSettings
 from hsm_pool.errors import Unauthenticated
 from hsm_pool.partition.tokens import audiences, group_overage
 from hsm_pool.partition.tokens.audiences import Service
@@ -45,6 +45,8 @@ class Bearer(NamedTuple):
     """Whether the issuer left the groups out (group overage)."""
     audience: str = ""
     """The resource that the client requested from a development issuer. It does not affect access."""
+    private_network: bool = False
+    """Whether the token was issued to a program on the private network."""
 
 
 class TokenVerifier:
@@ -112,6 +114,7 @@ class TokenVerifier:
             expires_at,
             group_overage.is_indicated(claims),
             requested if isinstance(requested, str) else "",
+            claims.get(PRIVATE_NETWORK_CLAIM) is True,
         )
         if self._keys.age() == (fetched_at, True):  # otherwise the keys changed during verification
             if len(self._cache) >= _CACHED_MAX:

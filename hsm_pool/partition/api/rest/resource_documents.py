@@ -13,6 +13,7 @@ from typing import Any, Final
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.audit.record import timestamp
+from hsm_pool.partition.core.access import private_endpoints
 from hsm_pool.partition.core.access.vault_access import PREFIX, VaultRole
 from hsm_pool.partition.core.model import AccessPolicy, VaultRecord
 from hsm_pool.partition.core.objects import vaults
@@ -112,9 +113,10 @@ def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None) 
     properties = body.nested("properties")
     names = ("tenantId", "sku", "networkAcls", "publicNetworkAccess", "enabledForDeployment")
     more = ("enabledForDiskEncryption", "enabledForTemplateDeployment")
+    retained = ("subscription", "group", "name", private_endpoints.FIELD)
     return json.dumps(
         {
-            **{part: source[part] for part in ("subscription", "group", "name") if part in source},
+            **{part: source[part] for part in retained if part in source},
             "location": (body.string("location") or LOCATION) if location == LOCATION else location,
             "tags": body.string_map("tags") or {},
             "properties": {
@@ -227,6 +229,7 @@ def document(request: RestCall, vault: VaultRecord, pool_tenant_id: str) -> dict
             "enabledForDeployment": False,
             **_normalized(stored.get("properties", {})),
             **_networks(vault, stored.get("properties", {})),
+            **_connections(request, vault),
             "accessPolicies": [_policy(policy, tenant) for policy in vault.policies],
             "enableRbacAuthorization": vault.role_based,
             "enableSoftDelete": True,
@@ -368,6 +371,22 @@ def _networks(vault: VaultRecord, stored: Mapping[str, Any]) -> Mapping[str, Any
         "virtualNetworkRules": [],
     }
     return {"networkAcls": rules, "publicNetworkAccess": "Enabled"}
+
+
+def _connections(request: RestCall, vault: VaultRecord) -> Mapping[str, Any]:
+    """Return the property ``privateEndpointConnections``, or nothing if the vault has none."""
+    found = [
+        {
+            "id": f"{vault_id(vault, request.names['subscription'])}/privateEndpointConnections/{name}",
+            "properties": {
+                "privateEndpoint": {"id": endpoint},
+                "privateLinkServiceConnectionState": {"status": "Approved", "actionsRequired": "None"},
+                "provisioningState": "Succeeded",
+            },
+        }
+        for endpoint, name in private_endpoints.connections(vault).items()
+    ]
+    return {"privateEndpointConnections": found} if found else {}
 
 
 def _policy(policy: AccessPolicy, tenant: str) -> Mapping[str, Any]:

@@ -23,6 +23,7 @@ from hsm_pool.partition.api.rest.external_endpoint_routes import ExternalEndpoin
 from hsm_pool.partition.api.rest.external_key_routes import ExternalKeyRoutes
 from hsm_pool.partition.api.rest.key_routes import KeyRoutes
 from hsm_pool.partition.api.rest.readiness import WithReadiness
+from hsm_pool.partition.api.rest.resource_endpoint_routes import EndpointRoutes
 from hsm_pool.partition.api.rest.resource_routes import ResourceRoutes
 from hsm_pool.partition.api.rest.role_routes import RoleRoutes
 from hsm_pool.partition.api.rest.secret_routes import SecretRoutes
@@ -57,6 +58,7 @@ def rest_server(
     routes = [
         *guard.guard_hsm(services, all_routes(services, cloud.hsm_name if cloud else "")),
         *guard.guard_resources(services, ResourceRoutes(services).routes()),
+        *EndpointRoutes(services).routes(),
         *FindingRoutes(services.compatibility).routes(),
     ]
     routes += TestingRoutes(services).routes()

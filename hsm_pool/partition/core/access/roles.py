@@ -19,7 +19,14 @@ from typing import Final, TypeVar
 from hsm_pool import limits
 from hsm_pool.common.resource_ids import contains
 from hsm_pool.errors import InvalidField, PermissionDenied, VaultNotFound
-from hsm_pool.partition.core.access import azure_rbac, conditions, resource_scopes, role_delay, vault_access
+from hsm_pool.partition.core.access import (
+    azure_rbac,
+    conditions,
+    private_endpoints,
+    resource_scopes,
+    role_delay,
+    vault_access,
+)
 from hsm_pool.partition.core.access.host_access import HOST_ROLES, HostAction
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES, VaultAction
 from hsm_pool.partition.core.cluster import restore
@@ -283,6 +290,8 @@ class Access:
     """What a Resource Manager request needs in Azure RBAC. ``action`` at "/" is then an alternative to it."""
     time_ms: int = 0
     """The real time of the request, which decides whether a delayed role assignment applies."""
+    private_network: bool = False
+    """Whether the caller can use a vault's private endpoints."""
 
 
 class DeniedByAccessPolicy(PermissionDenied):
@@ -318,7 +327,7 @@ def check(view: View, access: Access) -> None:
         raise error
     # Check the network last, so that an unauthorized caller cannot learn that the vault exists.
     if vault and access.address:
-        _check_network(view, vault, access.address)
+        _check_network(view, vault, access)
 
 
 def allows_locally(view: View, access: Access) -> bool:
@@ -470,14 +479,17 @@ def _meets(view: View, access: Access, condition: str) -> bool:
     return False not in results and (access.name_pending or None not in results)
 
 
-def _check_network(view: View, vault: str, address: str) -> None:
-    """Check a client address against a vault's network rules.
+def _check_network(view: View, vault: str, access: Access) -> None:
+    """Check a client address against a vault's network rules, which a private endpoint bypasses.
 
     Raises:
         PermissionDenied: The address is not in an allowed network.
     """
     record = view.get(vault_name(vault))
     if isinstance(record, VaultRecord) and record.addresses is not None:
+        if access.private_network and private_endpoints.connections(record):
+            return
+        address = access.address
         client = ip_address(address)
         if not any(client in _network(allowed) for allowed in record.addresses):
             raise PermissionDenied(

@@ -19,7 +19,7 @@ from hsm_pool.errors import (
     VaultExists,
     VaultNotFound,
 )
-from hsm_pool.partition.core.access import role_management, roles
+from hsm_pool.partition.core.access import private_endpoints, role_management, roles
 from hsm_pool.partition.core.cluster import restore
 from hsm_pool.partition.core.commands import (
     AdvanceVaultPurge,
@@ -69,6 +69,8 @@ def _dispatch(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
             return _update(command, view)
         case DeleteVault():
             found = vault(view, command.name)
+            # Its endpoints can be deleted in the meantime, so a recovered vault has no connections.
+            found = replace(found, resource=private_endpoints.resource_with(found, {}))
             purge_ms = command.time_ms + found.recoverable_days * rotation.DAY_MS
             return _changed(replace(found, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms))
         case RecoverDeletedVault():

@@ -198,8 +198,7 @@ class Crypto:
         replica = serving.replica
         if not items:
             raise InvalidField("the batch is empty", field="items")
-        address = call.record.address if call.vault else ""
-        cache_key = call.caller.principals, operation, use.key, address
+        cache_key = call.caller.principals, operation, use.key, call.origin
 
         def decide(view: View) -> _Usable:
             roles.check(view, call.access_to_key(use.key, operation))

@@ -30,6 +30,8 @@ class Caller:
     audience: str = ""
     """The resource that the token was requested for. It is set only if the token issuer accepts any resource.
     """
+    private_network: bool = False
+    """Whether the caller's token was issued to a program on the private network."""
 
 
 def identify(uris: list[str], pool_id: str) -> Caller:

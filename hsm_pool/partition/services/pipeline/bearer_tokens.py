@@ -76,4 +76,5 @@ def _caller(bearer: Bearer) -> Caller:
         expires_at=bearer.expires_at,
         groups_omitted=bearer.groups_omitted,
         audience=bearer.audience,
+        private_network=bearer.private_network,
     )

@@ -61,6 +61,11 @@ class Call:
             raise Unauthenticated("the token has expired")
         return self.identity
 
+    @property
+    def origin(self) -> tuple[str, bool] | None:
+        """What a vault's network rules decide on. The cache key of an authorization must include it."""
+        return (self.record.address, self.identity.private_network) if self.vault else None
+
     def access(self, scope: str = WHOLE_POOL) -> Access:
         """Return the RBAC permission that this call needs at ``scope``.
 
@@ -80,7 +85,8 @@ class Call:
         action = operations.in_vault(self.rule.method, action)
         scope = vault_scope(self.vault) if scope == WHOLE_POOL else scope
         listing = "/List" in self.rule.method
-        return Access(principals, action, scope, self.record.address, listing, time_ms=time_ms)
+        address, private = self.record.address, self.identity.private_network
+        return Access(principals, action, scope, address, listing, time_ms=time_ms, private_network=private)
 
     def requester(self) -> Requester:
         """Return a ``Requester``, which holds this call's required permission and its audit record.

@@ -76,8 +76,7 @@ class RoleCheck:
             else:
                 roles.check(view, call.access())
 
-        address = call.record.address if call.vault else ""
-        cache_key = None if call.management else (rule.method, caller.principals, call.vault, address)
+        cache_key = None if call.management else (rule.method, caller.principals, call.vault, call.origin)
         serving.replica.read(decide, call.deadline, cache_key)
 
     def _check_without_state(self, caller: Caller, method: str) -> None:

@@ -128,7 +128,7 @@ class Secrets:
             return found, serving.open_material(found.version)
 
         conflict_message = "the secret or the caller's roles kept changing while it was read"
-        cache_key = call.rule.method, call.caller.principals, secret, call.record.address, call.management
+        cache_key = call.rule.method, call.caller.principals, secret, call.origin, call.management
         return serving.replica.respond(
             decide, read_value, call.deadline, conflict_message, None if check else cache_key
         )
