@@ -758,7 +758,7 @@ def estimated_bytes(record: Record) -> int:  # noqa: C901 - one case per record 
         case ExternalEndpointsRecord():
             return 300 + 400 * (len(record.endpoints) + len(record.changes))
         case FaultsRecord():
-            return 100 + sum(120 + _text_bytes(fault.operations) for fault in record.faults)
+            return 140 + sum(120 + _text_bytes(fault.operations) for fault in record.faults)
         case PoolRecord():
             return 500
 

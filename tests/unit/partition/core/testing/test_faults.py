@@ -76,7 +76,7 @@ def test_ids_are_not_reused() -> None:
 
 def test_faults_are_stored_unchanged() -> None:
     full = Fault(7, 429, 2, 3, ConnectionReset.AFTER, 4, 0.1, 2**64 - 1, ("KeySign",), "v" * 24, 6, 5)
-    record = FaultsRecord((full, Fault(8, latency_ms=1)), 9)
+    record = FaultsRecord((full, Fault(8, latency_ms=1)), 9, "r" * 36)
     kind, body = codec.encode(record)
     assert codec.decode(kind, body) == record
     assert len(body) <= estimated_bytes(record)
