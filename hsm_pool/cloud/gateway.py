@@ -32,7 +32,7 @@ import structlog
 import uvloop
 
 from hsm_pool import limits
-from hsm_pool.cloud import routes
+from hsm_pool.cloud import private_network, routes
 from hsm_pool.cloud.settings import LOOPBACK
 from hsm_pool.common import azure_hosts, logs
 
@@ -61,6 +61,8 @@ class Gateway:
         also_allowed: Patterns of allowed hosts, in addition to those in the table.
         tunnels_max: How many tunnels may be open.
         exposed: Whether the gateway listens on an address other than 127.0.0.1.
+        private_credential: The file with the private network's credential, if this gateway serves a
+            ``mhsm run --network private``. It then also relays requests to the managed identity endpoint.
     """
 
     def __init__(
@@ -70,8 +72,10 @@ class Gateway:
         tunnels_max: int = limits.GATEWAY_TUNNELS_MAX,
         *,
         exposed: bool = False,
+        private_credential: Path | None = None,
     ) -> None:
         self.exposed = exposed
+        self.private_credential = private_credential
         self._read_routes = read_routes
         self._also_allowed = also_allowed
         self._tunnels_max = tunnels_max
@@ -133,6 +137,8 @@ class Gateway:
         """
         try:
             target = self._read_routes().target(host, port, self._also_allowed, exposed=self.exposed)
+            if azure_hosts.normalize(host) == azure_hosts.LOGIN:
+                early = self._sign_in_preamble(client) + early
         except routes.Rejected as error:
             self._report(f"{azure_hosts.normalize(host)}:{port}", str(error))
             _respond(client, HTTPStatus.FORBIDDEN, str(error))
@@ -140,6 +146,21 @@ class Gateway:
             _respond(client, HTTPStatus.BAD_GATEWAY, "the pool is not running")
         else:
             self._open(client, target, early, _ESTABLISHED, retry=azure_hosts.is_simulated(host))
+
+    def relay_to_issuer(self, client: asyncio.Transport, early: bytes) -> None:
+        """Forward a plain HTTP connection, of which ``early`` was already received, to the token issuer."""
+        try:
+            early = self._sign_in_preamble(client) + early
+        except OSError:
+            _respond(client, HTTPStatus.BAD_GATEWAY, "the pool is not running")
+        else:
+            self.relay(client, lambda table: table.api_port, early)
+
+    def _sign_in_preamble(self, client: asyncio.Transport) -> bytes:
+        ends = client.get_extra_info("peername"), client.get_extra_info("sockname")
+        if self.private_credential and all(ends) and private_network.is_own_user(*ends):
+            return private_network.preamble(self.private_credential)
+        return b""
 
     def relay(self, client: asyncio.Transport, port_in: Callable[[routes.Routes], int], early: bytes) -> None:
         """Forward a client's connection directly to one of the pool's ports, without a CONNECT handshake.
@@ -271,8 +292,10 @@ class _Request(asyncio.Protocol):
             self._gateway.open_tunnel(self._transport, host, int(connect[3]), early)
         elif _WATCH.fullmatch(line):
             self._gateway.watch(self._transport)
-        elif self._gateway.exposed and _MANAGED_IDENTITY.match(line):
-            self._gateway.relay(self._transport, lambda table: table.api_port, head + early)
+        elif (self._gateway.exposed and _MANAGED_IDENTITY.match(line)) or (
+            self._gateway.private_credential and line.startswith(b"GET /")
+        ):
+            self._gateway.relay_to_issuer(self._transport, head + early)
         else:
             self.reject(HTTPStatus.BAD_REQUEST, "the request must be CONNECT HOST:PORT")
 
@@ -356,6 +379,7 @@ def main() -> None:
     parser.add_argument("--rest-socket", type=int, help="a listening socket to relay to the REST port")
     parser.add_argument("--routes", type=Path, required=True)
     parser.add_argument("--allow-host", action="append", default=[])
+    parser.add_argument("--private-credential", type=Path, help="the private network's credential file")
     arguments = parser.parse_args()
     logs.configure()
     sockets = [socket.socket(fileno=descriptor) for descriptor in arguments.socket]
@@ -364,6 +388,7 @@ def main() -> None:
         tuple(arguments.allow_host),
         _tunnels_max(),
         exposed=any(listener.getsockname()[0] != LOOPBACK for listener in sockets),
+        private_credential=arguments.private_credential,
     )
     listeners: dict[socket.socket, Callable[[], asyncio.Protocol]] = dict.fromkeys(sockets, gateway.protocol)
     if arguments.rest_socket is not None:

@@ -192,11 +192,17 @@ def read(file: Path) -> Routes:
     return Routes(**stored)
 
 
-def gateway_command(listener: socket.socket, file: Path, also_allowed: tuple[str, ...] = ()) -> list[str]:
+def gateway_command(
+    listener: socket.socket,
+    file: Path,
+    also_allowed: tuple[str, ...] = (),
+    private_credential: Path | None = None,
+) -> list[str]:
     """Return the command line that starts a gateway process.
 
     The caller must let that process inherit the socket ``listener``.
     """
     options = [f"--socket={listener.fileno()}", f"--routes={file}"]
     options += [f"--allow-host={pattern}" for pattern in also_allowed]
+    options += [f"--private-credential={private_credential}"] if private_credential else []
     return [sys.executable, "-P", "-m", "hsm_pool.cloud.gateway", *options]

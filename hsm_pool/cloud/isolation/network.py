@@ -14,7 +14,7 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
-from hsm_pool.cloud import routes
+from hsm_pool.cloud import private_network, routes
 from hsm_pool.cloud.isolation import namespaces
 from hsm_pool.cloud.isolation.destinations import Destinations
 from hsm_pool.cloud.isolation.relay import Relay
@@ -27,7 +27,11 @@ _LOCAL_PORT: Final = re.compile(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0):([0-9]{1
 
 @contextmanager
 def isolated(
-    directory: Path, proxy_url: str, also_allowed: tuple[str, ...], report: Callable[[str], None]
+    directory: Path,
+    proxy_url: str,
+    also_allowed: tuple[str, ...],
+    report: Callable[[str], None],
+    private_credential: Path | None = None,
 ) -> Iterator[None]:
     """Move the calling thread into an isolated network for good, and relay its traffic during the block.
 
@@ -38,14 +42,16 @@ def isolated(
         proxy_url: The gateway that the program uses.
         also_allowed: Patterns of allowed hosts, in addition to those of the pool.
         report: Called from another thread with a message, once for each host that cannot be reached.
+        private_credential: The private network's credential file, if the program is on that network.
 
     Raises:
         namespaces.IsolationFailed: The machine forbids the namespaces.
     """
     read_routes = partial(routes.read, directory / routes.FILE)
     destinations = Destinations(read_routes, (*read_routes().allowed_hosts, *also_allowed))
+    preamble = private_network.preamble(private_credential) if private_credential else b""
     with ExitStack() as stack:
-        serve = stack.enter_context(_running(Relay(destinations, report)))
+        serve = stack.enter_context(_running(Relay(destinations, report, preamble)))
         namespaces.enter_network(destinations.literal_addresses())
         for address in namespaces.NAME_SERVERS:
             server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)

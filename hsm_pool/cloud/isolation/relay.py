@@ -36,11 +36,15 @@ class Relay:
     Args:
         destinations: What the program may reach.
         report: Called with a message, once for each host that the program fails to reach.
+        sign_in_preamble: Sent at the start of each connection to the sign-in host; see ``private_network``.
     """
 
-    def __init__(self, destinations: Destinations, report: Callable[[str], None]) -> None:
+    def __init__(
+        self, destinations: Destinations, report: Callable[[str], None], sign_in_preamble: bytes = b""
+    ) -> None:
         self._destinations = destinations
         self._report = report
+        self._sign_in_preamble = sign_in_preamble
         self._reported: set[str] = set()
         self._sockets: list[socket.socket] = []
         self._tunnels: set[asyncio.Task[None]] = set()
@@ -125,6 +129,9 @@ class Relay:
                     for end in (client, server):
                         end.setblocking(False)
                         end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    if host == azure_hosts.LOGIN:
+                        with suppress(OSError):
+                            await asyncio.get_running_loop().sock_sendall(server, self._sign_in_preamble)
                     await asyncio.gather(_copy(client, server), _copy(server, client))
 
     def _report_once(self, destination: str, reason: str) -> None:

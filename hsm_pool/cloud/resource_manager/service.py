@@ -5,11 +5,15 @@ from __future__ import annotations
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager.engine import Engine
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from hsm_pool.cloud.resource_manager.identity_blocks import IdentityBlocks, WithIdentity
 from hsm_pool.cloud.resource_manager.provider import Provider
+from hsm_pool.cloud.resource_manager.providers import hsm_documents
 from hsm_pool.cloud.resource_manager.providers.groups import Groups
 from hsm_pool.cloud.resource_manager.providers.hsm_keys import HsmKeys
+from hsm_pool.cloud.resource_manager.providers.identities import Identities
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
-from hsm_pool.cloud.resource_manager.providers.recorded import RecordedTypes
+from hsm_pool.cloud.resource_manager.providers.private_endpoints import PrivateEndpoints
+from hsm_pool.cloud.resource_manager.providers.recorded import RecordedTypes, WrittenTypes
 from hsm_pool.cloud.resource_manager.providers.roles import Roles
 from hsm_pool.cloud.resource_manager.providers.subscription import Subscription
 from hsm_pool.cloud.resource_manager.providers.vaults import Vaults
@@ -23,14 +27,22 @@ def resource_manager(
     hsms: ManagedHsms,
     first_pool: FirstPool,
     cloud_ca_file: str = "",
+    written: WrittenTypes | None = None,
 ) -> Engine:
     """Return the engine with all providers."""
+    blocks = IdentityBlocks(tenant_id, documents)
     providers: list[Provider] = [
         Subscription(tenant_id, documents),
         Groups(store, hsms),
-        hsms,
+        # Earlier releases had no identities, and let a Managed HSM name any.
+        WithIdentity(blocks, hsms, hsm_documents.TYPE, allow_missing=True),
+        Identities(tenant_id, documents),
+        blocks,
         HsmKeys(hsms, cloud_ca_file),
         Vaults(first_pool),
         Roles(first_pool),
+        PrivateEndpoints(documents, first_pool),
     ]
-    return Engine(providers, RecordedTypes(documents).type_of, documents, first_pool)
+    return Engine(
+        providers, RecordedTypes(documents, blocks, written or WrittenTypes()).type_of, documents, first_pool
+    )

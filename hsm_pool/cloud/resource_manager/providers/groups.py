@@ -17,7 +17,7 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType, group_not_found
-from hsm_pool.cloud.resource_manager.providers import vaults
+from hsm_pool.cloud.resource_manager.providers import private_endpoints, vaults
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.state import Group, Resources, Store
 from hsm_pool.common.request_schema import Schema
@@ -27,7 +27,7 @@ from hsm_pool.common.resource_ids import GROUP_TYPE, SUBSCRIPTION_TYPE, Resource
 _NAME: Final = re.compile(r"[-\w.()]{0,89}[-\w()]")
 _SCHEMA: Final = Schema("id", "name", "type", "location", "tags", "managedBy", "properties")
 _SUMMARY: Final = ("id", "name", "type", "location", "tags", "kind", "sku", "identity")
-_DELETED_SEPARATELY: Final = {vaults.TYPE.lower()}
+_DELETED_SEPARATELY: Final = {vaults.TYPE.lower(), private_endpoints.TYPE.lower()}
 """The types that have state in a pool. The engine deletes the group's documents."""
 
 

@@ -1,0 +1,59 @@
+"""The credential of ``mhsm run --network private``, and the side of that command which presents it.
+
+TLS ends in the token issuer, so the run's gateway cannot add a header to a sign-in request. Instead it sends
+a preamble with the credential at the start of each connection to the issuer. This covers every way to sign
+in, and the program never sees the credential. :mod:`private_sign_in` verifies the preamble.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+FILE_NAME: Final = "private-network"
+"""The credential's file in the token issuer's directory."""
+MARK: Final = b"\x01"
+"""The first byte of the preamble. Neither TLS nor HTTP starts with it."""
+_SOCKET_TABLES: Final = {"/proc/net/tcp": b"", "/proc/net/tcp6": bytes(10) + b"\xff\xff"}
+"""The kernel's lists of sockets, and the prefix that an IPv4 address has in each."""
+_ATTEMPTS: Final = 3
+"""The kernel can skip a row if other sockets close while a table is read."""
+
+
+def credential_file(data_directory: Path) -> Path:
+    """Return the file that holds a pool's credential."""
+    return data_directory / "token-issuer" / FILE_NAME
+
+
+def preamble(file: Path) -> bytes:
+    """Return the bytes that put a connection to the token issuer on the private network.
+
+    Raises:
+        OSError: The file cannot be read.
+    """
+    return MARK + file.read_bytes()
+
+
+def is_own_user(client: tuple[str, int], server: tuple[str, int]) -> bool:
+    """Return whether this process's user opened a local IPv4 connection.
+
+    Every user can connect to a loopback port, but only this one can read the credential.
+    """
+    for _ in range(_ATTEMPTS):
+        for table, prefix in _SOCKET_TABLES.items():
+            wanted = [_table_address(prefix, *client), _table_address(prefix, *server)]
+            with suppress(FileNotFoundError), Path(table).open(encoding="ascii") as rows:
+                for row in map(str.split, rows):
+                    if row[1:3] == wanted and row[9] != "0":  # a closed socket has inode 0 and user 0
+                        return int(row[7]) == os.geteuid()
+    return False
+
+
+def _table_address(prefix: bytes, host: str, port: int) -> str:
+    packed = prefix + socket.inet_aton(host)
+    words = (int.from_bytes(packed[start : start + 4], sys.byteorder) for start in range(0, len(packed), 4))
+    return "".join(f"{word:08X}" for word in words) + f":{port:04X}"
