@@ -92,6 +92,7 @@ class Resources:
     first_pool_tags: Mapping[str, str] = field(default_factory=dict)
     first_pool_purge_protection: bool = False
     """Whether purge protection was enabled for the first pool after it was created."""
+    first_pool_identity: Mapping[str, Any] = field(default_factory=dict)
 
 
 def read(file: Path) -> Resources:
@@ -114,6 +115,7 @@ def read(file: Path) -> Resources:
             {item.name.lower(): item for item in hsms},
             stored["first_pool_tags"],
             stored.get("first_pool_purge_protection") is True,
+            stored.get("first_pool_identity", {}),
         )
     except FileNotFoundError:
         return Resources()
@@ -157,6 +159,7 @@ class Store:
                 "managed_hsms": list(map(asdict, resources.hsms.values())),
                 "first_pool_tags": resources.first_pool_tags,
                 "first_pool_purge_protection": resources.first_pool_purge_protection,
+                "first_pool_identity": resources.first_pool_identity,
             }
             self._cached = None, Resources()
             write_atomically(self._file, json.dumps(stored).encode())

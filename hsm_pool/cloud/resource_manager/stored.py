@@ -59,7 +59,8 @@ class StoredResources:
             stored = self.documents.get(call.id.key)
             if stored is None:
                 raise not_found(call.id)
-            patched = _merged(stored, body) | {"tags": body.get("tags", stored.get("tags"))}
+            replaced = {name: body[name] for name in ("tags", "identity") if name in body}
+            patched = _merged(stored, body) | replaced
             return Response(200, self._save(call, JsonFields(_without_nulls(patched)), stored))
 
     def _delete(self, call: Call) -> Response:

@@ -202,6 +202,8 @@ class ManagedHsms:
             raise ApiError(409, "Conflict", f"The Managed HSM '{hsm.name}' is being purged.")
         self._check_quota(resources)
         recovered = replace(hsm, deleted_at=0, group=_group_name(resources, call))
+        if "identity" in body:
+            recovered = replace(recovered, written={**hsm.written, "identity": body.nested("identity").value})
         # Clients send defaults for the fields that were fixed at creation. Azure ignores them.
         properties = body.nested("properties")
         if properties.flag("enablePurgeProtection") and not hsm.purge_protection:
@@ -252,6 +254,7 @@ class ManagedHsms:
         elif hsm.public:
             resources.first_pool_tags = hsm.tags
             resources.first_pool_purge_protection = hsm.purge_protection
+            resources.first_pool_identity = hsm.written.get("identity", {})
         else:
             raise ApiError(400, "BadRequest", "The pool that mhsm up started cannot have network rules.")
 
@@ -272,6 +275,8 @@ class ManagedHsms:
     def _running(self, resources: Resources) -> list[ManagedHsm]:
         protected = self._first_pool.purge_protection or resources.first_pool_purge_protection
         first = replace(self._first_pool, tags=resources.first_pool_tags, purge_protection=protected)
+        if resources.first_pool_identity:
+            first = replace(first, written={"identity": resources.first_pool_identity})
         return [first, *(item for item in resources.hsms.values() if not item.deleted_at)]
 
     def _deleted(self, resources: Resources) -> list[ManagedHsm]:

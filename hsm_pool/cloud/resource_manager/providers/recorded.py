@@ -6,11 +6,17 @@ A recorded resource has no effect. A type whose purpose is to restrict access is
 from __future__ import annotations
 
 import re
+import threading
+import time
+from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
+from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
-from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.resource_manager.provider import Call, ResourceType
+from hsm_pool.cloud.messages import ApiError, Response
+from hsm_pool.cloud.resource_manager.identity_blocks import IdentityBlocks
+from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers.subscription import REGISTER
 from hsm_pool.cloud.resource_manager.stored import StoredResources
 from hsm_pool.common.json_fields import JsonFields
@@ -34,11 +40,35 @@ _RESTRICTING_TYPES: Final = (
 _SECRET_FIELDS: Final = ("password", "secret", "connectionstring", "accesskey", "accountkey")
 
 
+class WrittenTypes:
+    """Tracks in memory when each recorded type was last written, for ``mhsm run``. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._latest: dict[str, tuple[str, int]] = {}
+        """The spelling and Unix milliseconds of each lowercase type, oldest first."""
+
+    def add(self, name: str) -> None:
+        """Note that a resource of a type was written."""
+        with self._lock:
+            self._latest.pop(name.lower(), None)
+            self._latest[name.lower()] = name, time.time_ns() // 1_000_000
+            if len(self._latest) > limits.RECORDED_TYPES_REPORTED_MAX:
+                del self._latest[next(iter(self._latest))]
+
+    def since(self, time_ms: int) -> list[str]:
+        """Return the types that were written at or after a time, sorted."""
+        with self._lock:
+            return sorted(name for name, written_ms in self._latest.values() if written_ms >= time_ms)
+
+
 class RecordedTypes:
     """The handlers for every type that has no provider."""
 
-    def __init__(self, documents: DocumentStore) -> None:
+    def __init__(self, documents: DocumentStore, identities: IdentityBlocks, written: WrittenTypes) -> None:
         self._resources = StoredResources(documents, _record, None, render=_without_secrets)
+        self._identities = identities
+        self._written = written
 
     def type_of(self, target: ResourceId) -> ResourceType:
         """Return the handlers for the type of ``target``.
@@ -55,7 +85,14 @@ class RecordedTypes:
         is_valid = target.subscription and _NAMESPACE.fullmatch(name.partition("/")[0])
         if not is_valid or name.startswith(_SIMULATED_NAMESPACES):
             raise ApiError(404, "InvalidResourceType", f"The resource type '{target.type}' is not simulated.")
-        return self._resources.type(target.type)
+        kind = self._identities.add_to(self._resources.type(target.type))
+        return replace(kind, put=partial(self._write, kind.put), patch=partial(self._write, kind.patch))
+
+    def _write(self, handle: Handler | None, call: Call) -> Response:
+        assert handle
+        response = handle(call)
+        self._written.add(call.id.type)
+        return response
 
 
 def _record(_: Call, body: JsonFields, __: Document | None) -> Document:
