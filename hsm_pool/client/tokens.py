@@ -15,11 +15,16 @@ from hsm_pool.common.development_authority import NAME as DEVELOPMENT_AUTHORITY
 from hsm_pool.common.settings import Identity
 
 _SECONDS = 20.0
+_NOTICE_SECONDS = 3.0
 _BYTES_MAX = 64 * 1024
 
 
 class NoIssuer(Exception):
     """The pool has no built-in token issuer, or the request to it failed."""
+
+
+class UnknownIdentity(Exception):
+    """A name does not select exactly one managed identity."""
 
 
 def development_token(connection: Connection, name: str, groups: Sequence[str] = ()) -> dict[str, Any]:
@@ -49,6 +54,30 @@ def principal_credentials(connection: Connection, name: str) -> dict[str, Any]:
     return issued
 
 
+def identity_credentials(connection: Connection, name: str) -> dict[str, str]:
+    """Request the credentials of a managed identity, given its name or resource id, or those of its resource.
+
+    The result has the same fields as that of :func:`principal_credentials`.
+
+    Raises:
+        NoIssuer: There is no issuer, or it does not respond.
+        UnknownIdentity: The name matches no managed identity, or several.
+    """
+    issued = _post(connection, "/identity-credentials", {"name": name})
+    if "problem" in issued:
+        raise UnknownIdentity(issued["problem"])
+    return issued
+
+
+def recorded_types(connection: Connection, since_ms: int) -> list[str]:
+    """Return the resource types without effect that were written since ``since_ms`` (Unix time).
+
+    Raises:
+        NoIssuer: There is no issuer, or it does not respond.
+    """
+    return list(_post(connection, "/recorded-types", {"since_ms": since_ms}, _NOTICE_SECONDS)["types"])
+
+
 def development_authority(connection: Connection) -> str:
     """Return the name of the pool's built-in attestation authority, for use in key release policies.
 
@@ -76,7 +105,9 @@ def development_attestation(
     return _post(connection, "/attestation/token", request)
 
 
-def _post(connection: Connection, path: str, content: dict[str, Any]) -> dict[str, Any]:
+def _post(
+    connection: Connection, path: str, content: dict[str, Any], seconds: float = _SECONDS
+) -> dict[str, Any]:
     if connection.is_machine_directory:
         raise NotAClientDirectory
     if connection.token_issuer is None:
@@ -87,7 +118,7 @@ def _post(connection: Connection, path: str, content: dict[str, Any]) -> dict[st
     url = connection.token_issuer["issuer"] + path
     request = urllib.request.Request(url, json.dumps(content).encode())  # noqa: S310
     try:
-        with issuer_server.opener(ca_file, identity).open(request, timeout=_SECONDS) as response:
+        with issuer_server.opener(ca_file, identity).open(request, timeout=seconds) as response:
             result: dict[str, Any] = json.loads(response.read(_BYTES_MAX))
     except urllib.error.HTTPError as error:
         raise NoIssuer(f"the token issuer rejected the request (HTTP {error.code})") from None

@@ -17,7 +17,7 @@ from urllib.parse import quote, urlsplit
 
 from hsm_pool.client.azure_environment import write_authorities
 from hsm_pool.client.connection import Connection, GatewayConnection
-from hsm_pool.client.tokens import principal_credentials
+from hsm_pool.client.tokens import identity_credentials, principal_credentials
 from hsm_pool.cloud import az_profile
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.atomic_write import write_atomically
@@ -68,6 +68,7 @@ def prepare(
     principal: str,
     credential: str = "all",
     vault: str = "",
+    identity: str = "",
 ) -> Environment:
     """Prepare the environment for running a program against the simulated Azure cloud.
 
@@ -82,21 +83,30 @@ def prepare(
         principal: The name to sign in as.
         credential: One of :data:`CREDENTIALS`.
         vault: The vault that AZURE_KEYVAULT_URL names; "" for the Managed HSM.
+        identity: The managed identity to sign in as, instead of ``principal``.
 
     Raises:
         NoIssuer: The token issuer does not respond, or rejects the name.
+        UnknownIdentity: ``identity`` matches no managed identity, or several.
     """
     directory = Path(connection.data_directory) / _DIRECTORY
     directory.mkdir(mode=0o700, exist_ok=True)
     given = (inherited.get(f"{prefix}_SUBSCRIPTION_ID", "") for prefix in ("AZURE", "ARM"))
     subscription_id = next(filter(GUID.fullmatch, given), gateway.subscription_id).lower()
     gateway = replace(gateway, subscription_id=subscription_id)
+    if identity:
+        issued = identity_credentials(connection, identity)
+        # With a secret, DefaultAzureCredential would never ask the managed identity endpoint.
+        credential = "managed-identity" if credential == "all" else credential
+        own = directory / f"identity-{issued['client_id']}"
+    else:
+        issued, own = principal_credentials(connection, principal), directory / f"as-{principal}"
     variables = {
         # Nested mhsm commands use the same pool.
         "MHSM_DATA_DIR": connection.data_directory,
         **_urls(gateway, inherited, vault),
         **_proxy_and_trust(directory, connection, gateway, inherited),
-        **_identity(directory, connection, gateway, principal, credential),
+        **_sign_in(own, gateway, issued, credential),
         **_ANY_TENANT,
     }
     variables |= _ansible(variables, inherited)
@@ -179,12 +189,11 @@ def java_trust_store(bundle: bytes) -> bytes:
         return pkcs12.serialize_java_truststore(entries, NoEncryption())
 
 
-def _identity(
-    directory: Path, connection: Connection, gateway: GatewayConnection, principal: str, credential: str
+def _sign_in(
+    own: Path, gateway: GatewayConnection, issued: Mapping[str, str], credential: str
 ) -> dict[str, str]:
-    issued = principal_credentials(connection, principal)
+    """Write a principal's files to the directory ``own``, and return the variables for a sign-in method."""
     client_id, secret = issued["client_id"], issued["client_secret"]
-    own = directory / f"as-{principal}"
     own.mkdir(mode=0o700, exist_ok=True)
     # One per method: after "az login --identity", an az without IDENTITY_ENDPOINT would ask the real IMDS.
     az = own / f"az-{credential}-{gateway.subscription_id}"

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
@@ -27,7 +28,7 @@ _RETRY_SECONDS = 0.2
 
 
 def identity_options(function: F) -> F:
-    """Add the --as and --credential options, which choose a program's principal and sign-in method."""
+    """Add --as, --identity and --credential, which choose a program's principal and sign-in method."""
     from hsm_pool.cloud import environment  # slow, and mhsm up does not need it
 
     credential = click.option(
@@ -47,7 +48,23 @@ def identity_options(function: F) -> F:
         help="Sign in as this principal. A principal other than the default has only the roles that "
         "you assign to it.",
     )
-    return principal(credential(function))
+    identity = click.option(
+        "--identity",
+        metavar="NAME",
+        help="Sign in as the user-assigned managed identity with this name or resource id, or as the "
+        "system-assigned identity of the resource that has it (mhsm help identities).",
+    )
+    return principal(identity(credential(function)))
+
+
+def check_identity(identity: str | None) -> None:
+    """Raise a usage error if --identity is invalid, or conflicts with --as."""
+    if identity is None:
+        return
+    if not 0 < len(identity) <= limits.IDENTITY_NAME_LENGTH_MAX:
+        raise click.UsageError(f"--identity must have 1 to {limits.IDENTITY_NAME_LENGTH_MAX} characters")
+    if click.get_current_context().get_parameter_source("principal") is not ParameterSource.DEFAULT:
+        raise click.UsageError("--identity and --as cannot be combined")
 
 
 def allow_host_option(scope: str) -> Callable[[F], F]:
@@ -108,20 +125,29 @@ def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
 
 
 def prepared_environment(
-    connection: Connection, gateway: GatewayConnection, principal: str, credential: str, vault: str
+    connection: Connection,
+    gateway: GatewayConnection,
+    principal: str,
+    credential: str,
+    vault: str,
+    identity: str | None,
 ) -> Environment:
     """Return the environment variables that route a program through the gateway proxy, or exit on error.
 
     The pool's token issuer may still be starting, because ``mhsm up`` waits only for the partitions. In that
     case, this function retries.
     """
-    from hsm_pool.client.tokens import NoIssuer
+    from hsm_pool.client.tokens import NoIssuer, UnknownIdentity
     from hsm_pool.cloud import environment
 
     deadline = time.monotonic() + limits.GATEWAY_CONNECT_SECONDS
     while True:
         try:
-            return environment.prepare(connection, gateway, os.environ, principal, credential, vault)
+            return environment.prepare(
+                connection, gateway, os.environ, principal, credential, vault, identity or ""
+            )
+        except UnknownIdentity as error:
+            fail(str(error), "mhsm run -- az identity list\nmhsm help identities")
         except NoIssuer as error:
             if time.monotonic() > deadline:
                 fail(str(error), "mhsm status", UNREACHABLE)

@@ -68,6 +68,7 @@ def env(
     allow_missing: bool,
     proxy: bool,
     principal: str,
+    identity: str | None,
     credential: str,
     data_dir: Path,
     as_json: bool,
@@ -78,12 +79,17 @@ def env(
     """
     if not proxy and (principal, credential) != (development_client.NAME, "all"):
         raise click.UsageError("--as and --credential can be used only with --proxy")
+    if identity is not None and not proxy:
+        raise click.UsageError("--identity can be used only with --proxy")
+    cloud_options.check_identity(identity)
     connection, rest = _load_rest_connection(data_dir)
     if vault and not allow_missing:
         _require_vault(connection, vault)
     if proxy:
         _, gateway = cloud_options.running_gateway(data_dir)
-        changes = cloud_options.prepared_environment(connection, gateway, principal, credential, vault)
+        changes = cloud_options.prepared_environment(
+            connection, gateway, principal, credential, vault, identity
+        )
         found, exports = changes.variables, [f"unset {shlex.quote(name)}" for name in changes.unset]
     else:
         found, exports = variables(connection, rest, vault), []

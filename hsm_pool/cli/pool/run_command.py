@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import http.client
 import os
 import shutil
 import signal
@@ -25,6 +26,8 @@ from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import cloud_options, run_denials, run_findings, strict_options
 from hsm_pool.cli.pool.temporary_pool import temporary_pool
+from hsm_pool.client import tokens
+from hsm_pool.client.connection import Connection
 from hsm_pool.cloud import rejections, routes
 from hsm_pool.cloud.isolation import destinations
 from hsm_pool.node.supervision.processes import with_parent_death_signal
@@ -69,6 +72,7 @@ def run(
     strict: bool | None,
     strict_except: tuple[str, ...],
     principal: str,
+    identity: str | None,
     credential: str,
     allowed_hosts: tuple[str, ...],
     isolate: bool,
@@ -90,6 +94,7 @@ def run(
     if (strict is not None or strict_except) and not temporary:
         option = "--strict-except" if strict is None else "--strict" if strict else "--no-strict"
         raise click.UsageError(f"{option} needs --temporary; for a permanent pool, use mhsm up {option}")
+    cloud_options.check_identity(identity)
     if isolate:
         try:
             destinations.check_patterns(allowed_hosts)
@@ -108,7 +113,7 @@ def run(
         if allowed_hosts:
             own = _own_gateway(Path(connection.data_directory), allowed_hosts)
             gateway = replace(gateway, proxy_url=stack.enter_context(own))
-        changes = cloud_options.prepared_environment(connection, gateway, principal, credential, "")
+        changes = cloud_options.prepared_environment(connection, gateway, principal, credential, "", identity)
         # Blocked before a thread starts, so that only _run receives them.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {*_FORWARDED, signal.SIGCHLD})
         if isolate:
@@ -117,6 +122,7 @@ def run(
             _watch_gateway(stack, gateway.proxy_url)
         began_ms = time.time_ns() // 1_000_000
         code = _run(command, changes.applied_to(os.environ), {signal.Signals(number) for number in mask})
+        _report_recorded_types(connection, began_ms)
         if lines := run_findings.summary(connection, began_ms):
             with suppress(OSError):
                 echo(f"mhsm: {lines[0]}", *lines[1:], err=True)
@@ -142,6 +148,14 @@ def _isolate(stack: ExitStack, directory: Path, proxy_url: str, allowed_hosts: t
         stack.enter_context(network.isolated(directory, proxy_url, allowed_hosts, _warn))
     except namespaces.IsolationFailed as error:
         fail(f"--isolate {error}", f"{error.advice}\nmhsm help isolation".strip())
+
+
+def _report_recorded_types(connection: Connection, since_ms: int) -> None:
+    with suppress(tokens.NoIssuer, http.client.HTTPException):
+        if types := tokens.recorded_types(connection, since_ms):
+            _warn(
+                f"these resource types are recorded but not simulated, and had no effect: {', '.join(types)}"
+            )
 
 
 def _warn(message: str) -> None:
