@@ -24,11 +24,11 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import cloud_options, run_denials, run_findings, strict_options
+from hsm_pool.cli.pool import cloud_options, run_denials, run_findings, run_network, strict_options
 from hsm_pool.cli.pool.temporary_pool import temporary_pool
 from hsm_pool.client import tokens
 from hsm_pool.client.connection import Connection
-from hsm_pool.cloud import rejections, routes
+from hsm_pool.cloud import private_network, rejections, routes
 from hsm_pool.cloud.isolation import destinations
 from hsm_pool.node.supervision.processes import with_parent_death_signal
 
@@ -58,6 +58,7 @@ _NOT_EXECUTABLE, _NOT_FOUND, _SIGNALED = 126, 127, 128
     help="Run the program in its own network, where it reaches only the pool and the allowed hosts, even if "
     "it ignores HTTPS_PROXY (mhsm help isolation).",
 )
+@run_network.option
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.pass_context
 @typed_errors
@@ -76,6 +77,7 @@ def run(
     credential: str,
     allowed_hosts: tuple[str, ...],
     isolate: bool,
+    network: str,
     command: tuple[str, ...],
 ) -> None:
     """Run a program so that its requests to Azure's production URLs go to the pool.
@@ -110,14 +112,20 @@ def run(
             options += strict_options.arguments(strict, strict_except)
             data_dir = stack.enter_context(temporary_pool(name, seed_file, options))
         connection, gateway = cloud_options.running_gateway(data_dir)
-        if allowed_hosts:
-            own = _own_gateway(Path(connection.data_directory), allowed_hosts)
+        directory = Path(connection.data_directory)
+        private = private_network.credential_file(directory) if network == "private" else None
+        if allowed_hosts or private:
+            own = _own_gateway(directory, allowed_hosts, private)
             gateway = replace(gateway, proxy_url=stack.enter_context(own))
+        if private:
+            gateway = replace(gateway, identity_endpoint=gateway.proxy_url + routes.MANAGED_IDENTITY_PATH)
         changes = cloud_options.prepared_environment(connection, gateway, principal, credential, "", identity)
+        if private:
+            changes = run_network.on_private_network(changes, private)
         # Blocked before a thread starts, so that only _run receives them.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {*_FORWARDED, signal.SIGCHLD})
         if isolate:
-            _isolate(stack, Path(connection.data_directory), gateway.proxy_url, allowed_hosts)
+            _isolate(stack, directory, gateway.proxy_url, allowed_hosts, private)
         else:
             _watch_gateway(stack, gateway.proxy_url)
         began_ms = time.time_ns() // 1_000_000
@@ -138,14 +146,16 @@ def _watch_gateway(stack: ExitStack, proxy_url: str) -> None:
         fail(f"the gateway at {proxy_url} does not respond", "mhsm status", UNREACHABLE)
 
 
-def _isolate(stack: ExitStack, directory: Path, proxy_url: str, allowed_hosts: tuple[str, ...]) -> None:
+def _isolate(
+    stack: ExitStack, directory: Path, proxy_url: str, allowed_hosts: tuple[str, ...], private: Path | None
+) -> None:
     """Move this thread, and so the program that it starts, into an isolated network, or exit on error."""
     from hsm_pool.cloud.isolation import namespaces, network  # slow to import
 
     try:
         namespaces.acquire_privileges()  # must precede the first thread
         _watch_gateway(stack, proxy_url)  # its thread stays outside
-        stack.enter_context(network.isolated(directory, proxy_url, allowed_hosts, _warn))
+        stack.enter_context(network.isolated(directory, proxy_url, allowed_hosts, _warn, private))
     except namespaces.IsolationFailed as error:
         fail(f"--isolate {error}", f"{error.advice}\nmhsm help isolation".strip())
 
@@ -191,17 +201,18 @@ def _reached_the_child(received: signal.struct_siginfo) -> bool:
 
 
 @contextmanager
-def _own_gateway(directory: Path, allowed_hosts: tuple[str, ...]) -> Iterator[str]:
+def _own_gateway(directory: Path, allowed_hosts: tuple[str, ...], private: Path | None) -> Iterator[str]:
     """Start a separate gateway proxy for this one command, and yield its URL.
 
     This proxy lets the program connect to ``allowed_hosts`` as well as to the pool. The pool's shared proxy
-    is not changed, so programs that use the shared proxy still cannot reach those hosts.
+    is not changed, so programs that use the shared proxy still cannot reach those hosts. If ``private``
+    is the private network's credential file, the proxy presents it when the program signs in.
     """
     with socket.create_server(("127.0.0.1", 0), backlog=limits.GATEWAY_TUNNELS_MAX) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         process = subprocess.Popen(
             with_parent_death_signal(
-                routes.gateway_command(listener, directory / routes.FILE, allowed_hosts)
+                routes.gateway_command(listener, directory / routes.FILE, allowed_hosts, private)
             ),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
