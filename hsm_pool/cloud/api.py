@@ -21,6 +21,7 @@ from joserfc.jwk import ECKey
 from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.cloud import documents, routes
+from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph import Graph
 from hsm_pool.cloud.messages import ApiError, Request, Response
@@ -69,6 +70,7 @@ class CloudApi:
             key_file.read_bytes(),
             secret,
             development_client_id=development_client.chosen_client_id(directory),
+            directory=Directory(self._documents),
         )
         self._entra, self._graph = Entra(principals), Graph(principals)
         read_routes = partial(routes.read, directory.parent / routes.FILE)

@@ -13,30 +13,26 @@ from typing import Final
 from urllib.parse import parse_qsl, unquote_plus
 
 from hsm_pool import limits
+from hsm_pool.cloud import client_authentication
+from hsm_pool.cloud.directory import Principal
 from hsm_pool.cloud.messages import Request, Response
+from hsm_pool.cloud.oauth_errors import OAuthError
 from hsm_pool.cloud.principals import Principals
 from hsm_pool.cloud.routes import MANAGED_IDENTITY_PATH
 from hsm_pool.common import azure_hosts
 
+REQUIRED_METADATA: Final = {
+    "response_types_supported": ["code", "id_token", "code id_token", "id_token token"],
+    "subject_types_supported": ["public"],
+    "id_token_signing_alg_values_supported": ["ES256"],
+}
+"""The fields, other than URLs, that OpenID Connect Discovery requires of every provider."""
 _LOGIN: Final = f"https://{azure_hosts.LOGIN}"
 _ASSERTION_TYPE: Final = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 _DEFAULT_SCOPE: Final = "/.default"
 _TENANT: Final = re.compile(r"[A-Za-z0-9.-]{1,253}")
 _AUDIENCE: Final = re.compile(r"[!-~]{1,512}")
 _NO_STORE: Final = {"Cache-Control": "no-store"}
-
-
-class _OAuthError(Exception):
-    """An error response (RFC 6749, 5.2) with Entra ID's error number."""
-
-    def __init__(self, status: int, error: str, number: int, description: str) -> None:
-        super().__init__(description)
-        body = {
-            "error": error,
-            "error_description": f"AADSTS{number}: {description}",
-            "error_codes": [number],
-        }
-        self.response = Response(status, body)
 
 
 class Entra:
@@ -63,8 +59,8 @@ class Entra:
                     return Response(200, self._principals.key_set())
                 case "GET" | "HEAD", "discovery/instance":
                     return self._instance()
-            raise _OAuthError(404, "invalid_request", 900561, "Only the client credentials grant is served.")
-        except _OAuthError as error:
+            raise OAuthError(404, "invalid_request", 900561, "Only the client credentials grant is served.")
+        except OAuthError as error:
             return error.response
 
     def managed_identity(self, request: Request) -> Response:
@@ -82,31 +78,31 @@ class Entra:
                 404, {"statusCode": 404, "message": "This port serves other paths over TLS only."}
             )
         secret = request.headers.get("x-identity-header") or "/".join(request.parts[2:])
-        name = self._principals.name_of_secret(secret)
-        if name is None:
+        principal = self._principals.of_secret(secret)
+        if principal is None:
             message = "X-IDENTITY-HEADER must be the value of the variable IDENTITY_HEADER."
             return Response(401, {"statusCode": 401, "message": message})
         audience = request.query.get("resource", "")
         if not _AUDIENCE.fullmatch(audience):
             return Response(400, {"statusCode": 400, "message": "The parameter resource is required."})
-        body = {**self._version_1_token(name, audience), "client_id": self._principals.object_id(name)}
+        body = {**self._version_1_token(principal, audience), "client_id": principal.client_id}
         return Response(200, body, _NO_STORE)
 
     def _token(self, request: Request, tenant: str, *, version_1: bool) -> Response:
         form = dict(parse_qsl(request.body.decode("ascii", "replace")))
         if form.get("grant_type") != "client_credentials":
-            raise _OAuthError(400, "unsupported_grant_type", 70003, "grant_type must be client_credentials.")
-        name = self._authenticate(request, form)
+            raise OAuthError(400, "unsupported_grant_type", 70003, "grant_type must be client_credentials.")
+        principal = self._authenticate(request, form)
         if version_1:
             if not _AUDIENCE.fullmatch(form.get("resource", "")):
-                raise _OAuthError(400, "invalid_request", 900144, "The parameter resource is required.")
-            return Response(200, self._version_1_token(name, form["resource"], tenant), _NO_STORE)
-        token = self._principals.access_token(name, _audience_of(form.get("scope", "")), tenant)
+                raise OAuthError(400, "invalid_request", 900144, "The parameter resource is required.")
+            return Response(200, self._version_1_token(principal, form["resource"], tenant), _NO_STORE)
+        token = self._principals.access_token(principal, _audience_of(form.get("scope", "")), tenant)
         lifetimes = dict.fromkeys(("expires_in", "ext_expires_in"), limits.DEVELOPMENT_TOKEN_SECONDS)
         return Response(200, {"token_type": "Bearer", **lifetimes, "access_token": token.value}, _NO_STORE)
 
-    def _version_1_token(self, name: str, audience: str, tenant: str = "") -> dict[str, str]:
-        token = self._principals.access_token(name, audience, tenant)
+    def _version_1_token(self, principal: Principal, audience: str, tenant: str = "") -> dict[str, str]:
+        token = self._principals.access_token(principal, audience, tenant)
         return {
             "token_type": "Bearer",
             "access_token": token.value,
@@ -116,18 +112,12 @@ class Entra:
             "not_before": str(token.expires_at - limits.DEVELOPMENT_TOKEN_SECONDS),
         }
 
-    def _authenticate(self, request: Request, form: dict[str, str]) -> str:
+    def _authenticate(self, request: Request, form: dict[str, str]) -> Principal:
         client_id, secret = _basic_credentials(request) or (form.get("client_id"), form.get("client_secret"))
         if form.get("client_assertion_type") == _ASSERTION_TYPE:
-            name = self._principals.name_of_federated_token(form.get("client_assertion", ""))
-            number, variable = 700213, "the content of AZURE_FEDERATED_TOKEN_FILE"
-        else:
-            name = self._principals.name_of_secret(secret or "")
-            number, variable = 7000215, "AZURE_CLIENT_SECRET"
-        if name is None or not self._principals.has_client_id(name, client_id or ""):
-            problem = f"Invalid client. Use AZURE_CLIENT_ID and {variable}, as mhsm run sets them."
-            raise _OAuthError(401, "invalid_client", number, problem)
-        return name
+            assertion = form.get("client_assertion", "")
+            return client_authentication.by_assertion(self._principals, client_id or "", assertion)
+        return client_authentication.by_secret(self._principals, client_id or "", secret or "")
 
     def _configuration(self, tenant: str, version: str) -> Response:
         base, tenant_id = f"{_LOGIN}/{tenant}", self._principals.tenant_id
@@ -139,6 +129,7 @@ class Entra:
                 "token_endpoint": f"{base}/oauth2{version}/token",
                 "end_session_endpoint": f"{base}/oauth2{version}/logout",
                 "jwks_uri": f"{base}/discovery{version}/keys",
+                **REQUIRED_METADATA,
                 "token_endpoint_auth_methods_supported": [
                     "client_secret_post",
                     "client_secret_basic",
@@ -166,7 +157,7 @@ def _audience_of(scope: str) -> str:
     """
     resources = [item.removesuffix(_DEFAULT_SCOPE) for item in scope.split() if item.endswith(_DEFAULT_SCOPE)]
     if len(resources) != 1 or not _AUDIENCE.fullmatch(resources[0]):
-        raise _OAuthError(400, "invalid_scope", 1002012, "scope must be one resource followed by /.default.")
+        raise OAuthError(400, "invalid_scope", 1002012, "scope must be one resource followed by /.default.")
     return resources[0]
 
 

@@ -1,7 +1,8 @@
 """Issues credentials and access tokens for the principals of the simulated Entra ID tenant.
 
-Principals do not have to be created: any name can be used. A principal's object id and secret are derived
-from its name, and its client id equals its object id, so nothing is stored for it.
+A *named* principal does not have to be created: any name can be used. Its object id and secret are derived
+from its name, and its client id equals its object id, so nothing is stored for it. All other principals are
+in the directory, and have random ids.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from joserfc.jwk import ECKey
 
 from hsm_pool import limits
 from hsm_pool.client import development_client
+from hsm_pool.cloud.directory import Directory, Principal
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.guids import GUID
 
@@ -27,6 +29,8 @@ OWNERS: Final = (development_client.NAME, "administrator")
 _FEDERATION_ISSUER: Final = "urn:mhsm:workload-identity"
 _FEDERATION_AUDIENCE: Final = "api://AzureADTokenExchange"
 _SEPARATOR: Final = "~"
+_IDENTITY_PREFIX: Final = "_"
+"""Precedes a managed identity's object id in its credentials. No name can start with it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +70,7 @@ class Principals:
             pool's own token issuer accepts the same secret.
         now: Returns Unix seconds.
         development_client_id: An additional client id for the development client, if the user chose one.
+        directory: The stored principals and groups.
     """
 
     def __init__(
@@ -76,69 +81,85 @@ class Principals:
         development_secret: str,
         now: Callable[[], float] = time.time,
         development_client_id: str = "",
+        *,
+        directory: Directory,
     ) -> None:
         self.tenant_id = str(uuid.UUID(pool_id))
         self._pool_id = pool_id
         self._signing_key = signing_key
         self._secret_key = secret_key
         self._development_secret = development_secret
-        self._now = now
-        self._development_client_id = development_client_id
+        self.now = now
+        self.development_client_id = development_client_id
+        self.directory = directory
 
     def object_id(self, name: str) -> str:
         """Return the object id of the named principal. The same GUID is also its client id."""
         return development_client.object_id(self._pool_id, name)
 
-    def has_client_id(self, name: str, client_id: str) -> bool:
+    def named(self, name: str) -> Principal:
+        """Return the principal that exists by this name alone."""
+        return Principal(self.object_id(name), self.object_id(name), name)
+
+    def has_client_id(self, principal: Principal, client_id: str) -> bool:
         """Return whether a principal can sign in with this client id."""
-        chosen = self._development_client_id if name == development_client.NAME else ""
-        return bool(client_id) and client_id.lower() in {self.object_id(name), chosen}
+        is_development = principal.object_id == self.object_id(development_client.NAME)
+        chosen = self.development_client_id if is_development else ""
+        return bool(client_id) and client_id.lower() in {principal.client_id, chosen}
 
     def key_set(self) -> dict[str, Any]:
         """Return the public keys that verify access tokens (JWKS)."""
         return {"keys": [self._signing_key.as_dict(private=False)]}
 
-    def credentials(self, name: str) -> dict[str, str]:
-        """Return a principal's client id, its secret and a token for workload identity."""
-        claims = {"iss": _FEDERATION_ISSUER, "aud": _FEDERATION_AUDIENCE, "sub": name}
+    def credentials(self, principal: Principal) -> dict[str, str]:
+        """Return the client id, secret and workload identity token that ``mhsm run`` gives to a program.
+
+        The principal is a named one or a managed identity.
+        """
+        subject = _IDENTITY_PREFIX + principal.object_id if principal.resource_id else principal.display_name
+        claims = {"iss": _FEDERATION_ISSUER, "aud": _FEDERATION_AUDIENCE, "sub": subject}
         return {
-            "client_id": self.object_id(name),
-            "client_secret": self._secret(name),
+            "client_id": principal.client_id,
+            "client_secret": self._secret(subject),
             "federated_token": self._sign(claims, limits.FEDERATED_TOKEN_SECONDS).value,
         }
 
-    def access_token(self, name: str, audience: str, tenant: str = "") -> AccessToken:
+    def access_token(self, principal: Principal, audience: str, tenant: str = "") -> AccessToken:
         """Return a token with the claims that Entra ID gives a service principal.
 
         If ``tenant``, the tenant of the sign-in URL, is a GUID, it becomes the ``tid`` claim. Terraform takes
         its own tenant ID from that claim. The issuer is always the pool's tenant.
         """
-        object_id = self.object_id(name)
-        claims = {
+        claims: dict[str, Any] = {
             "iss": azure_hosts.token_issuer(self.tenant_id),
             "aud": audience,
             "tid": tenant if GUID.fullmatch(tenant) else self.tenant_id,
-            **dict.fromkeys(("oid", "sub", "appid"), object_id),
-            "app_displayname": name,
+            **dict.fromkeys(("oid", "sub"), principal.object_id),
+            "appid": principal.client_id,
+            "app_displayname": principal.display_name,
             "idtyp": "app",
             "ver": "1.0",
+            **self._group_claims(principal.object_id),
         }
+        if principal.resource_id:
+            claims["xms_mirid"] = principal.resource_id
         return self._sign(claims, limits.DEVELOPMENT_TOKEN_SECONDS)
 
-    def name_of_secret(self, secret: str) -> str | None:
-        """Return the name of the principal that has this client secret, or None if the secret is invalid."""
+    def of_secret(self, secret: str) -> Principal | None:
+        """Return the principal to which :meth:`credentials` gave this secret, if it still exists."""
         if not (secret and secret.isascii()):
             return None
         if hmac.compare_digest(secret, self._development_secret):  # a chosen one may contain the separator
-            return development_client.NAME
-        name = secret.partition(_SEPARATOR)[0]
-        if not development_client.PRINCIPAL_NAME.fullmatch(name):
+            return self.named(development_client.NAME)
+        subject = secret.partition(_SEPARATOR)[0]
+        if not development_client.PRINCIPAL_NAME.fullmatch(subject.removeprefix(_IDENTITY_PREFIX)):
             return None
-        return name if hmac.compare_digest(secret, self._secret(name)) else None
+        return self._of_subject(subject) if hmac.compare_digest(secret, self._secret(subject)) else None
 
-    def name_of_federated_token(self, token: str) -> str | None:
-        """Return the name of the principal that a workload identity token identifies, or None if invalid."""
-        return self._claims(token, _FEDERATION_ISSUER).get("sub")
+    def of_federated_token(self, token: str) -> Principal | None:
+        """Return the principal to which :meth:`credentials` gave this token, if it still exists."""
+        claims = self._claims(token, _FEDERATION_ISSUER)
+        return self._of_subject(claims["sub"]) if claims else None
 
     def caller(self, token: str) -> Caller | None:
         """Return the principal that an access token identifies, or None if the token is invalid.
@@ -151,13 +172,25 @@ class Principals:
         name = claims["app_displayname"] if self.object_id(claims["app_displayname"]) == claims["oid"] else ""
         return Caller(claims["oid"], name in OWNERS, name, claims["tid"])
 
-    def _secret(self, name: str) -> str:
-        if name == development_client.NAME:
-            return self._development_secret
-        return name + _SEPARATOR + hmac.digest(self._secret_key, name.encode(), "sha256").hex()
+    def _group_claims(self, object_id: str) -> dict[str, Any]:
+        groups = self.directory.groups(object_id)
+        if len(groups) <= limits.TOKEN_GROUPS_MAX:
+            return {"groups": groups} if groups else {}
+        endpoint = f"https://{azure_hosts.GRAPH}/v1.0/directoryObjects/{object_id}/getMemberGroups"
+        return {"_claim_names": {"groups": "src1"}, "_claim_sources": {"src1": {"endpoint": endpoint}}}
 
-    def _sign(self, claims: dict[str, str], seconds: int) -> AccessToken:
-        now = int(self._now())
+    def _of_subject(self, subject: str) -> Principal | None:
+        if subject.startswith(_IDENTITY_PREFIX):
+            return self.directory.by_object_id(subject.removeprefix(_IDENTITY_PREFIX))
+        return self.named(subject)
+
+    def _secret(self, subject: str) -> str:
+        if subject == development_client.NAME:
+            return self._development_secret
+        return subject + _SEPARATOR + hmac.digest(self._secret_key, subject.encode(), "sha256").hex()
+
+    def _sign(self, claims: dict[str, Any], seconds: int) -> AccessToken:
+        now = int(self.now())
         header = {"alg": "ES256", "kid": self._signing_key.kid, "typ": "JWT"}
         times = {"iat": now, "nbf": now, "exp": now + seconds}
         signed = jwt.encode(header, {**claims, **times}, self._signing_key, algorithms=["ES256"])
@@ -169,4 +202,4 @@ class Principals:
             claims = jwt.decode(token, self._signing_key, algorithms=["ES256"]).claims
         except (JoseError, ValueError, TypeError, KeyError, RecursionError):
             return {}
-        return claims if claims["iss"] == issuer and claims["exp"] > self._now() else {}
+        return claims if claims["iss"] == issuer and claims["exp"] > self.now() else {}

@@ -11,6 +11,7 @@ import uuid
 from typing import Any, Final
 
 from hsm_pool.client.development_client import NAME, object_id
+from hsm_pool.cloud.entra import REQUIRED_METADATA
 from hsm_pool.common import azure_subscription
 
 _CONFIGURATION: Final = re.compile(
@@ -42,6 +43,7 @@ def build_document(path: str, url: str, pool_id: str, keys_path: str, pool_url: 
             "authorization_endpoint": f"{base}/oauth2/v2.0/authorize",
             "token_endpoint": f"{base}/oauth2/v2.0/token",
             "jwks_uri": url + keys_path,
+            **REQUIRED_METADATA,
         }
     match path:
         case "/metadata/endpoints":

@@ -358,7 +358,8 @@ class _Handler(RequestHandler):
         if self.path == TOKEN_PATH:
             self._send_json(200, self.server.issuer.token(name, groups))
         elif self.server.cloud:
-            self._send_json(200, self.server.cloud.principals.credentials(name))
+            principals = self.server.cloud.principals
+            self._send_json(200, principals.credentials(principals.named(name)))
         else:
             self._send_json(404, {"error": "not_found"})
 

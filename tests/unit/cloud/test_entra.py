@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import base64
 import json
+import tempfile
 import time
 import uuid
+from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
 
+from hsm_pool.cloud.directory import Directory
+from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph import Graph
 from hsm_pool.cloud.messages import Request
@@ -25,9 +29,12 @@ from security_domain.encoding import decode
 
 POOL_ID = uuid.uuid4().hex
 KEY = new_key()
-PRINCIPALS = Principals(POOL_ID, KEY, b"k" * 32, "development-secret")
+_FOLDER = tempfile.TemporaryDirectory()
+EMPTY = Directory(DocumentStore(Path(_FOLDER.name, "documents.db"), b"d" * 32))
+PRINCIPALS = Principals(POOL_ID, KEY, b"k" * 32, "development-secret", directory=EMPTY)
 ENTRA = Entra(PRINCIPALS)
-ALICE, BOB = PRINCIPALS.credentials("alice"), PRINCIPALS.credentials("bob")
+ALICE, BOB = (PRINCIPALS.credentials(PRINCIPALS.named(name)) for name in ("alice", "bob"))
+NAMED = PRINCIPALS.named("alice")
 VAULT = "https://vault.azure.net"
 JWT_BEARER = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 
@@ -111,11 +118,11 @@ def test_managed_identity_needs_the_secret(secret):
 
 
 def test_tokens_expire_and_are_not_interchangeable():
-    access = PRINCIPALS.access_token("alice", VAULT).value
+    access = PRINCIPALS.access_token(NAMED, VAULT).value
     assert PRINCIPALS.caller(access).name == "alice"
-    assert PRINCIPALS.name_of_federated_token(access) is None
+    assert PRINCIPALS.of_federated_token(access) is None
     assert PRINCIPALS.caller(ALICE["federated_token"]) is None
-    later = Principals(POOL_ID, KEY, b"k" * 32, "", now=lambda: time.time() + 3601)
+    later = Principals(POOL_ID, KEY, b"k" * 32, "", now=lambda: time.time() + 3601, directory=EMPTY)
     assert later.caller(access) is None
 
 
@@ -129,7 +136,7 @@ def test_a_partition_accepts_its_tenants_access_tokens_only(tmp_path):
     verifier = TwoIssuers(
         configured, CloudIdentity(PRINCIPALS.tenant_id, "hsm", str(file), ""), lambda: clock[0]
     )
-    token = PRINCIPALS.access_token("alice", VAULT).value
+    token = PRINCIPALS.access_token(NAMED, VAULT).value
     assert verifier.known(token_digest(token)) is None
     verifier.verify(token)  # fetches the keys; a result is cached only if they did not change meanwhile
     assert (
@@ -137,9 +144,11 @@ def test_a_partition_accepts_its_tenants_access_tokens_only(tmp_path):
         == verifier.known(token_digest(token)).principals
         == (ALICE["client_id"],)
     )
-    assert verifier.verify(PRINCIPALS.access_token("alice", "https://another.example").value).principals
-    other_key = Principals(POOL_ID, new_key(), b"", "").access_token("alice", VAULT).value
-    other_tenant = Principals(uuid.uuid4().hex, KEY, b"", "").access_token("alice", VAULT).value
+    assert verifier.verify(PRINCIPALS.access_token(NAMED, "https://another.example").value).principals
+    other_key = Principals(POOL_ID, new_key(), b"", "", directory=EMPTY).access_token(NAMED, VAULT).value
+    other_tenant = (
+        Principals(uuid.uuid4().hex, KEY, b"", "", directory=EMPTY).access_token(NAMED, VAULT).value
+    )
     for rejected in (ALICE["federated_token"], other_key, other_tenant, "a.b.c"):
         with pytest.raises(Unauthenticated):
             verifier.verify(rejected)
