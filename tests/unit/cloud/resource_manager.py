@@ -65,14 +65,14 @@ class OneVault(PoolClient):
 
 
 class Cloud:
-    def __init__(self, directory, pool=None):
+    def __init__(self, directory, pool=None, written=None):
         self.now = 1_800_000_000
         self.store, self.pool = state.Store(directory / state.FILE), pool or OneVault()
         self.documents = DocumentStore(directory / "documents.db", bytes(32))
         self.routes = Routes(1, FirstPool("first", 2), 2, hsms={"first": HsmRoute("active", 2)})
         first = state.ManagedHsm("first", "", "mhsm", "local", 0, (), 90, purge_protection=False)
         hsms = ManagedHsms(self.store, lambda: self.routes, TENANT, first, lambda: self.now)
-        self.manager = resource_manager(TENANT, self.store, self.documents, hsms, self.pool)
+        self.manager = resource_manager(TENANT, self.store, self.documents, hsms, self.pool, written=written)
 
     def call(self, method, path, body=None, caller="development"):
         target = path + ("&" if "?" in path else "?") + "api-version=2023-07-01"
