@@ -711,6 +711,12 @@ IDENTITY_NAME_LENGTH_MAX: Final = 2_048
 RECORDED_TYPES_REPORTED_MAX: Final = 100
 """How many of the most recently written recorded types ``mhsm run`` can report."""
 
+FEDERATED_ISSUER_KEYS_MAX: Final = 100
+"""Maximum number of keys that can be registered for one issuer of federated tokens."""
+
+DIRECTORY_OBJECT_BYTES_MAX: Final = 256 * 1024
+"""Maximum size in bytes of an application, service principal or group as JSON, with its credentials."""
+
 GRAPH_IDS_MAX: Final = 1000
 """Maximum number of object ids that one request looks up (Microsoft Graph)."""
 

@@ -8,7 +8,10 @@ gateway, routes             The CONNECT proxy, and its routing table.
 isolation/                  The network of ``mhsm run --isolate``, for programs that ignore the proxy.
 api, messages               HTTP handlers, which call entra, graph and resource_manager.
 entra, principals           Sign-in and managed identity, like Microsoft Entra ID.
-graph                       Principal lookups, like Microsoft Graph.
+client_authentication       Checks the secret or assertion of a token request.
+credentials, assertions     Passwords and certificates; assertions of certificates and external issuers.
+directory                   The stored applications, service principals, groups and memberships.
+graph/                      Reads and changes the directory, like Microsoft Graph.
 resource_manager/           Resource groups and Managed HSMs, like Azure Resource Manager.
 settings                    The settings that are stored in the data directory.
 environment, az_profile     The variables and files that ``mhsm run`` gives to a program.

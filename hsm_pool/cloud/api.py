@@ -23,7 +23,7 @@ from hsm_pool.client import development_client
 from hsm_pool.cloud import documents, routes
 from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.entra import Entra
-from hsm_pool.cloud.graph import Graph
+from hsm_pool.cloud.graph.api import Graph
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.cloud.resource_manager import state
@@ -117,7 +117,7 @@ class CloudApi:
             case azure_hosts.LOGIN:
                 return self._entra.login(request)
             case azure_hosts.GRAPH:
-                return self._graph.handle(request, self._authenticate(request).name)
+                return self._graph.handle(request, self._authenticate(request))
             case azure_hosts.RESOURCE_MANAGER:
                 return self._resource_manager.handle(request, self._authenticate(request))
         raise ApiError(421, "MisdirectedRequest", "The Host header does not name a host that is served here.")

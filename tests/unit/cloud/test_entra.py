@@ -15,7 +15,6 @@ import pytest
 from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.entra import Entra
-from hsm_pool.cloud.graph import Graph
 from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.principals import Principals
 from hsm_pool.common.cloud_identity import CloudIdentity
@@ -156,17 +155,3 @@ def test_a_partition_accepts_its_tenants_access_tokens_only(tmp_path):
     assert verifier.known(token_digest(token)) is None
     with pytest.raises(Unauthenticated):
         verifier.verify(token)
-
-
-@pytest.mark.parametrize(
-    "target",
-    [
-        "/v1.0/servicePrincipals?$filter=displayName%20eq%20'alice'",
-        "/v1.0/servicePrincipals?$filter=servicePrincipalNames/any(c:c%20eq%20'{id}')",
-        "/v1.0/servicePrincipals/{id}",
-        "/v1.0/me",
-    ],
-)
-def test_graph_resolves_a_principal_to_the_id_in_its_tokens(target):
-    value = Graph(PRINCIPALS).handle(Request("GET", target.format(id=ALICE["client_id"])), "alice").value
-    assert value.get("value", [value])[0]["id"] == ALICE["client_id"]

@@ -1,0 +1,137 @@
+"""The federated credentials of applications, and the keys of the external issuers that credentials trust.
+
+Source: Entra ID's page on the restrictions of federated identity credentials.
+"""
+
+from __future__ import annotations
+
+import re
+import uuid
+from typing import Final
+
+from joserfc.errors import JoseError
+from joserfc.jwk import RSAKey
+
+from hsm_pool import limits
+from hsm_pool.cloud.credentials import RSA_BITS_MIN
+from hsm_pool.cloud.directory import Directory
+from hsm_pool.cloud.documents import Document
+from hsm_pool.cloud.graph import lists
+from hsm_pool.cloud.graph.lookups import not_found
+from hsm_pool.cloud.graph.objects import bad_request
+from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.errors import InvalidField
+from security_domain.encoding import decode
+
+_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{2,119}")
+_VALUE_LENGTH_MAX: Final = 600
+_RSA_BITS_MAX: Final = 8192
+
+
+def application_credentials(
+    directory: Directory, application_id: str, request: Request, method: str, names: list[str]
+) -> Response:
+    """Handle a request for an application's federated credentials, or for the one in ``names``."""
+    stored = directory.application_credentials(application_id)
+    if not names and method == "GET":
+        return lists.filtered(request, stored)
+    if not names and method == "POST":
+        if len(stored) >= limits.FEDERATED_CREDENTIALS_MAX:
+            raise bad_request(f"An application can have at most {len(stored)} federated credentials.")
+        created = _credential(str(uuid.uuid4()), JsonFields(request.json()), stored)
+        directory.put_application_credential(application_id, created)
+        return Response(201, created)
+    found = next((one for one in stored if names in ([one["id"]], [one["name"].lower()])), None)
+    if found is None:
+        raise not_found(request.parts[-1])
+    if method == "GET":
+        return Response(200, found)
+    if method == "DELETE":
+        directory.delete_application_credential(application_id, found["id"])
+    elif method == "PATCH":
+        body = JsonFields(found | request.json())
+        if body.string("name") != found["name"]:
+            raise body.field_error("cannot be changed", "name")
+        others = [one for one in stored if one is not found]
+        directory.put_application_credential(application_id, _credential(found["id"], body, others))
+    else:
+        raise _method_not_allowed("DELETE, GET, PATCH")
+    return Response(204)
+
+
+def issuers(directory: Directory, request: Request, method: str) -> Response:
+    """Handle a request to list the external issuers, or to replace or remove the keys of one."""
+    issuer = request.query.get("issuer", "")
+    if method == "GET":
+        return Response(200, {"value": [one for one in directory.issuers() if issuer in {"", one["issuer"]}]})
+    if method not in {"PUT", "DELETE"}:
+        raise _method_not_allowed("DELETE, GET, PUT")
+    keys = _public_keys(JsonFields(request.json())) if method == "PUT" else []
+    directory.set_issuer_keys(_issuer(JsonFields({"issuer": issuer})), keys)
+    return Response(204)
+
+
+def _credential(credential_id: str, body: JsonFields, others: list[Document]) -> Document:
+    name, issuer = body.string("name"), _issuer(body)
+    subject = body.bounded_string("subject", _VALUE_LENGTH_MAX)
+    audiences = body.bounded_strings("audiences", _VALUE_LENGTH_MAX) or ()
+    if "claimsMatchingExpression" in body:
+        raise body.field_error("is not supported", "claimsMatchingExpression")
+    if not _NAME.fullmatch(name):
+        raise body.field_error("must be 3 to 120 letters, digits, hyphens or underscores", "name")
+    if not subject:
+        raise body.field_error("is required", "subject")
+    if len(audiences) != 1:
+        raise body.field_error("must have exactly one item", "audiences")
+    if any(one["name"].lower() == name.lower() for one in others):
+        message = f"The application already has a federated credential named '{name}'."
+        raise ApiError(409, "Request_MultipleObjectsWithSameKeyValue", message)
+    if any((one["issuer"], one["subject"]) == (issuer, subject) for one in others):
+        raise bad_request("The combination of issuer and subject must be unique for the application.")
+    return {
+        "id": credential_id,
+        "name": name,
+        "issuer": issuer,
+        "subject": subject,
+        "audiences": list(audiences),
+        "description": body.bounded_string("description", _VALUE_LENGTH_MAX) or None,
+    }
+
+
+def _issuer(fields: JsonFields) -> str:
+    issuer = fields.bounded_string("issuer", _VALUE_LENGTH_MAX)
+    if ":" not in issuer or not issuer.isprintable():
+        raise fields.field_error("must be a URL, exactly as in the iss claim of its tokens", "issuer")
+    return issuer
+
+
+def _public_keys(key_set: JsonFields) -> list[Document]:
+    """Return the keys of a JSON Web Key Set that can verify RS256 signatures."""
+    keys = []
+    for fields in key_set.objects("keys"):
+        if "d" in fields or "k" in fields:
+            raise InvalidField("keys must contain only public keys", field="keys")
+        operations = fields.strings("key_ops")
+        verifies = fields.string("use") in {"", "sig"} and (operations is None or "verify" in operations)
+        if fields.string("kty") != "RSA" or fields.string("alg") not in {"", "RS256"} or not verifies:
+            continue
+        key = {name: fields.string(name) for name in ("kty", "n", "e")}
+        try:
+            is_valid = RSA_BITS_MIN <= int.from_bytes(decode(key["n"])).bit_length() <= _RSA_BITS_MAX
+            is_valid = is_valid and bool(RSAKey.import_key({**key}))
+        except (JoseError, ValueError):
+            is_valid = False
+        if not is_valid:
+            raise fields.field_error(
+                f"must be a valid RSA key of {RSA_BITS_MIN} to {_RSA_BITS_MAX} bits", "n"
+            )
+        keys.append(key | {"kid": fields.bounded_string("kid", _VALUE_LENGTH_MAX)})
+    if not 0 < len(keys) <= limits.FEDERATED_ISSUER_KEYS_MAX:
+        message = f"keys must contain 1 to {limits.FEDERATED_ISSUER_KEYS_MAX} RSA keys for RS256 signatures"
+        raise InvalidField(message, field="keys")
+    return keys
+
+
+def _method_not_allowed(methods: str) -> ApiError:
+    return ApiError(405, "Request_BadRequest", f"The method must be one of {methods}.", {"Allow": methods})

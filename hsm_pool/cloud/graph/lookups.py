@@ -1,0 +1,126 @@
+"""Finds directory objects, in the form that Graph's responses have.
+
+If no stored object matches, a lookup of any name or GUID returns a *derived* object: the principal of
+``mhsm run --as NAME``, or the group of ``mhsm token --group NAME``. Applications are never derived.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from hsm_pool.client import development_client
+from hsm_pool.cloud import credentials
+from hsm_pool.cloud.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL, Principal, is_generated
+from hsm_pool.cloud.documents import Document
+from hsm_pool.cloud.graph.lists import Filter
+from hsm_pool.cloud.messages import ApiError, Request
+from hsm_pool.cloud.principals import Principals
+from hsm_pool.common.guids import GUID
+
+USER: Final = "user"
+_CREATES_PRINCIPAL: Final = "ad sp create-for-rbac"
+"""This az command searches by display name and reuses what it finds, so it must not find a derived object.
+
+Its request differs from an ordinary lookup only in the ``CommandName`` header.
+"""
+
+
+def not_found(name: str) -> ApiError:
+    """Return the error for an object that does not exist."""
+    return ApiError(404, "Request_ResourceNotFound", f"Resource '{name}' does not exist.")
+
+
+class Lookups:
+    """Reads the directory. Thread-safe."""
+
+    def __init__(self, principals: Principals) -> None:
+        self._principals = principals
+        self._directory = principals.directory
+
+    def search(self, kind: str, request: Request) -> list[Document]:
+        """Return the objects of a kind that match the request's filter."""
+        wanted = Filter(request)
+        stored = [self.render(kind, one) for one in self._directory.objects(kind)]
+        if kind == SERVICE_PRINCIPAL:
+            stored += map(_managed_identity, self._directory.managed_identities())
+        found = list(filter(wanted.matches, stored))
+        if found or not wanted.name or request.headers.get("commandname") == _CREATES_PRINCIPAL:
+            return found
+        derived = self._derived(kind, wanted.name)
+        return [derived] if derived and wanted.matches_named(derived) else []
+
+    def get(self, kind: str, name: str) -> Document:
+        """Return the object of a kind that has an id or, if it is derived, a name.
+
+        Raises:
+            ApiError: There is none.
+        """
+        if found := self._stored(kind, name) or self._derived(kind, name):
+            return found
+        raise not_found(name)
+
+    def find(self, object_id: str) -> Document | None:
+        """Return the object of any kind that has an id. An unknown GUID counts as a service principal."""
+        if not GUID.fullmatch(object_id):
+            return None
+        stored = (self._stored(kind, object_id) for kind in (SERVICE_PRINCIPAL, GROUP, APPLICATION))
+        return next(filter(None, stored), None) or self._derived(SERVICE_PRINCIPAL, object_id)
+
+    def render(self, kind: str, stored: Document) -> Document:
+        """Return a stored object without its password hashes."""
+        shown = {**_type(kind), **stored}
+        if kind != GROUP:
+            for field in (credentials.PASSWORDS, credentials.CERTIFICATES):
+                shown[field] = [credentials.public_fields(one) for one in stored[field]]
+        if kind == SERVICE_PRINCIPAL:
+            application = self._directory.application(stored["appId"]) or {}
+            shown["servicePrincipalNames"] = [stored["appId"], *application.get("identifierUris", [])]
+        return shown
+
+    def _stored(self, kind: str, object_id: str) -> Document | None:
+        if found := self._directory.get(kind, object_id):
+            return self.render(kind, found)
+        identity = self._directory.by_object_id(object_id) if kind == SERVICE_PRINCIPAL else None
+        return _managed_identity(identity) if identity else None
+
+    def _derived(self, kind: str, name: str) -> Document | None:
+        if kind == APPLICATION or is_generated(name):
+            return None
+        derived_from = f"group/{name}" if kind == GROUP else name
+        object_id = name.lower() if GUID.fullmatch(name) else self._principals.object_id(derived_from)
+        found = {**_type(kind), "id": object_id, "displayName": name}
+        if kind == GROUP:
+            # It has no mailNickname, so the search of "az ad group create" does not find it.
+            return found | {"mailEnabled": False, "securityEnabled": True, "groupTypes": []}
+        if kind == USER:
+            return found | {"userPrincipalName": name, "accountEnabled": True}
+        found |= _service_principal(object_id, "Application")
+        if object_id == self._principals.development_client_id:
+            development = self._principals.named(development_client.NAME)
+            found |= {"id": development.object_id, "displayName": development.display_name}
+        return found
+
+
+def _type(kind: str) -> Document:
+    return {"@odata.type": f"#microsoft.graph.{kind}"}
+
+
+def _service_principal(client_id: str, principal_type: str) -> Document:
+    return {
+        "appId": client_id,
+        "servicePrincipalNames": [client_id],
+        "servicePrincipalType": principal_type,
+        "accountEnabled": True,
+        credentials.PASSWORDS: [],
+        credentials.CERTIFICATES: [],
+    }
+
+
+def _managed_identity(identity: Principal) -> Document:
+    return {
+        **_type(SERVICE_PRINCIPAL),
+        "id": identity.object_id,
+        "displayName": identity.display_name,
+        "alternativeNames": [identity.resource_id],
+        **_service_principal(identity.client_id, "ManagedIdentity"),
+    }

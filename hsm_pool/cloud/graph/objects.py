@@ -1,0 +1,196 @@
+"""Changes applications, service principals and groups. The caller holds a transaction and is authorized.
+
+Fields that have no effect here, such as redirect URIs, are stored and returned as they were sent.
+"""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime
+from typing import Final
+
+from hsm_pool import limits
+from hsm_pool.cloud import credentials
+from hsm_pool.cloud.credentials import CERTIFICATES, PASSWORDS
+from hsm_pool.cloud.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL, new_id
+from hsm_pool.cloud.documents import Document
+from hsm_pool.cloud.graph.lookups import Lookups, not_found
+from hsm_pool.cloud.messages import ApiError
+from hsm_pool.cloud.principals import Principals
+from hsm_pool.common.json_fields import JsonFields
+
+_NAME_LENGTH_MAX: Final = 256
+_READ_ONLY: Final = frozenset({"id", "appId", "createdDateTime", "servicePrincipalType", PASSWORDS})
+_UNSUPPORTED: Final = ("appRoleAssignmentRequired", "membershipRule", "authenticationBehaviors")
+"""Fields that restrict access and are not enforced."""
+_SWITCHES: Final = {APPLICATION: "isDisabled", SERVICE_PRINCIPAL: "accountEnabled", GROUP: "securityEnabled"}
+
+
+class Objects:
+    """Each method raises InvalidField for an invalid body, and ApiError for other errors."""
+
+    def __init__(self, principals: Principals, lookups: Lookups) -> None:
+        self._principals = principals
+        self._directory = principals.directory
+        self._lookups = lookups
+
+    def stored(self, kind: str, object_id: str) -> Document:
+        """Return an object that is to be changed."""
+        if found := self._directory.get(kind, object_id):
+            return found
+        self._lookups.get(kind, object_id)
+        raise bad_request(
+            f"'{object_id}' cannot be changed through Graph: it is a managed identity, or exists only by name. "
+            "Use az ad sp create-for-rbac or az ad group create for an object that can be changed."
+        )
+
+    def create(self, kind: str, body: JsonFields) -> Document:
+        """Create an object, and return it."""
+        created = credentials.timestamp(datetime.fromtimestamp(self._principals.now(), UTC))
+        document: Document = {
+            "id": new_id(),
+            "createdDateTime": created,
+            _SWITCHES[kind]: kind != APPLICATION,
+        }
+        if kind == GROUP:
+            if not body.string("mailNickname"):
+                raise body.field_error("is required", "mailNickname")
+            document |= {"description": None, "mailEnabled": False, "groupTypes": []}
+        else:
+            document |= {PASSWORDS: [], CERTIFICATES: [], "appRoles": [], "tags": []}
+        if kind == APPLICATION:
+            document |= {"appId": new_id(), "identifierUris": [], "requiredResourceAccess": []}
+        elif kind == SERVICE_PRINCIPAL:
+            document |= self._of_application(body.string("appId"))
+        return self._lookups.render(kind, self._save(kind, document, body))
+
+    def update(self, kind: str, object_id: str, body: JsonFields) -> None:
+        """Replace the fields that the body contains."""
+        document = self._save(kind, self.stored(kind, object_id), body)
+        if kind == APPLICATION and (principal := self._directory.by_client_id(document["appId"])):
+            names = dict.fromkeys(("displayName", "appDisplayName"), document["displayName"])
+            self._put(SERVICE_PRINCIPAL, self.stored(SERVICE_PRINCIPAL, principal.object_id) | names)
+
+    def delete(self, kind: str, object_id: str) -> None:
+        """Delete an object. An application's service principal is deleted with it."""
+        document = self.stored(kind, object_id)
+        if kind == APPLICATION and (principal := self._directory.by_client_id(document["appId"])):
+            self._directory.delete(SERVICE_PRINCIPAL, principal.object_id)
+        self._directory.delete(kind, object_id)
+
+    def add_password(self, kind: str, object_id: str, body: JsonFields) -> Document:
+        """Generate a password, and return its credential with the password."""
+        document = self.stored(kind, object_id)
+        credential, password = credentials.new_password(
+            body.nested("passwordCredential"), self._principals.now()
+        )
+        self._put(kind, document | {PASSWORDS: [*document[PASSWORDS], credential]})
+        return credentials.public_fields(credential) | {"secretText": password}
+
+    def remove_password(self, kind: str, object_id: str, body: JsonFields) -> None:
+        """Remove the password whose ``keyId`` the body contains."""
+        document = self.stored(kind, object_id)
+        remaining = [one for one in document[PASSWORDS] if one["keyId"] != body.string("keyId").lower()]
+        if remaining == document[PASSWORDS]:
+            raise body.field_error("must be the id of one of the object's passwords", "keyId")
+        self._put(kind, document | {PASSWORDS: remaining})
+
+    def add_member(self, group: str, reference: str) -> None:
+        """Add the object whose URL is ``reference`` to a stored or derived group."""
+        group_id, member_id = self._lookups.get(GROUP, group)["id"], reference.rpartition("/")[2]
+        member = self._lookups.find(member_id)
+        if member is None:
+            raise not_found(member_id)
+        if member["id"] == group_id or self._directory.get(APPLICATION, member_id):
+            raise bad_request("A member must be another group or a principal, not an application object.")
+        if group_id in self._directory.direct_groups(member["id"]):
+            # Terraform recognizes this error by its text.
+            raise bad_request("One or more added object references already exist for the property 'members'.")
+        self._directory.add_member(group_id, member["id"])
+
+    def remove_member(self, group: str, member_id: str) -> None:
+        """Remove a direct member from a group."""
+        group_id = self._lookups.get(GROUP, group)["id"]
+        member_id = (self._lookups.find(member_id) or {}).get("id", member_id)
+        if group_id not in self._directory.direct_groups(member_id):
+            raise not_found(member_id)
+        self._directory.remove_member(group_id, member_id)
+
+    def _of_application(self, client_id: str) -> Document:
+        application = self._directory.application(client_id)
+        if application is None:
+            raise bad_request(f"appId must be the client id of an application, got '{client_id}'.")
+        if self._directory.by_client_id(client_id):
+            message = f"The application '{client_id}' already has a service principal."
+            raise ApiError(409, "Request_MultipleObjectsWithSameKeyValue", message)
+        return {
+            "appId": application["appId"],
+            **dict.fromkeys(("displayName", "appDisplayName"), application["displayName"]),
+            "appOwnerOrganizationId": self._principals.tenant_id,
+            "servicePrincipalType": "Application",
+        }
+
+    def _save(self, kind: str, stored: Document, body: JsonFields) -> Document:
+        _check(kind, body)
+        sent = {one.string("keyId") for one in body.objects(PASSWORDS)}
+        if PASSWORDS in body and sent != {one["keyId"] for one in stored.get(PASSWORDS, [])}:
+            raise body.field_error("must be changed with addPassword and removePassword", PASSWORDS)
+        changed = {
+            name: value
+            for name, value in body.value.items()
+            if name not in _READ_ONLY and "@" not in name and (value is not None or name == "description")
+        }
+        document = stored | changed
+        if not JsonFields(document).string("displayName"):
+            raise body.field_error("is required", "displayName")
+        if kind != GROUP and CERTIFICATES in body:
+            known = stored[CERTIFICATES]
+            document[CERTIFICATES] = [
+                credentials.certificate(one, known) for one in body.objects(CERTIFICATES)
+            ]
+        if kind == APPLICATION and "identifierUris" in body:
+            self._check_uris(document, body)
+        if kind == GROUP and not document["securityEnabled"]:
+            raise body.field_error("must be true: only security groups are simulated", "securityEnabled")
+        self._put(kind, document)
+        if kind == GROUP:
+            for reference in body.bounded_strings("members@odata.bind", _NAME_LENGTH_MAX) or ():
+                self.add_member(document["id"], reference)
+        return document
+
+    def _check_uris(self, application: Document, body: JsonFields) -> None:
+        """An identifier URI names a service principal in lookups, so it must not name anything else."""
+        uris = {uri.casefold() for uri in application["identifierUris"]}
+        others = (one for one in self._directory.objects(APPLICATION) if one["id"] != application["id"])
+        taken = {uri.casefold() for one in others for uri in one["identifierUris"]}
+        if uris & taken or not all(":" in uri and uri.isprintable() for uri in uris):
+            raise body.field_error("must be URIs that no other application has", "identifierUris")
+
+    def _put(self, kind: str, document: Document) -> None:
+        if len(json.dumps(document)) > limits.DIRECTORY_OBJECT_BYTES_MAX:
+            maximum = limits.DIRECTORY_OBJECT_BYTES_MAX
+            raise bad_request(f"An object, with its credentials, must have at most {maximum} bytes.")
+        self._directory.put(kind, document)
+
+
+def bad_request(message: str) -> ApiError:
+    """Return Graph's error for an invalid request."""
+    return ApiError(400, "Request_BadRequest", message)
+
+
+def _check(kind: str, body: JsonFields) -> None:
+    """Check the types of the fields that sign-in and filters read, and reject what is not enforced."""
+    body.bounded_string("displayName", _NAME_LENGTH_MAX)
+    for name in ("identifierUris", "servicePrincipalNames", "tags"):
+        body.strings(name)
+    for other, name in _SWITCHES.items():
+        if body.flag(name) is not None and other != kind:
+            raise body.field_error(f"is not a field of this {kind}", name)
+    known = {name.lower(): name for name in (*_SWITCHES.values(), *_UNSUPPORTED, CERTIFICATES, PASSWORDS)}
+    for name, value in body.value.items():
+        if known.get(name.lower(), name) != name:
+            raise body.field_error(f"must be spelled {known[name.lower()]}", name)
+        if name in _UNSUPPORTED and value:
+            raise body.field_error("is not supported", name)
+    if body.nested("servicePrincipalLockConfiguration").flag("isEnabled"):
+        raise body.field_error("is not supported", "servicePrincipalLockConfiguration")
