@@ -7,7 +7,8 @@ starts its processes.
 gateway, routes             The CONNECT proxy, and its routing table.
 isolation/                  The network of ``mhsm run --isolate``, for programs that ignore the proxy.
 api, messages               HTTP handlers, which call entra, graph and resource_manager.
-entra, principals           Sign-in and managed identity, like Microsoft Entra ID.
+entra, principals           Sign-in, like Microsoft Entra ID.
+managed_identity            The managed identity endpoint, and the lookup for ``mhsm run --identity``.
 client_authentication       Checks the secret or assertion of a token request.
 credentials, assertions     Passwords and certificates; assertions of certificates and external issuers.
 directory                   The stored applications, service principals, groups and memberships.

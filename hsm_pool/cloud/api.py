@@ -24,21 +24,27 @@ from hsm_pool.cloud import documents, routes
 from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph.api import Graph
+from hsm_pool.cloud.managed_identity import ManagedIdentities
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
+from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
 from hsm_pool.cloud.resource_manager.service import resource_manager
 from hsm_pool.cloud.settings import CA_CERTIFICATE
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.http_requests import RequestHandler
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.settings import TokenIssuerSettings
 from hsm_pool.errors import InvalidField
 
 FIRST_POOL_GROUP: Final = "mhsm"
+_IDENTITY_CREDENTIALS_PATH: Final = "/identity-credentials"
+RUN_PATHS: Final = (_IDENTITY_CREDENTIALS_PATH, "/recorded-types")
+"""The paths, at the token issuer's own URL, that ``mhsm run`` calls with the administrator's certificate."""
 _SECRET_KEY_FILE: Final = "principal-secret"  # noqa: S105 - a file name
 _SECRET_KEY_BYTES: Final = 32
 
@@ -73,6 +79,7 @@ class CloudApi:
             directory=Directory(self._documents),
         )
         self._entra, self._graph = Entra(principals), Graph(principals)
+        self._identities, self._written = ManagedIdentities(principals, self._documents), WrittenTypes()
         read_routes = partial(routes.read, directory.parent / routes.FILE)
         first = read_routes().first_pool
         resource = state.ManagedHsm(
@@ -95,12 +102,19 @@ class CloudApi:
             hsms,
             first_pool,
             str(directory.parent / CA_CERTIFICATE),
+            self._written,
         )
 
-    def handle(self, request: Request, *, tls: bool = True) -> Response:
-        """Return the response to a request. If ``tls`` is false, serve only the managed identity endpoint."""
+    def handle(self, request: Request, *, tls: bool = True, administrator: bool = False) -> Response:
+        """Return the response to a request.
+
+        If ``tls`` is false, serve only the managed identity endpoint. ``administrator`` means that the path is
+        one of ``RUN_PATHS``, and that the caller's certificate has been verified.
+        """
         try:
-            return self._dispatch(request) if tls else self._entra.managed_identity(request)
+            if administrator:
+                return self._serve_run(request)
+            return self._dispatch(request) if tls else self._identities.token(request)
         except ApiError as error:
             return error.response
         except InvalidField as error:
@@ -111,6 +125,13 @@ class CloudApi:
             reason = error.strerror if isinstance(error, OSError) else type(error).__name__
             _log.error("internal error", reason=reason)
             return ApiError(500, "InternalServerError", f"The request failed: {reason}.").response
+
+    def _serve_run(self, request: Request) -> Response:
+        body = JsonFields(request.json())
+        if request.target == _IDENTITY_CREDENTIALS_PATH:
+            name = body.bounded_string("name", limits.IDENTITY_NAME_LENGTH_MAX)
+            return Response(200, self._identities.credentials(name))
+        return Response(200, {"types": self._written.since(body.number("since_ms"))})
 
     def _dispatch(self, request: Request) -> Response:
         match azure_hosts.normalize(request.headers.get("host", "")):

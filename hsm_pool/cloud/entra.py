@@ -1,8 +1,8 @@
-"""Simulates Microsoft Entra ID sign-in: the client credentials grant, OpenID discovery and managed identity.
+"""Simulates Microsoft Entra ID sign-in: the client credentials grant and OpenID discovery.
 
 A request may name any scope, and any tenant in its URL: every tenant is an alias of the pool's tenant.
 
-Sources: RFC 6749, 4.4; RFC 7523; OpenID Connect Discovery; App Service's managed identity endpoint.
+Sources: RFC 6749, 4.4; RFC 7523; OpenID Connect Discovery.
 """
 
 from __future__ import annotations
@@ -18,7 +18,6 @@ from hsm_pool.cloud.directory import Principal
 from hsm_pool.cloud.messages import Request, Response
 from hsm_pool.cloud.oauth_errors import OAuthError
 from hsm_pool.cloud.principals import Principals
-from hsm_pool.cloud.routes import MANAGED_IDENTITY_PATH
 from hsm_pool.common import azure_hosts
 
 REQUIRED_METADATA: Final = {
@@ -31,12 +30,12 @@ _LOGIN: Final = f"https://{azure_hosts.LOGIN}"
 _ASSERTION_TYPE: Final = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
 _DEFAULT_SCOPE: Final = "/.default"
 _TENANT: Final = re.compile(r"[A-Za-z0-9.-]{1,253}")
-_AUDIENCE: Final = re.compile(r"[!-~]{1,512}")
-_NO_STORE: Final = {"Cache-Control": "no-store"}
+AUDIENCE: Final = re.compile(r"[!-~]{1,512}")
+NO_STORE: Final = {"Cache-Control": "no-store"}
 
 
 class Entra:
-    """Serves ``login.microsoftonline.com`` and the managed identity endpoint. Thread-safe."""
+    """Serves ``login.microsoftonline.com``. Thread-safe."""
 
     def __init__(self, principals: Principals) -> None:
         self._principals = principals
@@ -63,54 +62,20 @@ class Entra:
         except OAuthError as error:
             return error.response
 
-    def managed_identity(self, request: Request) -> Response:
-        """Handle a request to the managed identity endpoint.
-
-        Each request carries a secret, which determines the principal for which the token is issued. Clients
-        send the secret in the ``X-IDENTITY-HEADER`` header or, if they cannot set that header, as the last
-        path segment.
-
-        The ``client_id`` parameter is ignored, so that a program still gets a token if it is configured with
-        the client id of its production identity.
-        """
-        if "/" + "/".join(request.parts[:2]) != MANAGED_IDENTITY_PATH:
-            return Response(
-                404, {"statusCode": 404, "message": "This port serves other paths over TLS only."}
-            )
-        secret = request.headers.get("x-identity-header") or "/".join(request.parts[2:])
-        principal = self._principals.of_secret(secret)
-        if principal is None:
-            message = "X-IDENTITY-HEADER must be the value of the variable IDENTITY_HEADER."
-            return Response(401, {"statusCode": 401, "message": message})
-        audience = request.query.get("resource", "")
-        if not _AUDIENCE.fullmatch(audience):
-            return Response(400, {"statusCode": 400, "message": "The parameter resource is required."})
-        body = {**self._version_1_token(principal, audience), "client_id": principal.client_id}
-        return Response(200, body, _NO_STORE)
-
     def _token(self, request: Request, tenant: str, *, version_1: bool) -> Response:
         form = dict(parse_qsl(request.body.decode("ascii", "replace")))
         if form.get("grant_type") != "client_credentials":
             raise OAuthError(400, "unsupported_grant_type", 70003, "grant_type must be client_credentials.")
         principal = self._authenticate(request, form)
         if version_1:
-            if not _AUDIENCE.fullmatch(form.get("resource", "")):
+            if not AUDIENCE.fullmatch(form.get("resource", "")):
                 raise OAuthError(400, "invalid_request", 900144, "The parameter resource is required.")
-            return Response(200, self._version_1_token(principal, form["resource"], tenant), _NO_STORE)
+            return Response(
+                200, version_1_token(self._principals, principal, form["resource"], tenant), NO_STORE
+            )
         token = self._principals.access_token(principal, _audience_of(form.get("scope", "")), tenant)
         lifetimes = dict.fromkeys(("expires_in", "ext_expires_in"), limits.DEVELOPMENT_TOKEN_SECONDS)
-        return Response(200, {"token_type": "Bearer", **lifetimes, "access_token": token.value}, _NO_STORE)
-
-    def _version_1_token(self, principal: Principal, audience: str, tenant: str = "") -> dict[str, str]:
-        token = self._principals.access_token(principal, audience, tenant)
-        return {
-            "token_type": "Bearer",
-            "access_token": token.value,
-            "resource": audience,
-            "expires_in": str(limits.DEVELOPMENT_TOKEN_SECONDS),
-            "expires_on": str(token.expires_at),
-            "not_before": str(token.expires_at - limits.DEVELOPMENT_TOKEN_SECONDS),
-        }
+        return Response(200, {"token_type": "Bearer", **lifetimes, "access_token": token.value}, NO_STORE)
 
     def _authenticate(self, request: Request, form: dict[str, str]) -> Principal:
         client_id, secret = _basic_credentials(request) or (form.get("client_id"), form.get("client_secret"))
@@ -150,13 +115,28 @@ class Entra:
         )
 
 
+def version_1_token(
+    principals: Principals, principal: Principal, audience: str, tenant: str = ""
+) -> dict[str, str]:
+    """Return a token in the format of the v1.0 endpoint, which the managed identity endpoint also uses."""
+    token = principals.access_token(principal, audience, tenant)
+    return {
+        "token_type": "Bearer",
+        "access_token": token.value,
+        "resource": audience,
+        "expires_in": str(limits.DEVELOPMENT_TOKEN_SECONDS),
+        "expires_on": str(token.expires_at),
+        "not_before": str(token.expires_at - limits.DEVELOPMENT_TOKEN_SECONDS),
+    }
+
+
 def _audience_of(scope: str) -> str:
     """Return the resource that an OAuth ``scope`` parameter names, without the /.default suffix.
 
     OpenID scopes, which some libraries add to the parameter, are ignored.
     """
     resources = [item.removesuffix(_DEFAULT_SCOPE) for item in scope.split() if item.endswith(_DEFAULT_SCOPE)]
-    if len(resources) != 1 or not _AUDIENCE.fullmatch(resources[0]):
+    if len(resources) != 1 or not AUDIENCE.fullmatch(resources[0]):
         raise OAuthError(400, "invalid_scope", 1002012, "scope must be one resource followed by /.default.")
     return resources[0]
 

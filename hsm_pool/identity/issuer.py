@@ -47,7 +47,8 @@ from joserfc.jwk import ECKey
 from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.client.development_client import object_id
-from hsm_pool.cloud.api import CloudApi, CloudHandler
+from hsm_pool.cloud.api import RUN_PATHS, CloudApi, CloudHandler
+from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.settings import API_CERTIFICATE
 from hsm_pool.common import azure_hosts, development_authority, logs
 from hsm_pool.common import settings as settings_module
@@ -84,7 +85,7 @@ _CONNECTIONS_MAX = 512
 """Connections being served or waiting for a thread; further ones are closed."""
 _TLS_HANDSHAKE = b"\x16"
 """The first byte that a TLS client sends."""
-_ADMINISTRATOR_PATHS = frozenset({TOKEN_PATH, CREDENTIALS_PATH, attestation_authority.TOKEN_PATH})
+_ADMINISTRATOR_PATHS = frozenset({TOKEN_PATH, CREDENTIALS_PATH, attestation_authority.TOKEN_PATH, *RUN_PATHS})
 
 
 class Issuer:
@@ -338,6 +339,10 @@ class _Handler(RequestHandler):
             return
         if not self._is_administrator():
             self._send_json(403, {"error": "access_denied"})
+            return
+        if self.path in RUN_PATHS and self.server.cloud:
+            response = self.server.cloud.handle(Request("POST", self.path, body=body), administrator=True)
+            self._send_json(response.status, dict(response.value or {}))
             return
         try:
             request = json.loads(body)

@@ -15,6 +15,7 @@ import pytest
 from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.entra import Entra
+from hsm_pool.cloud.managed_identity import ManagedIdentities
 from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.principals import Principals
 from hsm_pool.common.cloud_identity import CloudIdentity
@@ -29,7 +30,8 @@ from security_domain.encoding import decode
 POOL_ID = uuid.uuid4().hex
 KEY = new_key()
 _FOLDER = tempfile.TemporaryDirectory()
-EMPTY = Directory(DocumentStore(Path(_FOLDER.name, "documents.db"), b"d" * 32))
+DOCUMENTS = DocumentStore(Path(_FOLDER.name, "documents.db"), b"d" * 32)
+EMPTY = Directory(DOCUMENTS)
 PRINCIPALS = Principals(POOL_ID, KEY, b"k" * 32, "development-secret", directory=EMPTY)
 ENTRA = Entra(PRINCIPALS)
 ALICE, BOB = (PRINCIPALS.credentials(PRINCIPALS.named(name)) for name in ("alice", "bob"))
@@ -44,7 +46,9 @@ def grant(path="/any-tenant/oauth2/v2.0/token", headers=(), **fields):
 
 
 def managed_identity(secret, path="/msi/token"):
-    return ENTRA.managed_identity(Request("GET", f"{path}?resource={VAULT}", {"x-identity-header": secret}))
+    return ManagedIdentities(PRINCIPALS, DOCUMENTS).token(
+        Request("GET", f"{path}?resource={VAULT}", {"x-identity-header": secret})
+    )
 
 
 def claims(response):

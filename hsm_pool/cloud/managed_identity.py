@@ -1,0 +1,124 @@
+"""Serves the managed identity endpoint, and finds the identity that ``mhsm run --identity`` names.
+
+Source: App Service's managed identity endpoint.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from hsm_pool.client import development_client
+from hsm_pool.cloud import entra
+from hsm_pool.cloud.directory import Principal, is_generated
+from hsm_pool.cloud.documents import DocumentStore
+from hsm_pool.cloud.messages import Request, Response
+from hsm_pool.cloud.principals import Principals
+from hsm_pool.cloud.resource_manager.identity_blocks import ATTACHED, system_identity_id
+from hsm_pool.cloud.resource_manager.providers import identities
+from hsm_pool.cloud.routes import MANAGED_IDENTITY_PATH
+from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.errors import InvalidField
+
+_CLIENT_ID: Final = ("client_id", "clientid")
+_OBJECT_ID: Final = ("object_id", "principal_id")
+_RESOURCE_ID: Final = ("mi_res_id", "msi_res_id")
+"""The query parameters that select an identity. Their names depend on the client and the api-version."""
+_LISTED_IDS_MAX: Final = 20
+
+
+class ManagedIdentities:
+    """Issues tokens and credentials for managed identities. Thread-safe."""
+
+    def __init__(self, principals: Principals, documents: DocumentStore) -> None:
+        self._principals = principals
+        self._directory = principals.directory
+        self._documents = documents
+
+    def token(self, request: Request) -> Response:
+        """Handle a request to the managed identity endpoint.
+
+        Each request carries a secret, which identifies the run's principal. Clients send the secret in the
+        ``X-IDENTITY-HEADER`` header or, if they cannot set that header, as the last path segment.
+        """
+        if "/" + "/".join(request.parts[:2]) != MANAGED_IDENTITY_PATH:
+            return _error(404, "This port serves other paths over TLS only.")
+        secret = request.headers.get("x-identity-header") or "/".join(request.parts[2:])
+        own = self._principals.of_secret(secret)
+        if own is None:
+            rule = "must be the value of the variable IDENTITY_HEADER, and its identity must still exist"
+            return _error(401, f"X-IDENTITY-HEADER {rule}.")
+        audience = request.query.get("resource", "")
+        if not entra.AUDIENCE.fullmatch(audience):
+            return _error(400, "The parameter resource is required.")
+        principal = self._select(own, request.query)
+        if principal is None:
+            return _error(400, "The requested identity was deleted, or is not assigned to this resource.")
+        token = entra.version_1_token(self._principals, principal, audience)
+        return Response(200, {**token, "client_id": principal.client_id}, entra.NO_STORE)
+
+    def credentials(self, name: str) -> dict[str, str]:
+        """Return the credentials of the one identity that a name or resource id selects, or a ``problem``."""
+        key = _key_of(name)
+        found = [
+            identity
+            for identity in self._directory.managed_identities()
+            if identity.display_name.lower() == name.lower() or (key and _key_of(identity.resource_id) == key)
+        ]
+        if len(found) == 1:
+            return self._principals.credentials(found[0])
+        if not found:
+            kinds = "a user-assigned identity nor a resource with a system-assigned identity"
+            return {"problem": f"{name} is neither {kinds}"}
+        ids = ", ".join(identity.resource_id for identity in found[:_LISTED_IDS_MAX])
+        return {"problem": f"{len(found)} identities are named {name}; use a resource id instead: {ids}"}
+
+    def _select(self, own: Principal, query: Mapping[str, str]) -> Principal | None:
+        """Return the principal that a request gets, or None if the identity that it names is not available.
+
+        An id that the pool did not issue selects the run's own principal, so that a program still gets a
+        token if it is configured with the client id of its production identity.
+        """
+        is_development = own == self._principals.named(development_client.NAME)
+        if not (is_development or own.resource_id):
+            return own
+        client_id, object_id = _first(query, _CLIENT_ID), _first(query, _OBJECT_ID)
+        if client_id:
+            named = self._directory.by_client_id(client_id)
+        elif object_id:
+            named = self._directory.by_object_id(object_id)
+        else:
+            named = self._user_assigned(_first(query, _RESOURCE_ID))
+        if named is None:
+            return None if is_generated(client_id or object_id) else own
+        if named == own or not named.resource_id:
+            return own
+        return named if is_development or named.client_id in self._attached(own) else None
+
+    def _user_assigned(self, resource_id: str) -> Principal | None:
+        key = _key_of(resource_id)
+        found = self._documents.get(key) if key else None
+        if found is None or found["type"].lower() != identities.TYPE.lower():
+            return None
+        return self._directory.by_object_id(found["properties"]["principalId"])
+
+    def _attached(self, own: Principal) -> list[str]:
+        """Return the client ids of the user-assigned identities on the same resource as ``own``."""
+        found = self._documents.get(system_identity_id(ResourceId.parse(own.resource_id)).key)
+        return found[ATTACHED] if found else []
+
+
+def _first(query: Mapping[str, str], names: tuple[str, ...]) -> str:
+    return next((query[name] for name in names if name in query), "")
+
+
+def _key_of(text: str) -> str:
+    """Return the comparable form of a resource id, or "" if the text is not one."""
+    try:
+        return ResourceId.parse(text).key
+    except InvalidField:
+        return ""
+
+
+def _error(status: int, message: str) -> Response:
+    return Response(status, {"statusCode": status, "message": message})
