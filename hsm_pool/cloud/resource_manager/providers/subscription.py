@@ -66,20 +66,28 @@ class Subscription:
 
     def _type_names(self, call: Call) -> list[str]:
         """Return the simulated types and the types of recorded resources."""
-        names = ["Microsoft.Resources/resourceGroups", *call.engine.type_names()]
+        names = _simulated_types(call)
         known = set(map(str.lower, names))
         return names + [kind for kind in self._documents.kinds() if "/" in kind and kind not in known]
+
+
+def _simulated_types(call: Call) -> list[str]:
+    return ["Microsoft.Resources/resourceGroups", *call.engine.type_names()]
 
 
 def _provider(call: Call, namespace: str, type_names: Sequence[str]) -> Document:
     own = [name.partition("/") for name in type_names if name.lower().startswith(f"{namespace.lower()}/")]
     namespace = own[0][0] if own else namespace
+    simulated = set(map(str.lower, _simulated_types(call)))
     return {
         "id": f"{call.subscription}/providers/{namespace}",
         "namespace": namespace,
         "registrationState": "Registered",
         "resourceTypes": [
-            {"resourceType": name, "apiVersions": [API_VERSION], "locations": _REGIONS} for _, _, name in own
+            {"resourceType": name, "apiVersions": [API_VERSION], "locations": _REGIONS}
+            # Not a field of Azure's: the console marks the types that have no effect.
+            | ({} if f"{namespace}/{name}".lower() in simulated else {"recordedOnly": True})
+            for _, _, name in own
         ],
     }
 
