@@ -108,8 +108,8 @@ class CloudApi:
     def handle(self, request: Request, *, tls: bool = True, administrator: bool = False) -> Response:
         """Return the response to a request.
 
-        If ``tls`` is false, serve only the managed identity endpoint. ``administrator`` means that the path is
-        one of ``RUN_PATHS``, and that the caller's certificate has been verified.
+        If ``tls`` is false, serve only the managed identity endpoint. ``administrator`` means that the path
+        is one of ``RUN_PATHS``, and that the caller's certificate has been verified.
         """
         try:
             if administrator:
