@@ -514,7 +514,7 @@ def test_a_restriction_is_enforced_or_rejected(row: Row, new_scenario, controls)
         {"tags": {"a": "b"}},
         {"properties": None},
         at("properties.networkAcls.bypass", "AzureServices"),
-        at("properties.networkAcls.ipRules", [{"value": "198.51.100.1"}]),
+        at("properties.networkAcls.ipRules", [{"value": "198.51.100.1/32"}]),
         at("properties.networkAcls.defaultAction", ""),
         at("properties.networkAcls", {}),
         at("properties", dict.fromkeys(("networkAcls", "accessPolicies", "enablePurgeProtection", "sku"))),

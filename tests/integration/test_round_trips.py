@@ -104,8 +104,8 @@ POLICIES = [
 NETWORKS = {
     "bypass": "None",
     "defaultAction": "Deny",
-    "ipRules": [{"value": "203.0.113.7"}, {"value": "198.51.100.0/24"}],
-    "virtualNetworkRules": [{"id": "/subnets/B"}, {"id": "/subnets/a"}],
+    "ipRules": [{"value": "203.0.113.7/32"}, {"value": "198.51.100.0/24"}],
+    "virtualNetworkRules": [{"id": "/subnets/b"}, {"id": "/subnets/a"}],
 }
 CERTIFICATE_POLICY = {
     "issuer": {"name": "Self"},

@@ -100,10 +100,10 @@ class Azure:
         response.raise_for_status()
         return response.json()
 
-    def manage(self, method: str, body: Any) -> Any:
-        """Send a Resource Manager request for the vault."""
+    def manage(self, method: str, body: Any, child: str = "") -> Any:
+        """Send a Resource Manager request for the vault or one of its children."""
         vault = f"/subscriptions/s/resourceGroups/g/providers/Microsoft.KeyVault/vaults/{self.vault}"
-        url = f"https://localhost:{self.port()}{vault}?api-version=2023-07-01"
+        url = f"https://localhost:{self.port()}{vault}{child}?api-version=2023-07-01"
         return self.send(method, url, body, scope="https://management.azure.com/.default")
 
     def _transport(self) -> dict[str, Any]:

@@ -117,6 +117,15 @@ def test_a_rejected_request_changes_nothing_and_names_its_rule(azure: Azure) -> 
     assert azure.pool.records() == before
 
 
+def test_the_rules_for_keys_apply_through_resource_manager(azure: Azure) -> None:
+    azure.new_vault("standard")
+    azure.manage("PUT", {"properties": {"kty": "EC-HSM"}}, "/keys/first")
+    assert azure.findings() == {"standard-sku"}
+    azure.enforce(*RULES)
+    with pytest.raises(requests.HTTPError, match="403"):
+        azure.manage("PUT", {"properties": {"kty": "EC-HSM"}}, "/keys/second")
+
+
 def test_a_failed_request_is_not_a_finding(azure: Azure) -> None:
     assert rejection(azure, "POST", "/keys/k/create", {"kty": "oct", "key_size": 7})[0] == 400
     assert azure.findings() == set()

@@ -185,8 +185,8 @@ class ResourceChildRoutes:
         """Create a key's first version. An existing key is returned unchanged, as in Azure."""
         call, parent = self._enter(request)
         key, compatibility = _named(request, call), self._services.compatibility
+        body = documents.key_body(request)
         with documents.resource_field_names():
-            body = documents.key_body(request)
             key_type = key_documents.key_type(body)
             kind = KeyKind(
                 key_type, key_documents.curve(body, key_type), key_documents.size_bits(body, key_type)
