@@ -115,13 +115,11 @@ def run(
         directory = Path(connection.data_directory)
         private = private_network.credential_file(directory) if network == "private" else None
         if allowed_hosts or private:
-            own = _own_gateway(directory, allowed_hosts, private)
-            gateway = replace(gateway, proxy_url=stack.enter_context(own))
-        if private:
-            gateway = replace(gateway, identity_endpoint=gateway.proxy_url + routes.MANAGED_IDENTITY_PATH)
+            url = stack.enter_context(_own_gateway(directory, allowed_hosts, private))
+            endpoint = url + routes.MANAGED_IDENTITY_PATH if private else gateway.identity_endpoint
+            gateway = replace(gateway, proxy_url=url, identity_endpoint=endpoint)
         changes = cloud_options.prepared_environment(connection, gateway, principal, credential, "", identity)
-        if private:
-            changes = run_network.on_private_network(changes, private)
+        changes = run_network.on_private_network(changes, private) if private else changes
         # Blocked before a thread starts, so that only _run receives them.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {*_FORWARDED, signal.SIGCHLD})
         if isolate:
