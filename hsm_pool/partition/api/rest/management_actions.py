@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from hsm_pool.common.resource_ids import ResourceId
@@ -62,9 +61,5 @@ def routed_parts(request: HttpRequest) -> list[str]:
     subscription, whose handlers read the scope from the request.
     """
     parts = list(request.parts)
-    return ["subscriptions", "tenant", *parts] if is_tenant_path(parts) else parts
-
-
-def is_tenant_path(parts: Sequence[str]) -> bool:
-    """Return whether a path starts with the tenant's Microsoft.Authorization provider."""
-    return [part.lower() for part in parts[:2]] == ["providers", "microsoft.authorization"]
+    is_tenant = [part.lower() for part in parts[:2]] == ["providers", "microsoft.authorization"]
+    return ["subscriptions", "tenant", *parts] if is_tenant else parts

@@ -11,10 +11,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.partition.api.rest import management_actions
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.audit.record import timestamp
 from hsm_pool.partition.core.access import private_endpoints
-from hsm_pool.partition.core.access.vault_access import PREFIX, VaultRole
+from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
 from hsm_pool.partition.core.model import AccessPolicy, VaultRecord
 from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.services.pipeline import values
@@ -28,15 +29,13 @@ GROUP: Final = f"{SUBSCRIPTION}/resourceGroups/<group>"
 VAULT: Final = f"{GROUP}/providers/{TYPE}/<name>"
 _ROLES_BY_DEFAULT_SINCE: Final = "2026-02-01"
 _KINDS: Final = ("keys", "secrets", "certificates", "storage")
-_DEFAULT_GROUP: Final = "vaults"
 _WORDS: Final = {w.lower(): w for w in ("Enabled", "Disabled", "Allow", "Deny", "AzureServices", "None")}
 _LOCAL_DOMAIN: Final = "localhost"
-_AZURE_HOSTS: Final = frozenset({"https://management.azure.com", "https://management.azure.com:443"})
 
 
 def is_for_azure_host(request: RestCall) -> bool:
     """Return whether a request is addressed to Resource Manager's production host name."""
-    return request.resource("").lower() in _AZURE_HOSTS
+    return request.resource("").lower().removeprefix("https://") in management_actions.HOSTS
 
 
 def role_based(request: RestCall, properties: JsonFields) -> bool:
@@ -174,7 +173,7 @@ def placement(vault: VaultRecord, subscription: str) -> tuple[str, str, str]:
     stored = json.loads(vault.resource or "{}")
     return (
         stored.get("subscription", subscription),
-        stored.get("group", _DEFAULT_GROUP),
+        stored.get("group", DEFAULT_GROUP),
         _location(vault),
     )
 
@@ -191,17 +190,6 @@ def _location(vault: VaultRecord) -> str:
 def _location_name(location: str) -> str:
     """Convert a display name such as "West Europe" to "westeurope"."""
     return location.replace(" ", "").lower()
-
-
-def is_in_group(vault: VaultRecord, group: str) -> bool:
-    """Return whether a vault can be addressed through a resource group.
-
-    A vault that Resource Manager did not create is found in every group. Releases that stored no ``name``
-    stored the default group when they updated such a vault.
-    """
-    stored = json.loads(vault.resource or "{}")
-    own: str = stored.get("group", _DEFAULT_GROUP)
-    return own.lower() == group.lower() or (own == _DEFAULT_GROUP and "name" not in stored)
 
 
 def _written_name(vault: VaultRecord) -> str:
@@ -282,39 +270,6 @@ def vault_uri(request: RestCall, name: str) -> str:
     host, _, port = request.resource("").removeprefix("https://").partition(":")
     domain = host if host.strip("0123456789.") and not host.startswith("[") else _LOCAL_DOMAIN
     return f"https://{name}.vault.{domain}" + (f":{port}/" if port else "/")
-
-
-def role_definition_id(request: RestCall, guid: str) -> str:
-    """Return the Resource Manager ID of the role definition ``guid``.
-
-    If the request's URL names a subscription, the ID starts with that subscription's path.
-    """
-    subscription = request.names.get("subscription")
-    scope = f"/subscriptions/{subscription}" if subscription else ""
-    return f"{scope}{AUTHORIZATION}/roleDefinitions/{guid}"
-
-
-def role_definition(request: RestCall, role: VaultRole) -> dict[str, Any]:
-    """Build the Resource Manager JSON for a built-in vault role."""
-    return {
-        "id": role_definition_id(request, role.role_definition_id),
-        "name": role.role_definition_id,
-        "type": "Microsoft.Authorization/roleDefinitions",
-        "properties": {
-            "roleName": role.role_name,
-            "type": "BuiltInRole",
-            "description": role.description,
-            "assignableScopes": ["/"],
-            "permissions": [
-                {
-                    "actions": [],
-                    "notActions": [],
-                    "dataActions": sorted(PREFIX + action.value for action in role.data_actions),
-                    "notDataActions": [],
-                }
-            ],
-        },
-    }
 
 
 def _normalized(stored: Mapping[str, Any]) -> dict[str, Any]:

@@ -20,6 +20,7 @@ from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.resource_child_routes import ResourceChildRoutes
 from hsm_pool.partition.api.rest.resource_documents import GROUP, SUBSCRIPTION, VAULT
 from hsm_pool.partition.api.rest.resource_roles import ResourceRoleRoutes
+from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.core.commands import Networks, Reply, VaultReply
 from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.services.pipeline.mutations import Request
@@ -164,7 +165,7 @@ class ResourceRoutes:
                 return Recovery()
             change = _replacement(request, body, stored)
             if stored and not stored.deleted:
-                if not documents.is_in_group(stored, request.names["group"]):
+                if not resource_scopes.is_in_group(stored, request.names["group"]):
                     raise VaultExists(
                         f"the vault name {stored.name} is already in use in another resource group",
                         cause="other_group",
@@ -260,7 +261,7 @@ def _require(request: RestCall, stored: VaultRecord | None, *, deleted: bool = F
         raise VaultNotFound(f"there is no vault {request.names['name'].lower()}")
     if stored.deleted != deleted:
         raise VaultNotFound(f"{'soft-deleted ' * deleted}vault {stored.name} was not found")
-    if "group" in request.names and not documents.is_in_group(stored, request.names["group"]):
+    if "group" in request.names and not resource_scopes.is_in_group(stored, request.names["group"]):
         raise VaultNotFound(f"vault {stored.name} was not found in this resource group")
     if "location" in request.names and not documents.is_in_location(stored, request.names["location"]):
         raise VaultNotFound(f"soft-deleted vault {stored.name} was not found in this location")
