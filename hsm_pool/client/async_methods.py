@@ -715,6 +715,13 @@ class AsyncMethods:
             response = await self._run(testing_calls.advance_clock("0s"))
         return response.clock
 
+    async def set_role_delay(self, duration: testing_calls.Duration, request_id: str | None = None) -> None:
+        """Make a testing pool's new role assignments take effect only after a delay on its clock.
+
+        The delay is at most "10m", and "0s" turns it off. A change puts pending assignments into effect.
+        """
+        await self._run(testing_calls.set_role_delay(duration, request_id))
+
     async def add_fault(self, **fields: Unpack[testing_calls.FaultFields]) -> testing_pb2.Fault:
         """Make a pool that was created with --testing inject a fault, such as an error, into requests.
 

@@ -126,6 +126,16 @@ def list_faults() -> Call[list[testing_pb2.Fault]]:
     )
 
 
+def set_role_delay(duration: Duration, request_id: str | None = None) -> Call[None]:
+    """Build a SetRoleDelay call."""
+    request = message(
+        testing_pb2.SetRoleDelayRequest,
+        seconds=durations.whole_seconds(_milliseconds(duration, "duration"), "duration"),
+        request_id=request_id_or_new(request_id),
+    )
+    return _call("SetRoleDelay", request, "mutation", lambda _: None)
+
+
 def clear_faults(fault_id: int | None = None, request_id: str | None = None) -> Call[list[testing_pb2.Fault]]:
     """Build a ClearFaults call."""
     request = message(testing_pb2.ClearFaultsRequest, id=fault_id, request_id=request_id_or_new(request_id))

@@ -35,6 +35,12 @@ class Faults:
 
     def __init__(self, administrator: Pool) -> None:
         self._pool = administrator
+        self._delays_roles = False
+
+    def delay_roles(self, duration: timedelta | str) -> None:
+        """Make new role assignments take effect only after at most "10m" on the pool's clock."""
+        self._delays_roles = True
+        self._pool.set_role_delay(duration)
 
     def add(self, **fault: Unpack[FaultFields]) -> None:
         """Inject a fault into later requests, for example ``add(status=429, count=2)``.
@@ -48,5 +54,8 @@ class Faults:
         return sum(fault.injected for fault in self._pool.list_faults())
 
     def clear(self) -> None:
-        """Remove all faults."""
+        """Remove all faults, and the delay that :meth:`delay_roles` set."""
         self._pool.clear_faults()
+        if self._delays_roles:
+            self._pool.set_role_delay("0s")
+            self._delays_roles = False

@@ -160,6 +160,7 @@ testing.v1.TestingService AdvanceClock settings/write/action pool
 testing.v1.TestingService AddFault settings/write/action pool
 testing.v1.TestingService ListFaults settings/read/action pool
 testing.v1.TestingService ClearFaults settings/write/action pool
+testing.v1.TestingService SetRoleDelay settings/write/action pool
 testing.v1.TestingService SetBaseline settings/write/action pool
 testing.v1.TestingService Reset settings/write/action pool
 secrets.v1.SecretService SetSecret secrets/setSecret/action vault

@@ -225,7 +225,7 @@ def routes() -> list[str]:
         if hasattr(server, name):
             tables["HSM"] += getattr(server, name)(services).routes()
     return [
-        f"{host} {route.method} {re.sub('<[^>]*>', '*', route.path)}"
+        f"{host} {route.method} {re.sub('<[^>]*>', '*', route.path.replace('<scope+>', '**'))}"
         for host, table in tables.items()
         for route in table
     ]

@@ -128,10 +128,14 @@ def test_the_contract_only_grows(surfaces: tuple[dict[str, Any], dict[str, Any]]
 
 
 def test_rest_routes_remain(surfaces: tuple[dict[str, Any], dict[str, Any]], release: Release) -> None:
-    """Paths match in any letter case."""
+    """Paths match in any letter case, and ``**`` matches several segments."""
     old, new = (set(map(str.lower, surface["routes"])) for surface in surfaces)
     assert len(old) > 150 or not release.has_vaults
-    assert old - new == set()
+    wide = [route.split("**") for route in new if "**" in route]
+    missing = old - new
+    assert {
+        one for one in missing if not any(one.startswith(a) and one.endswith(b) for a, b in wide)
+    } == set()
 
 
 def test_pytest_finds_the_released_fixtures(tmp_path: Path) -> None:

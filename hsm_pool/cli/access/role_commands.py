@@ -12,8 +12,10 @@ from hsm_pool.cli.common.options import as_administrator, connect, request_id_op
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.client.pool import Pool
+from hsm_pool.common import durations
 from hsm_pool.common.guids import GUID
 from hsm_pool.errors import PermissionDenied
+from hsm_pool.partition.core.access import azure_roles, resource_scopes
 from hsm_pool.partition.core.access.host_access import HOST_ROLES, PAYMENT_HOST
 from hsm_pool.partition.core.access.roles import BUILT_IN_ROLES
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
@@ -21,13 +23,12 @@ from mhsm.roles.v1 import roles_pb2
 
 _HSM_PREFIX = "Managed HSM "
 _VAULT_PREFIX = "Key Vault "
-_VAULTS = "/vaults/"
 _scope = click.option(
     "--scope",
     default="/",
     show_default=True,
     help="Scope of the assignment: / or /keys for the whole pool, /keys/NAME for one key, "
-    "/vaults/NAME for a vault.",
+    "/vaults/NAME for a vault, or the id of a subscription, resource group or resource.",
 )
 
 
@@ -44,6 +45,25 @@ def definition_group() -> None:
 @role_group.group("assignment")
 def assignment_group() -> None:
     """Manage role assignments."""
+
+
+@role_group.command("delay")
+@click.argument("duration")
+@request_id_option
+@as_administrator
+def delay(duration: str, request_id: str, **common: Any) -> None:
+    """Make new role assignments take effect only after DURATION, as in Azure.
+
+    DURATION is at most 10m on the pool's clock, and 0s turns the delay off. The pool must have been created
+    with --testing.
+    """
+    with connect(common) as pool:
+        pool.set_role_delay(duration, request_id)
+    seconds = durations.parse_ms(duration, "duration") // 1000
+    when = f"after {durations.format_ms(1000 * seconds)}" if seconds else "immediately"
+    report(
+        {"delay_seconds": seconds}, as_json=common["as_json"], text=f"new role assignments take effect {when}"
+    )
 
 
 @definition_group.command("list")
@@ -137,7 +157,7 @@ def create_assignment(role: str, assignee: str, scope: str, **options: Any) -> N
     """Give a role to a principal."""
     with connect(options) as pool:
         names = _names(pool)
-        role_definition_id = role if GUID.fullmatch(role) else _find(pool, role, scope).role_definition_id
+        role_definition_id = _id_of(pool, role, scope)
         created = pool.create_role_assignment(
             assignee,
             role_definition_id,
@@ -221,6 +241,20 @@ def definitions(pool: Pool) -> list[roles_pb2.RoleDefinition]:
     return [*pool.list_role_definitions(), *vault_roles, *payment_roles]
 
 
+def _id_of(pool: Pool, role: str, scope: str) -> str:
+    """Return the GUID of the role to assign at a scope."""
+    if GUID.fullmatch(role):
+        return role
+    for known in azure_roles.MANAGEMENT_ROLES if _is_azure(scope) else ():
+        if known.role_name.casefold() == role.casefold():
+            return known.role_definition_id
+    return _find(pool, role, scope).role_definition_id
+
+
+def _is_azure(scope: str) -> bool:
+    return scope.lower().startswith(resource_scopes.PREFIXES)
+
+
 def _find(pool: Pool, role: str, scope: str = "/") -> roles_pb2.RoleDefinition:
     """Return a role definition by its GUID or its name.
 
@@ -230,7 +264,7 @@ def _find(pool: Pool, role: str, scope: str = "/") -> roles_pb2.RoleDefinition:
     if GUID.fullmatch(role):
         return pool.get_role_definition(role)
     by_name = {found.role_name.casefold(): found for found in definitions(pool)}
-    prefixes = (_VAULT_PREFIX, _HSM_PREFIX) if scope.startswith(_VAULTS) else (_HSM_PREFIX, _VAULT_PREFIX)
+    prefixes = (_VAULT_PREFIX, _HSM_PREFIX) if _is_azure(scope) else (_HSM_PREFIX, _VAULT_PREFIX)
     for wanted in (role, *(prefix + role for prefix in prefixes)):
         if wanted.casefold() in by_name:
             return by_name[wanted.casefold()]
@@ -242,12 +276,13 @@ def _names(pool: Pool) -> dict[str, str]:
 
     If the caller has no permission to list roles, the mapping contains only the built-in roles.
     """
+    names = {guid: role.role_name for guid, role in azure_roles.BUILT_IN.items()}
     try:
-        return {found.role_definition_id: found.role_name for found in definitions(pool)}
+        return names | {found.role_definition_id: found.role_name for found in definitions(pool)}
     except PermissionDenied:
         hsm_roles = {role.role_definition_id: role.role_name for role in BUILT_IN_ROLES.values()}
         hsm_roles[PAYMENT_HOST.role_definition_id] = PAYMENT_HOST.role_name
-        return hsm_roles | {role.role_definition_id: role.role_name for role in VAULT_ROLES.values()}
+        return names | hsm_roles
 
 
 def _list_command(scope: str) -> str:

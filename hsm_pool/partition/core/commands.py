@@ -406,6 +406,14 @@ class AdvanceClock:
 
 
 @dataclass(frozen=True, slots=True)
+class SetRoleDelay:
+    """Sets how long new role assignments of a testing pool take to apply. ``time_ms`` is the real time."""
+
+    time_ms: int
+    delay_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class AddFault:
     """Adds an injected fault: an error, delay or connection reset that a testing pool causes on purpose."""
 
@@ -657,6 +665,7 @@ Command = (
     | EnablePurgeProtection
     | SetPaymentRecord
     | AdvanceClock
+    | SetRoleDelay
     | AddFault
     | ClearFaults
     | DrawFault

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from hsm_pool.partition.core.access import role_management
+from hsm_pool.partition.core.access import role_delay, role_management
 from hsm_pool.partition.core.certificates import certificate_issuers, certificates
 from hsm_pool.partition.core.cluster import epochs, membership, restore
 from hsm_pool.partition.core.commands import (
@@ -33,6 +33,7 @@ from hsm_pool.partition.core.commands import (
     SaveBaseline,
     SetIssuer,
     SetPaymentRecord,
+    SetRoleDelay,
     StageRecords,
     StartRestore,
     StoreCertificate,
@@ -98,6 +99,8 @@ def apply(command: Command, view: View) -> Outcome:  # noqa: C901 - one case per
             changes = _note_checkpoint(command, view)
         case AdvanceClock():
             changes = clock.advance(command, view)
+        case SetRoleDelay():
+            changes = role_delay.change(command, view)
         case SetPaymentRecord():
             changes = {PAYMENT: command.record}
         case UpdateSettings():

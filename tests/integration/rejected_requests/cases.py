@@ -86,6 +86,7 @@ def paths(value: Any, prefix: tuple[Any, ...] = ()) -> Iterator[tuple[tuple[Any,
 
 def send(context: Context, request: Valid, session: RestSession | None = None, **options: str) -> Reply:
     method, path = context.route.method, context.path(request.names)
+    path += request.names.get("query", "")
     return (session or context.session).send(method, path, request.body, vault=context.vault, **options)
 
 
@@ -314,9 +315,8 @@ _DEFINITIONS = [f"{scope}{_AUTHORIZATION}/roleDefinitions/<id>" for scope in _HS
 _ASSIGNMENTS = [f"{scope}{_AUTHORIZATION}/roleAssignments/<id>" for scope in _HSM_SCOPES]
 _SUBSCRIPTION = "/subscriptions/<subscription>"
 _VAULT = f"{_SUBSCRIPTION}/resourceGroups/<group>/providers/Microsoft.KeyVault/vaults/<name>"
-_VAULT_ASSIGNMENTS = [
-    f"{scope}{_AUTHORIZATION}/roleAssignments/<id>" for scope in (_VAULT, f"{_VAULT}/<kind>/<object>")
-]
+_AZURE_ASSIGNMENT = f"/subscriptions/<scope+>{_AUTHORIZATION}/roleAssignments/<id>"
+_AZURE_DEFINITION = f"/subscriptions/<scope+>{_AUTHORIZATION}/roleDefinitions/<id>"
 _IN_GROUP = {"subscription": TENANT, "group": "group"}
 
 
@@ -344,13 +344,35 @@ def _role_definition(context: Context) -> Valid:
     return _put_or_delete(context, {"name": "key"}, {"properties": properties})
 
 
-@case(HSM, "PUT", *_ASSIGNMENTS, *_VAULT_ASSIGNMENTS)
-@case(HSM, "DELETE", *_ASSIGNMENTS, *_VAULT_ASSIGNMENTS)
+@case(HSM, "PUT", _AZURE_DEFINITION)
+@case(HSM, "DELETE", _AZURE_DEFINITION)
+def _azure_role_definition(context: Context) -> Valid:
+    permission = {"actions": ["*/read"], "notActions": ["Microsoft.KeyVault/*"], "dataActions": ["*"]}
+    properties = {
+        "roleName": new_name(),
+        "description": "Reads.",
+        "assignableScopes": [f"/subscriptions/{TENANT}"],
+        "permissions": [permission],
+    }
+    return _put_or_delete(context, {"scope+": TENANT}, {"properties": properties})
+
+
+@case(HSM, "PUT", *_ASSIGNMENTS, _AZURE_ASSIGNMENT)
+@case(HSM, "DELETE", *_ASSIGNMENTS, _AZURE_ASSIGNMENT)
 def _role_assignment(context: Context) -> Valid:
-    role = SECRETS_USER if context.route.path in _VAULT_ASSIGNMENTS else GUIDS["Crypto User"]
-    names = {**_IN_GROUP, "name": VAULT, "kind": "secrets", "object": "one"}
+    role = SECRETS_USER if context.route.path == _AZURE_ASSIGNMENT else GUIDS["Crypto User"]
+    secret = f"{TENANT}/resourceGroups/group/providers/Microsoft.KeyVault/vaults/{VAULT}/secrets/one"
+    names = {"name": VAULT, "scope+": secret}
     properties = {"principalId": str(uuid.uuid4()), "roleDefinitionId": role}
     return _put_or_delete(context, names, {"properties": properties})
+
+
+@case(HSM, "DELETE", "/_mhsm/roleAssignments")
+def _assignments_of_a_scope(context: Context) -> Valid:
+    group = f"/subscriptions/{TENANT}/resourceGroups/deleted"
+    properties = {"principalId": str(uuid.uuid4()), "roleDefinitionId": SECRETS_USER}
+    context.ok("PUT", f"{group}{_AUTHORIZATION}/roleAssignments/{uuid.uuid4()}", {"properties": properties})
+    return Valid({"query": f"?scope={group}"})
 
 
 @case(HSM, "PATCH", "/settings/<setting>")

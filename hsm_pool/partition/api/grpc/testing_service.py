@@ -55,6 +55,12 @@ class TestingService:
         mutation = convert.mutation(call, request, response, lambda reply: response(faults=_faults(reply)))
         return self._services.faults.clear(call, request.id if request.HasField("id") else None, mutation)
 
+    def SetRoleDelay(
+        self, request: testing_pb2.SetRoleDelayRequest, call: Call
+    ) -> testing_pb2.SetRoleDelayResponse:
+        mutation = convert.empty_mutation(call, request, testing_pb2.SetRoleDelayResponse)
+        return self._services.roles.set_delay(call, request.seconds, mutation)
+
     def SetBaseline(
         self, request: testing_pb2.SetBaselineRequest, call: Call
     ) -> testing_pb2.SetBaselineResponse:

@@ -49,6 +49,7 @@ class TestingRoutes:
             Route("GET", "/_mhsm/faults", _SERVICE + "ListFaults", self._list_faults),
             Route("DELETE", "/_mhsm/faults", _SERVICE + "ClearFaults", self._clear_faults),
             Route("DELETE", "/_mhsm/faults/<id>", _SERVICE + "ClearFaults", self._clear_faults),
+            Route("PUT", "/_mhsm/roleDelay", _SERVICE + "SetRoleDelay", self._set_role_delay),
             Route("POST", "/_mhsm/baseline", _SERVICE + "SetBaseline", self._set_baseline),
             Route("POST", "/_mhsm/reset", _SERVICE + "Reset", self._reset),
             Route("GET", "/_mhsm/reset", _LATEST_RESET, self._latest_reset),
@@ -82,11 +83,16 @@ class TestingRoutes:
         return Response(_clock(self._services.clock.read(request.call)))
 
     def _advance_clock(self, request: RestCall) -> Response:
-        duration_ms = durations.parse_ms(_fields(request, "duration").string("duration"), "duration")
-        seconds = durations.whole_seconds(duration_ms, "duration")
-        reading = self._services.clock.advance(request.call, seconds, request.mutation(lambda _: {}))
+        reading = self._services.clock.advance(
+            request.call, _seconds(request), request.mutation(lambda _: {})
+        )
         pending = reading.pending_actions
         return Response({**_clock(reading), "pending_actions": pending}, 202 if pending else 200)
+
+    def _set_role_delay(self, request: RestCall) -> Response:
+        seconds = _seconds(request)
+        mutation = request.mutation(lambda _: {"delay_seconds": seconds})
+        return Response(self._services.roles.set_delay(request.call, seconds, mutation))
 
     def _add_fault(self, request: RestCall) -> Response:
         fields = _fields(request, *_FAULT_FIELDS)
@@ -127,6 +133,11 @@ def _fields(request: RestCall, *known: str) -> JsonFields:
     if not body.keys() <= set(known):
         raise InvalidField(f"the request body may only have the fields {', '.join(known)}", field="")
     return JsonFields(body)
+
+
+def _seconds(request: RestCall) -> int:
+    duration_ms = durations.parse_ms(_fields(request, "duration").string("duration"), "duration")
+    return durations.whole_seconds(duration_ms, "duration")
 
 
 def _clock(reading: ClockReading) -> dict[str, Any]:

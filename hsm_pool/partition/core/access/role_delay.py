@@ -8,8 +8,18 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from hsm_pool.partition.core.model import RoleAssignment
-from hsm_pool.partition.core.state import View, pool_record
+from hsm_pool.partition.core.commands import SetRoleDelay
+from hsm_pool.partition.core.model import POOL, RoleAssignment
+from hsm_pool.partition.core.state import Changes, View, pool_record
+
+
+def change(command: SetRoleDelay, view: View) -> Changes:
+    """Return the changes that set the delay. Setting the same delay again changes nothing."""
+    pool = pool_record(view)
+    if command.delay_ms == pool.role_delay_ms:
+        return {}
+    delay_id = max(command.time_ms, pool.role_delay_id + 1) if command.delay_ms else 0
+    return {POOL: replace(pool, role_delay_ms=command.delay_ms, role_delay_id=delay_id)}
 
 
 def applied(view: View, new: RoleAssignment, time_ms: int) -> RoleAssignment:

@@ -1,9 +1,9 @@
 """Saves the baseline: the state to which a reset returns a testing pool.
 
 The baseline is divided into *parts*, which are saved and reset one by one. A part is a vault's settings, an
-object, or a principal's role assignments. Each saved part has one BaselineRecord, which holds exact copies of
-the part's stored records. Key material therefore stays encrypted, and a key has the same material and version
-id after every reset.
+object, a principal's role assignments, or a custom role of Azure RBAC that these use. Each saved part has one
+BaselineRecord, which holds exact copies of the part's stored records. Key material therefore stays encrypted,
+and a key has the same material and version id after every reset.
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from dataclasses import replace
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.errors import InvalidField, LimitExceeded, RoleAssignmentNotFound
+from hsm_pool.errors import InvalidField, LimitExceeded, RoleAssignmentNotFound, RoleDefinitionNotFound
+from hsm_pool.partition.core.access import azure_roles, roles
 from hsm_pool.partition.core.certificates import certificates
 from hsm_pool.partition.core.commands import SaveBaseline, Seeded
 from hsm_pool.partition.core.model import (
@@ -35,7 +36,7 @@ from hsm_pool.partition.core.state import Changes, Overlay, State, View, pool_re
 
 OBJECT: Final = "object"
 Grant = tuple[str, str]
-"""A role definition id and a lowercase scope."""
+"""A role definition id, and a scope in the form of ``roles.comparable``."""
 
 
 def object_part(object_id: ObjectId) -> RecordName:
@@ -74,7 +75,7 @@ def plan(
 ) -> Iterator[Seeded]:
     """Yield the items to save in the baseline, the state that is restored when a testing pool is reset.
 
-    Vaults come first, then objects, then role assignments.
+    Vaults come first, then objects, then custom roles, then role assignments.
 
     If ``replace_all`` is true, the arguments replace the whole baseline. In that case, further items follow
     that remove every previously saved entry that the arguments do not include.
@@ -82,9 +83,12 @@ def plan(
     grants: dict[str, set[Grant]] = {}
     for principal_id, grant in assignments:
         grants.setdefault(principal_id, set()).add(grant)
+    used = {role for granted in grants.values() for role, _ in granted}
+    custom = (role.role_definition_id for role in azure_roles.custom(state))
     wanted = [
         *(Seeded(vault_name(name)) for name in vault_names),
         *(Seeded(object_part(object_id)) for object_id in object_ids),
+        *(Seeded(role_definition_name(role)) for role in custom if role in used),
         *(
             Seeded(principal_name(principal_id), grants=frozenset(granted), only_these=replace_all)
             for principal_id, granted in grants.items()
@@ -101,7 +105,7 @@ def check_restorable(state: State, items: Sequence[Seeded]) -> None:
 
     Raises:
         InvalidField: A reset could not restore one of the items. Either the item is an object whose vault
-            would not be saved, or it is an assignment of a custom role, and a reset deletes custom roles.
+            would not be saved, or it is an assignment of a local custom role, which a reset deletes.
     """
     planned = {item.part: not item.drop for item in items}
     for item in items:
@@ -113,10 +117,13 @@ def check_restorable(state: State, items: Sequence[Seeded]) -> None:
                     "too: otherwise a reset would delete that vault and its objects",
                     field="vaults",
                 )
-        if any(state.get(role_definition_name(role)) for role, _ in item.grants):
+        if any(
+            state.get(role_definition_name(role)) and not azure_roles.find(state, role)
+            for role, _ in item.grants
+        ):
             raise InvalidField(
                 "role assignments in the baseline must use built-in roles, because a reset deletes "
-                "custom roles",
+                "custom roles of the Managed HSM",
                 field="role_assignments",
             )
 
@@ -157,6 +164,11 @@ def changes_for(view: View, item: Seeded) -> Changes:
                 changes[baseline_name(part)] = None
     elif item.part == vault_name(identifier):
         records = (vaults.vault(view, identifier),)
+    elif item.part == role_definition_name(identifier):
+        role = azure_roles.find(view, identifier)
+        if role is None:
+            raise RoleDefinitionNotFound(f"there is no role definition {identifier}")
+        records = (role,)
     else:
         earlier = () if item.only_these else assignments_in(before)
         records = (_assignments(view, identifier, item.grants, earlier),)
@@ -195,7 +207,7 @@ def _assignments(
     view: View, principal_id: str, grants: frozenset[Grant], earlier: Iterable[RoleAssignment]
 ) -> PrincipalRecord:
     def grant_of(assignment: RoleAssignment) -> Grant:
-        return assignment.role_definition_id, assignment.scope.lower()
+        return assignment.role_definition_id, roles.comparable(assignment.scope)
 
     current = [
         item for item in assignments_in([view.get(principal_name(principal_id))]) if grant_of(item) in grants

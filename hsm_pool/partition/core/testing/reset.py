@@ -81,7 +81,7 @@ def other_parts(state: State, seeded: Sequence[RecordName], command: ResetParts)
         after = object_ids[-1]
     initial = [principal_name(assignment.principal_id) for assignment in command.initial]
     yield from (part for part in dict.fromkeys((*initial, *seeded, *access)) if part[0] == "principal")
-    yield from (part for part in access if part[0] == "role-definition")
+    yield from (part for part in dict.fromkeys((*seeded, *access)) if part[0] == "role-definition")
     yield from (part for part in access if part[0] == "vault" and not baseline.saved(state, part))
     yield from (EXTERNAL_KEY_MANAGER, EXTERNAL_ENDPOINTS)
 
@@ -121,9 +121,8 @@ def changes_for(view: View, part: RecordName, command: ResetParts) -> Changes:
             wanted = {part: _principal(view, principal_id, command)}
         case ("role-definition", role_definition_id):
             kept = (item for caller in command.caller for item in _authorizing(view, caller, command))
-            wanted = (
-                {} if any(item.role_definition_id == role_definition_id for item in kept) else {part: None}
-            )
+            is_kept = any(item.role_definition_id == role_definition_id for item in kept)
+            wanted = {} if is_kept else {part: next(iter(baseline.saved(view, part)), None)}
         case _:
             wanted = {part: None}
     return {name: record for name, record in wanted.items() if view.get(name) != record}
@@ -135,6 +134,7 @@ def _name_part(object_id: ObjectId) -> RecordName:
 
 def _controls(view: View, offset_ms: int) -> Changes:
     pool = replace(pool_record(view), clock_offset_ms=offset_ms, key_management_through_arm=False)
+    pool = replace(pool, role_delay_ms=0, role_delay_id=0)
     stored = faults.stored(view)
     return {POOL: pool, **({FAULTS: replace(stored, faults=())} if stored.faults else {})}
 

@@ -16,6 +16,7 @@ from hsm_pool.partition.core.commands import (
     CreateRoleDefinition,
     DeleteRoleAssignment,
     DeleteRoleDefinition,
+    SetRoleDelay,
 )
 from hsm_pool.partition.core.model import RoleAssignment, RoleDefinitionRecord
 from hsm_pool.partition.core.state import State, View
@@ -171,6 +172,23 @@ class Roles:
         initial = frozenset(initial_roles(self._partition.settings))
         command = CreateRoleAssignment(assignment, new.upsert, initial, new.condition == "", access.time_ms)
         return mutations.commit(serving, call, access, command, request)
+
+    def set_delay(self, call: Call, seconds: int, request: Request[A]) -> A:
+        """Set how long new assignments of a testing pool take to apply.
+
+        Raises:
+            InvalidField: The delay is too long.
+            VersionsDiffer: A partition would ignore the delay.
+        """
+        if seconds > limits.ROLE_DELAY_SECONDS_MAX:
+            raise InvalidField(
+                f"the delay must be at most {limits.ROLE_DELAY_SECONDS_MAX} seconds", field="seconds"
+            )
+        serving = self._partition.serving()
+        azure_roles.require_support(serving)
+        call.record.details = {"seconds": seconds}
+        command = SetRoleDelay(serving.real_time_ms(), 1000 * seconds)
+        return mutations.commit(serving, call, call.access(), command, request)
 
     def assignment(self, call: Call, scope: str, name: str) -> RoleAssignment:
         """Return a role assignment.

@@ -332,6 +332,7 @@ _ROWS: tuple[Rule, ...] = (
         _test_control("AddFault", changes=True),
         _test_control("ListFaults", changes=False),
         _test_control("ClearFaults", changes=True),
+        _test_control("SetRoleDelay", changes=True),
         _test_control("SetBaseline", changes=True),
         _test_control("Reset", changes=True),
     ),

@@ -78,7 +78,7 @@ class Resets:
         assignments = [
             (
                 values.principal_id(who),
-                (values.guid(role, "role_definition_id"), roles.parse_scope(scope).lower()),
+                (values.guid(role, "role_definition_id"), roles.comparable(roles.parse_scope(scope))),
             )
             for who, role, scope in names.role_assignments
         ]

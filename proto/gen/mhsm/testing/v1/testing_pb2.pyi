@@ -168,6 +168,49 @@ class AdvanceClockResponse(_message.Message):
 Global___AdvanceClockResponse: _TypeAlias = AdvanceClockResponse  # noqa: Y015
 
 @_typing.final
+class SetRoleDelayRequest(_message.Message):
+    """Request of SetRoleDelay."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SECONDS_FIELD_NUMBER: _builtins.int
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    seconds: _builtins.int
+    """The delay, at most 600; 0 for none. A change puts all pending assignments into effect."""
+    request_id: _builtins.str
+    """Idempotency key, a UUID."""
+    def __init__(
+        self,
+        *,
+        seconds: _builtins.int = ...,
+        request_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "seconds", b"seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetRoleDelayRequest: _TypeAlias = SetRoleDelayRequest  # noqa: Y015
+
+@_typing.final
+class SetRoleDelayResponse(_message.Message):
+    """Response of SetRoleDelay."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetRoleDelayResponse: _TypeAlias = SetRoleDelayResponse  # noqa: Y015
+
+@_typing.final
 class Fault(_message.Message):
     """An injected fault. It must have a status, a latency or a connection reset. Pools also store this message."""
 

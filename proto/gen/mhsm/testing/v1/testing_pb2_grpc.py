@@ -62,6 +62,11 @@ class TestingServiceStub:
                 request_serializer=mhsm_dot_testing_dot_v1_dot_testing__pb2.ClearFaultsRequest.SerializeToString,
                 response_deserializer=mhsm_dot_testing_dot_v1_dot_testing__pb2.ClearFaultsResponse.FromString,
                 _registered_method=True)
+        self.SetRoleDelay = channel.unary_unary(
+                '/mhsm.testing.v1.TestingService/SetRoleDelay',
+                request_serializer=mhsm_dot_testing_dot_v1_dot_testing__pb2.SetRoleDelayRequest.SerializeToString,
+                response_deserializer=mhsm_dot_testing_dot_v1_dot_testing__pb2.SetRoleDelayResponse.FromString,
+                _registered_method=True)
         self.SetBaseline = channel.unary_unary(
                 '/mhsm.testing.v1.TestingService/SetBaseline',
                 request_serializer=mhsm_dot_testing_dot_v1_dot_testing__pb2.SetBaselineRequest.SerializeToString,
@@ -115,6 +120,13 @@ class TestingServiceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetRoleDelay(self, request, context):
+        """Makes new role assignments take effect only after a delay on that clock.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def SetBaseline(self, request, context):
         """Copies the current state of some vaults, objects and role assignments into the baseline.
         """
@@ -157,6 +169,11 @@ def add_TestingServiceServicer_to_server(servicer, server):
                     servicer.ClearFaults,
                     request_deserializer=mhsm_dot_testing_dot_v1_dot_testing__pb2.ClearFaultsRequest.FromString,
                     response_serializer=mhsm_dot_testing_dot_v1_dot_testing__pb2.ClearFaultsResponse.SerializeToString,
+            ),
+            'SetRoleDelay': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetRoleDelay,
+                    request_deserializer=mhsm_dot_testing_dot_v1_dot_testing__pb2.SetRoleDelayRequest.FromString,
+                    response_serializer=mhsm_dot_testing_dot_v1_dot_testing__pb2.SetRoleDelayResponse.SerializeToString,
             ),
             'SetBaseline': grpc.unary_unary_rpc_method_handler(
                     servicer.SetBaseline,
@@ -307,6 +324,33 @@ class TestingService:
             '/mhsm.testing.v1.TestingService/ClearFaults',
             mhsm_dot_testing_dot_v1_dot_testing__pb2.ClearFaultsRequest.SerializeToString,
             mhsm_dot_testing_dot_v1_dot_testing__pb2.ClearFaultsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetRoleDelay(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/mhsm.testing.v1.TestingService/SetRoleDelay',
+            mhsm_dot_testing_dot_v1_dot_testing__pb2.SetRoleDelayRequest.SerializeToString,
+            mhsm_dot_testing_dot_v1_dot_testing__pb2.SetRoleDelayResponse.FromString,
             options,
             channel_credentials,
             insecure,

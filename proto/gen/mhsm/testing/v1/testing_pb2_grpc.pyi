@@ -46,6 +46,8 @@ class TestingServiceStub:
     """Lists the faults."""
     ClearFaults: _grpc.UnaryUnaryMultiCallable[_testing_pb2.ClearFaultsRequest, _testing_pb2.ClearFaultsResponse]
     """Removes one fault or all."""
+    SetRoleDelay: _grpc.UnaryUnaryMultiCallable[_testing_pb2.SetRoleDelayRequest, _testing_pb2.SetRoleDelayResponse]
+    """Makes new role assignments take effect only after a delay on that clock."""
     SetBaseline: _grpc.UnaryUnaryMultiCallable[_testing_pb2.SetBaselineRequest, _testing_pb2.SetBaselineResponse]
     """Copies the current state of some vaults, objects and role assignments into the baseline."""
     Reset: _grpc.UnaryUnaryMultiCallable[_testing_pb2.ResetRequest, _testing_pb2.ResetResponse]
@@ -71,6 +73,8 @@ class TestingServiceAsyncStub(TestingServiceStub):
     """Lists the faults."""
     ClearFaults: _aio.UnaryUnaryMultiCallable[_testing_pb2.ClearFaultsRequest, _testing_pb2.ClearFaultsResponse]  # type: ignore[assignment]
     """Removes one fault or all."""
+    SetRoleDelay: _aio.UnaryUnaryMultiCallable[_testing_pb2.SetRoleDelayRequest, _testing_pb2.SetRoleDelayResponse]  # type: ignore[assignment]
+    """Makes new role assignments take effect only after a delay on that clock."""
     SetBaseline: _aio.UnaryUnaryMultiCallable[_testing_pb2.SetBaselineRequest, _testing_pb2.SetBaselineResponse]  # type: ignore[assignment]
     """Copies the current state of some vaults, objects and role assignments into the baseline."""
     Reset: _aio.UnaryUnaryMultiCallable[_testing_pb2.ResetRequest, _testing_pb2.ResetResponse]  # type: ignore[assignment]
@@ -123,6 +127,14 @@ class TestingServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_testing_pb2.ClearFaultsResponse, _abc.Awaitable[_testing_pb2.ClearFaultsResponse]]:
         """Removes one fault or all."""
+
+    @_abc_1.abstractmethod
+    def SetRoleDelay(
+        self,
+        request: _testing_pb2.SetRoleDelayRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_testing_pb2.SetRoleDelayResponse, _abc.Awaitable[_testing_pb2.SetRoleDelayResponse]]:
+        """Makes new role assignments take effect only after a delay on that clock."""
 
     @_abc_1.abstractmethod
     def SetBaseline(
