@@ -14,6 +14,7 @@ credentials, assertions     Passwords and certificates; assertions of certificat
 directory                   The stored applications, service principals, groups and memberships.
 graph/                      Reads and changes the directory, like Microsoft Graph.
 resource_manager/           Resource groups and Managed HSMs, like Azure Resource Manager.
+resets                      Follows the resets of a testing pool.
 settings                    The settings that are stored in the data directory.
 environment, az_profile     The variables and files that ``mhsm run`` gives to a program.
 vault_urls                  Chooses the vault URL that a command prints.

@@ -20,7 +20,7 @@ from joserfc.jwk import ECKey
 
 from hsm_pool import limits
 from hsm_pool.client import development_client
-from hsm_pool.cloud import documents, routes
+from hsm_pool.cloud import documents, resets, routes
 from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph.api import Graph
@@ -45,6 +45,8 @@ FIRST_POOL_GROUP: Final = "mhsm"
 _IDENTITY_CREDENTIALS_PATH: Final = "/identity-credentials"
 RUN_PATHS: Final = (_IDENTITY_CREDENTIALS_PATH, "/recorded-types")
 """The paths, at the token issuer's own URL, that ``mhsm run`` calls with the administrator's certificate."""
+_OWN_NAME: Final = "resource-manager"
+"""The principal that asks the pool for its latest reset, which needs no role."""
 _SECRET_KEY_FILE: Final = "principal-secret"  # noqa: S105 - a file name
 _SECRET_KEY_BYTES: Final = 32
 
@@ -59,10 +61,17 @@ class CloudApi:
         settings: The token issuer's settings.
         signing_key: Signs tokens.
         pool_url: The REST URL of the pool that ``mhsm up`` started.
+        testing: Whether that pool is a testing pool, which can be reset.
     """
 
     def __init__(
-        self, directory: Path, settings: TokenIssuerSettings, signing_key: ECKey, pool_url: str
+        self,
+        directory: Path,
+        settings: TokenIssuerSettings,
+        signing_key: ECKey,
+        pool_url: str,
+        *,
+        testing: bool = False,
     ) -> None:
         key_file = directory / _SECRET_KEY_FILE
         if not key_file.is_file():
@@ -104,6 +113,15 @@ class CloudApi:
             str(directory.parent / CA_CERTIFICATE),
             self._written,
         )
+        self._resets = resets.Resets(
+            self._documents,
+            FirstPool(pool_url, settings.identity.ca_file, resets.TIMEOUT_SECONDS) if testing else None,
+            lambda: (
+                principals.access_token(
+                    principals.named(_OWN_NAME), f"https://{azure_hosts.RESOURCE_MANAGER}/"
+                ).value
+            ),
+        )
 
     def handle(self, request: Request, *, tls: bool = True, administrator: bool = False) -> Response:
         """Return the response to a request.
@@ -113,8 +131,10 @@ class CloudApi:
         """
         try:
             if administrator:
-                return self._serve_run(request)
-            return self._dispatch(request) if tls else self._identities.token(request)
+                return self._resets.sign_in(partial(self._serve_run, request))
+            if not tls:
+                return self._resets.sign_in(partial(self._identities.token, request))
+            return self._dispatch(request)
         except ApiError as error:
             return error.response
         except InvalidField as error:
@@ -136,11 +156,14 @@ class CloudApi:
     def _dispatch(self, request: Request) -> Response:
         match azure_hosts.normalize(request.headers.get("host", "")):
             case azure_hosts.LOGIN:
-                return self._entra.login(request)
+                return self._resets.sign_in(partial(self._entra.login, request))
             case azure_hosts.GRAPH:
-                return self._graph.handle(request, self._authenticate(request))
+                handle = partial(self._graph.handle, request, self._authenticate(request))
+                return self._resets.serve(request, handle)
             case azure_hosts.RESOURCE_MANAGER:
-                return self._resource_manager.handle(request, self._authenticate(request))
+                is_baseline = request.parts == resets.BASELINE_PATH
+                api = self._resets.change_baseline if is_baseline else self._resource_manager.handle
+                return self._resets.serve(request, partial(api, request, self._authenticate(request)))
         raise ApiError(421, "MisdirectedRequest", "The Host header does not name a host that is served here.")
 
     def _authenticate(self, request: Request) -> Caller:

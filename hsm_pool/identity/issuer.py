@@ -435,6 +435,7 @@ def main() -> int:
     parser.add_argument("--partition", action="append", default=[], help="a partition's token endpoint")
     parser.add_argument("--pool-url", default="", help="the URL of the pool's REST API")
     parser.add_argument("--cloud", action="store_true", help="also serve Azure's host names")
+    parser.add_argument("--testing", action="store_true", help="follow the pool's resets")
     arguments = parser.parse_args()
     # Blocked before any thread exists, so that only sigwait below sees them.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT})
@@ -453,7 +454,9 @@ def main() -> int:
         return worker.do(request)
 
     logs.configure()
-    cloud = CloudApi(directory, settings, keys[0], arguments.pool_url) if arguments.cloud else None
+    cloud = None
+    if arguments.cloud:
+        cloud = CloudApi(directory, settings, keys[0], arguments.pool_url, testing=arguments.testing)
     server = _Server(issuer, BackupCourier(work), arguments.pool_url, cloud)
     thread = threading.Thread(target=server.serve_forever, name="token-issuer")
     thread.start()

@@ -186,7 +186,7 @@ class Supervisor:
             if self._partitions[0].rest:
                 command += ["--pool-url", self._pool_url(self._partitions[0].rest)]
             if self._cloud:
-                command.append("--cloud")
+                command += ["--cloud", "--testing"] if self._partitions[0].testing else ["--cloud"]
             runs_as = RunAs(users.token_issuer) if users else None
             logs = directory / "token-issuer"
             self._issuer = [Child("token-issuer", command, logs, _BACKOFF_SECONDS, run_as=runs_as)]

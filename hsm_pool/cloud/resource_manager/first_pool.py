@@ -28,7 +28,10 @@ API_VERSION: Final = "2023-07-01"
 class FirstPool:
     """A REST client for the pool that ``mhsm up`` started, which stores all vaults. Thread-safe."""
 
-    def __init__(self, url: str, ca_file: str) -> None:
+    def __init__(
+        self, url: str, ca_file: str, timeout_seconds: float = limits.RESOURCE_MANAGER_SECONDS
+    ) -> None:
+        self._timeout_seconds = timeout_seconds
         self._authority = urlsplit(url).netloc
         self._context = ssl.create_default_context(cafile=ca_file)
 
@@ -39,7 +42,7 @@ class FirstPool:
             ApiError: The pool does not respond.
         """
         connection = http.client.HTTPSConnection(
-            self._authority, timeout=limits.RESOURCE_MANAGER_SECONDS, context=self._context
+            self._authority, timeout=self._timeout_seconds, context=self._context
         )
         return send(request, connection)
 

@@ -147,13 +147,22 @@ class IdentityBlocks:
         return {name: properties[name] for name in ("principalId", "tenantId")}
 
     def _current(self, resource: Document) -> Document:
-        """Hide the ids of a system-assigned identity that was deleted by a reset or soft deletion."""
-        block = resource.get("identity", {})
-        if "principalId" not in block:
-            return resource
-        if self._documents.get(system_identity_id(ResourceId.parse(resource["id"])).key):
-            return resource
-        return resource | {"identity": {name: block[name] for name in ("type", _USERS) if name in block}}
+        """Hide deleted identities. A Managed HSM outlives its identities in a reset or soft deletion."""
+        stored = resource.get("identity", {})
+        block = dict(stored)
+        if self._is_deleted(block):
+            block = {name: block[name] for name in ("type", _USERS) if name in block}
+        users = block.get(_USERS) or {}
+        if any(map(self._is_deleted, users.values())):
+            block[_USERS] = {text: ids for text, ids in users.items() if not self._is_deleted(ids)}
+            if not block[_USERS]:
+                del block[_USERS]
+                block["type"] = _SYSTEM if _SYSTEM in block["type"] else "None"
+        return resource if block == stored else resource | {"identity": block}
+
+    def _is_deleted(self, ids: object) -> bool:
+        principal_id = ids.get("principalId") if isinstance(ids, dict) else None
+        return bool(principal_id) and not self._documents.find(f"principal:{principal_id}")
 
     def _current_response(self, response: Response) -> Response:
         return replace(response, value=self._current(response.result()))

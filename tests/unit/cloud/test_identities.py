@@ -206,6 +206,19 @@ def test_a_recovered_managed_hsm_does_not_have_its_deleted_identity(cloud):
     assert cloud.token_for(cloud.secret("hsm1")) == cloud.identity(path)["principalId"]
 
 
+def test_a_managed_hsm_shows_only_the_identities_that_a_reset_keeps(cloud):
+    path = f"{HSMS}/hsm1"
+    cloud.call("DELETE", TWO)
+    cloud.documents.set_baseline()
+    cloud.call("PUT", TWO, HERE)
+    cloud.write(path, "UserAssigned", {ONE: {}, TWO: {}})
+    cloud.documents.reset("first")
+    assert cloud.identity(path) == {"type": "UserAssigned", "userAssignedIdentities": {ONE: ids(cloud.one)}}
+    cloud.documents.set_baseline(empty=True)
+    cloud.documents.reset("second")
+    assert cloud.identity(path) == {"type": "None"}
+
+
 def test_a_name_or_resource_id_selects_one_identity(cloud):
     site = APP.replace("/app", "/one")
     system = cloud.write(site, "SystemAssigned").value["identity"]

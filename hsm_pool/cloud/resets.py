@@ -1,0 +1,107 @@
+"""Resets the stored documents when a testing pool was reset.
+
+The pool stores a random id for its latest reset. The document store records the id that it last saw, so a
+reset is noticed whichever API started it, and also after a restart. The pool is asked only while a request is
+served, so an idle pool still sleeps.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from hsm_pool.cloud.documents import DocumentStore
+from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.principals import OWNERS, Caller
+from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+
+T = TypeVar("T")
+BASELINE_PATH: Final = ["_mhsm", "baseline"]
+TIMEOUT_SECONDS: Final = 5.0
+"""How long to wait for the id of the latest reset, so that sign-in does not hang with the pool."""
+
+
+class Resets:
+    """Runs requests on documents that reflect the pool's latest reset. Thread-safe.
+
+    Args:
+        documents: The store to reset.
+        pool: The first pool; None if it is not a testing pool, which is never reset.
+        token: Returns an access token for the pool. It needs no role.
+    """
+
+    def __init__(self, documents: DocumentStore, pool: FirstPool | None, token: Callable[[], str]) -> None:
+        self._documents = documents
+        self._pool = pool
+        self._token = token
+        self._lock = threading.Lock()
+
+    def serve(self, request: Request, handle: Callable[[], Response]) -> Response:
+        """Run a Resource Manager or Graph request.
+
+        While the pool cannot be asked, documents can be read but not changed: a reset that has not been
+        noticed yet would later undo the change.
+        """
+        if self._pool is None or (request.method in {"GET", "HEAD"} and self._documents.is_empty()):
+            return handle()
+        if self._catch_up():
+            return handle()
+        message = "The resource cannot be changed while the testing pool is stopped or locked."
+        with self._documents.read_only(ApiError(503, "ServiceUnavailable", message, {"Retry-After": "1"})):
+            return handle()
+
+    def sign_in(self, handle: Callable[[], T]) -> T:
+        """Run a request that changes nothing, and ask the pool only if a reset could change the response."""
+        if self._pool is None:
+            return handle()
+        before = self._documents.read_count()
+
+        def is_unaffected() -> bool:
+            return self._documents.read_count() == before and not self._documents.has_baseline()
+
+        try:
+            response = handle()
+            if is_unaffected():
+                return response
+        except ApiError:
+            if is_unaffected():
+                raise
+        self._catch_up()
+        return handle()
+
+    def change_baseline(self, request: Request, caller: Caller) -> Response:
+        """Save the current documents as the baseline (POST), or empty the baseline (DELETE)."""
+        if not caller.is_owner:
+            raise ApiError(403, "AuthorizationFailed", f"The caller must be {' or '.join(OWNERS)}.")
+        if self._pool is None:
+            message = "A baseline requires a pool that was created with mhsm up --testing."
+            raise ApiError(409, "NotTestingPool", message)
+        if request.method not in {"POST", "DELETE"}:
+            raise ApiError(
+                405, "MethodNotAllowed", "The method must be POST or DELETE.", {"Allow": "DELETE, POST"}
+            )
+        if request.body and request.json():
+            raise ApiError(400, "BadRequest", "The request body must be empty.")
+        self._documents.set_baseline(empty=request.method == "DELETE")
+        return Response(200, {})
+
+    def _catch_up(self) -> bool:
+        """Apply a reset that the store has not seen yet. Return False if the pool cannot be asked."""
+        reset_id = self._latest_reset()
+        if reset_id and reset_id != self._documents.reset_id():
+            with self._lock:
+                # Ids have no order, and another thread may have applied a later one in the meantime.
+                if reset_id := self._latest_reset():
+                    self._documents.reset(reset_id)
+        return reset_id is not None
+
+    def _latest_reset(self) -> str | None:
+        """Return the id of the pool's latest reset, "" if there was none, or None if that is unknown."""
+        assert self._pool
+        request = Request("GET", "/_mhsm/reset", {"authorization": f"Bearer {self._token()}"})
+        try:
+            return str(self._pool.forward(request).result()["reset_id"])
+        except ApiError as error:
+            # An older release does not have the route, and does not record its resets.
+            return "" if error.code in {"NotActivated", "MethodNotAllowed"} else None

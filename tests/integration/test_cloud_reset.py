@@ -1,0 +1,201 @@
+"""A reset of a testing pool also resets Resource Manager's documents."""
+
+from __future__ import annotations
+
+import socket
+import uuid
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from hsm_pool.client.pool import Pool
+from hsm_pool.cloud.documents import DocumentStore
+from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.principals import Caller
+from hsm_pool.cloud.resets import Resets
+from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from tests.in_process.pool import InProcessPool
+from tests.support.rest_client import RestClient, token_of
+from tests.support.running_pool import TestOfficer
+
+pytestmark = pytest.mark.usefixtures("no_hedging")
+
+OWNER = Caller(str(uuid.uuid4()), is_owner=True)
+
+
+class CountedPool(FirstPool):
+    requests = 0
+
+    def forward(self, request: Request) -> Response:
+        self.requests += 1
+        return super().forward(request)
+
+
+class Issuer:
+    """The documents of a token issuer, whose caller has no role in the pool."""
+
+    def __init__(self, directory: Path, pool: InProcessPool, url: str = "") -> None:
+        self.documents = DocumentStore(directory / "documents.db", bytes(32))
+        self.pool = CountedPool(url or pool.connection.rest.url, pool.connection.client_ca_file)
+        token = token_of(pool, "without-roles")["access_token"]
+        self.resets = Resets(self.documents, self.pool, lambda: token)
+
+    def close(self) -> None:
+        self.documents.close()
+
+    def put(self, name: str) -> None:
+        self._change(lambda: self.documents.put(f"/all/{name}", "kind", {"name": name}, [name]))
+
+    def delete(self, name: str) -> None:
+        self._change(lambda: self.documents.delete(f"/all/{name}"))
+
+    def names(self) -> list[str]:
+        def handle() -> Response:
+            return Response(200, {"names": [found["name"] for found in self.documents.below("/all")]})
+
+        return self.resets.serve(Request("GET", "/"), handle).result()["names"]
+
+    def signs_in(self, name: str) -> bool:
+        return self.resets.sign_in(lambda: Response(200 if self.documents.find(name) else 401)).is_success
+
+    def baseline(self, method: str, caller: Caller = OWNER, body: bytes = b"") -> None:
+        request = Request(method, "/_mhsm/baseline", body=body)
+        self.resets.serve(request, lambda: self.resets.change_baseline(request, caller))
+
+    def _change(self, change: Callable[[], None]) -> None:
+        self.resets.serve(Request("PUT", "/"), lambda: change() or Response(200))
+
+
+@pytest.fixture(scope="module")
+def pool(make_api_pool: Callable[..., InProcessPool], officers: list[TestOfficer]) -> InProcessPool:
+    testing_pool = make_api_pool(testing=True)
+    testing_pool.activate(officers, 2)
+    return testing_pool
+
+
+@pytest.fixture(scope="module")
+def administrator(pool: InProcessPool) -> Iterator[Pool]:
+    with pool.client("administrator", timeout_seconds=60) as client:
+        yield client
+
+
+@pytest.fixture
+def issuer(pool: InProcessPool, tmp_path: Path) -> Iterator[Issuer]:
+    with closing(Issuer(tmp_path, pool)) as opened:
+        yield opened
+
+
+def test_the_first_request_after_a_reset_sees_no_documents(
+    pool: InProcessPool, administrator: Pool, issuer: Issuer
+) -> None:
+    issuer.put("a")
+    assert (issuer.names(), issuer.signs_in("a")) == (["a"], True)
+    administrator.reset()
+    assert issuer.names() == []
+    issuer.put("a")
+    assert RestClient(pool).call("POST", "/_mhsm/reset", version="").status == 200
+    assert not issuer.signs_in("a")
+
+
+def test_an_earlier_reset_does_not_undo_a_write(administrator: Pool, issuer: Issuer) -> None:
+    request_id = str(uuid.uuid4())
+    administrator.reset(request_id)
+    issuer.put("a")
+    administrator.reset(request_id)
+    assert issuer.names() == ["a"]
+
+
+def test_a_fault_does_not_hide_a_reset(administrator: Pool, issuer: Issuer) -> None:
+    issuer.put("a")
+    administrator.reset()
+    administrator.add_fault(status=500)
+    assert issuer.names() == []
+    administrator.clear_faults()
+
+
+def test_a_restarted_issuer_applies_only_new_resets(
+    pool: InProcessPool, administrator: Pool, issuer: Issuer, tmp_path: Path
+) -> None:
+    administrator.reset()
+    issuer.put("a")
+    issuer.close()
+    with closing(Issuer(tmp_path, pool)) as restarted:
+        assert restarted.names() == ["a"]
+    administrator.reset()
+    with closing(Issuer(tmp_path, pool)) as restarted:
+        assert restarted.names() == []
+
+
+def test_a_reset_restores_the_baseline(administrator: Pool, issuer: Issuer) -> None:
+    issuer.put("stale")
+    administrator.reset()
+    issuer.put("seeded")
+    issuer.baseline("POST")
+    issuer.put("later")
+    administrator.reset()
+    assert issuer.names() == ["seeded"]
+    for restored in (issuer.names, lambda: issuer.signs_in("seeded")):
+        issuer.delete("seeded")
+        administrator.reset()
+        assert restored()
+    issuer.baseline("DELETE")
+    assert issuer.names() == ["seeded"]
+    administrator.reset()
+    assert issuer.names() == []
+
+
+@pytest.mark.parametrize(
+    ("method", "caller", "body", "code"),
+    [
+        ("POST", Caller(str(uuid.uuid4()), name="reader"), b"", "AuthorizationFailed"),
+        ("GET", OWNER, b"", "MethodNotAllowed"),
+        ("POST", OWNER, b'{"replace": false}', "BadRequest"),
+    ],
+)
+def test_invalid_baseline_requests(
+    issuer: Issuer, method: str, caller: Caller, body: bytes, code: str
+) -> None:
+    issuer.put("a")
+    with pytest.raises(ApiError) as raised:
+        issuer.baseline(method, caller, body)
+    assert (raised.value.code, issuer.documents.has_baseline()) == (code, False)
+
+
+def test_the_pool_is_not_asked_if_a_reset_cannot_matter(issuer: Issuer) -> None:
+    assert (issuer.names(), issuer.pool.requests) == ([], 0)
+    issuer.put("a")
+    before = issuer.pool.requests
+    assert (issuer.signs_in("development"), issuer.pool.requests) == (False, before)
+
+
+def test_documents_are_read_only_while_the_pool_is_down(
+    pool: InProcessPool, issuer: Issuer, tmp_path: Path
+) -> None:
+    issuer.put("a")
+    issuer.close()
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        with closing(Issuer(tmp_path, pool, f"https://127.0.0.1:{refusing.getsockname()[1]}")) as cut_off:
+            for change in (lambda: cut_off.put("b"), lambda: cut_off.delete("a")):
+                with pytest.raises(ApiError, match="stopped or locked"):
+                    change()
+            cut_off.delete("missing")  # as the deletion of a resource that is stored elsewhere does
+            assert (cut_off.names(), cut_off.signs_in("a")) == (["a"], True)
+
+
+def test_documents_can_be_written_before_activation(
+    make_api_pool: Callable[..., InProcessPool], tmp_path: Path
+) -> None:
+    with closing(Issuer(tmp_path, make_api_pool(testing=True))) as issuer:
+        issuer.put("a")
+        assert issuer.names() == ["a"]
+
+
+def test_another_pool_has_no_baseline(issuer: Issuer) -> None:
+    issuer.resets = Resets(issuer.documents, None, lambda: pytest.fail("a token was requested"))
+    issuer.put("a")
+    assert (issuer.names(), issuer.signs_in("a")) == (["a"], True)
+    with pytest.raises(ApiError, match="--testing"):
+        issuer.baseline("POST")
