@@ -36,6 +36,9 @@ from hsm_pool.console.pages import (
     roles,
     vaults,
 )
+from hsm_pool.console.pages import (
+    resources as resource_pages,
+)
 from hsm_pool.console.problems import EXPECTED, Problem
 from hsm_pool.console.sessions import Sessions, TooManyFailures, matches
 from hsm_pool.console.visit import Console, Page, Visit, render
@@ -47,6 +50,7 @@ SECTIONS: Final = (
     overview,
     roles,
     vaults,
+    resource_pages,
     requests,
     compatibility,
     controls,

@@ -46,7 +46,7 @@ def split_operands(words: Sequence[str]) -> tuple[list[str], list[str]]:
     return start, ["--", *end] if end else []
 
 
-def _token_caller(token: str) -> str:
+def token_caller(token: str) -> str:
     """Return the identity that a bearer token has in the audit log, without verifying the token."""
     try:
         claims = json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
@@ -143,7 +143,7 @@ class Clients:
                 self._opened_for = current
             if key not in self._pools:
                 token = read_token(self.token_file, TOKEN_BYTES_MAX) if self.token_file else None
-                caller = f"client/{key[0]}" if token is None else _token_caller(token)
+                caller = f"client/{key[0]}" if token is None else token_caller(token)
                 self._pools[key] = ConsolePool(
                     connection, key[0], self.own_reads, caller, token=token, timeout_seconds=timeout_seconds
                 )

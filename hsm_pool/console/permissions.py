@@ -17,7 +17,37 @@ from hsm_pool.partition.core.access.vault_access import VAULT_ROLES, VaultAction
 from hsm_pool.partition.services.pipeline import operations
 
 _ACTIONS: Final[Mapping[str, Action]] = {action.full_name: action for action in (*DataAction, *VaultAction)}
+_MANAGEMENT_ACTIONS: Final = {
+    operation: f"Microsoft.KeyVault/vaults/{verb}"
+    for operation, verb in {
+        "VaultGet": "read",
+        "VaultPut": "write",
+        "VaultPatch": "write",
+        "VaultDelete": "delete",
+    }.items()
+}
 _RULES: Final = {rule.audit_name: rule for rule in operations.OPERATIONS.values() if rule.actions}
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """A data action that a request needs at a scope."""
+
+    action: Action
+    scope: str
+    management_action: str = ""
+    """The action on ``vault`` that suffices instead, for a request to Resource Manager."""
+    vault: str = ""
+
+    @property
+    def is_in_vault(self) -> bool:
+        """Whether the request is for a vault's keys, secrets or certificates."""
+        return isinstance(self.action, VaultAction)
+
+    @property
+    def resource_scope(self) -> str:
+        """The scope that a role of Azure RBAC must cover."""
+        return f"/vaults/{self.vault}" if self.vault else self.scope
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,28 +86,36 @@ def for_error(metadata: Mapping[str, str], principal: str, vault: str) -> list[G
 
 
 def for_record(record: Mapping[str, Any], principal: str) -> list[Grant]:
-    """Return the role assignments that would have allowed the denied request in an audit record.
+    """Return the role assignments that would have allowed the denied request in an audit record."""
+    if record.get("resultSignature") != "PERMISSION_DENIED":
+        return []
+    return [grant for need in needs_of(record) for grant in _grants(principal, need.action, need.scope)]
+
+
+def needs_of(record: Mapping[str, Any]) -> list[Need]:
+    """Return what the request in an audit record needed.
 
     If the caller lacks the data action at every scope, the request is denied before it is parsed. Its audit
     record then does not name the object, and for gRPC it does not name the vault either. A key operation
-    could therefore have been meant for the Managed HSM or for a vault, so one assignment is returned for each
-    case.
+    could therefore have been meant for the Managed HSM or for a vault, so one need is returned for each case.
     """
     rule = _RULES.get(record.get("operationName", ""))
-    if rule is None or record.get("resultSignature") != "PERMISSION_DENIED":
+    if rule is None:
         return []
     action = rule.actions[0]
     in_vault = operations.in_vault(rule.method, action)
     properties = record.get("properties", {})
     name = properties.get("keyName", "")
     if "/" in name:
-        return _grants(principal, in_vault, f"/vaults/{name}")
+        return [Need(in_vault, f"/vaults/{name}")]
     if name and rule.scoped:
-        return _grants(principal, action, f"/keys/{name}")
+        return [Need(action, f"/keys/{name}")]
     if properties.get("vault") and isinstance(in_vault, VaultAction):
-        return _grants(principal, in_vault, f"/vaults/{properties['vault']}")
+        return [Need(in_vault, f"/vaults/{properties['vault']}")]
+    if properties.get("vault") and rule.audit_name in _MANAGEMENT_ACTIONS:
+        return [Need(action, WHOLE_POOL, _MANAGEMENT_ACTIONS[rule.audit_name], properties["vault"])]
     scope = properties.get("scope", WHOLE_POOL)
-    return [grant for each in dict.fromkeys((action, in_vault)) for grant in _grants(principal, each, scope)]
+    return [Need(each, scope) for each in dict.fromkeys((action, in_vault))]
 
 
 def _grants(principal: str, action: Action, scope: str) -> list[Grant]:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import cache
 from typing import Final
 
 from hsm_pool.client.development_client import PRINCIPAL_NAME
@@ -13,14 +14,28 @@ TOKEN_PREFIX: Final = "token/"  # noqa: S105 - how the audit log marks a caller 
 
 
 class Principals:
-    """The named principals of a pool. ``ids`` maps each name to an object ID or to client/NAME."""
+    """The names of a pool's principals.
 
-    def __init__(self, ids: Mapping[str, str]) -> None:
+    Args:
+        ids: Maps each named principal to an object ID or to client/NAME.
+        read_labels: Returns the labels of the directory's principals by object ID. They are not unique, so
+            they are displayed but not accepted as input. It is called at most once, and only if needed.
+    """
+
+    def __init__(self, ids: Mapping[str, str], read_labels: Callable[[], Mapping[str, str]] = dict) -> None:
         self.ids = ids
+        self._labels = cache(read_labels)
         self._names = {found: name for name, found in ids.items() if GUID.fullmatch(found)}
 
     def label(self, principal: str) -> str:
         """Return the name for a principal ID or an audited caller, or the argument if it has no name."""
+        object_id = principal.removeprefix(TOKEN_PREFIX)
+        if object_id in self._names or not GUID.fullmatch(object_id):
+            return self.input_for(principal)
+        return self._labels().get(object_id, principal)
+
+    def input_for(self, principal: str) -> str:
+        """Like :meth:`label`, but return only a name that forms accept."""
         return self._names.get(principal.removeprefix(TOKEN_PREFIX), principal)
 
     def caller(self, text: str) -> str:

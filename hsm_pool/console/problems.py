@@ -12,6 +12,7 @@ from hsm_pool.cli.common.failures import failure_of
 from hsm_pool.cli.common.suggestions import hint_lines
 from hsm_pool.client.connection import NoClient, NoConnection
 from hsm_pool.console import permissions
+from hsm_pool.console.cloud import CloudError
 from hsm_pool.errors import MHSMError, NotActivated, PermissionDenied, Unauthenticated
 from security_domain.errors import SecurityDomainError
 
@@ -40,6 +41,8 @@ def problem_of(error: Exception, principal: str = "", vault: str = "") -> Proble
     if isinstance(error, PermissionDenied):
         grants = permissions.for_error(error.metadata, principal, vault)
         return Problem("forbidden", 403, "Access denied", error.message, grants=grants)
+    if isinstance(error, CloudError):
+        return Problem("failed", 502, "The local cloud is not available", str(error), ["mhsm status"])
     failure = error if isinstance(error, Failure) else failure_of(error)
     message, steps = failure.message, hint_lines(failure.next_steps)
     if isinstance(error, Unauthenticated | NoClient):

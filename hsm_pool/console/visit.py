@@ -17,14 +17,15 @@ from hsm_pool.cli.common.suggestions import COMMAND
 from hsm_pool.client import principal_names
 from hsm_pool.client.connection import NoConnection
 from hsm_pool.client.pool import Pool
-from hsm_pool.console import text
+from hsm_pool.console import assignments, directory, text
 from hsm_pool.console.audit_feed import AuditFeed, Verification
 from hsm_pool.console.clients import APPLICATION, Clients, Operand
+from hsm_pool.console.cloud import Cloud, CloudError
 from hsm_pool.console.monitor import Monitor
 from hsm_pool.console.principals import Principals
 from hsm_pool.console.problems import Problem, problem_of
 from hsm_pool.console.sessions import Session
-from hsm_pool.errors import InvalidField
+from hsm_pool.errors import InvalidField, PermissionDenied
 
 _NAME = re.compile(r"[0-9A-Za-z-]{1,127}")
 _NUMBER = re.compile(r"[0-9]{1,19}")
@@ -61,7 +62,7 @@ _TEMPLATES: Final = jinja2.Environment(
     lstrip_blocks=True,
 )
 _TEMPLATES.globals.update(url=url, operand=Operand)
-_TEMPLATES.filters.update(sentence=_sentence, time=_time, number="{:,}".format)
+_TEMPLATES.filters.update(sentence=_sentence, time=_time, number="{:,}".format, scope=assignments.describe)
 _TEMPLATES.filters.update(exact=text.exact, neutralize_block=text.neutralize_block)
 _TEMPLATES.tests["command"] = COMMAND.match
 
@@ -104,6 +105,8 @@ class Visit:
     """The label and URL of each parent page."""
     _caller: str = APPLICATION
     _principals: Principals | None = None
+    _cloud: Cloud | None = None
+    _directory: list[directory.Entry] | None = None
 
     @property
     def clients(self) -> Clients:
@@ -114,8 +117,26 @@ class Visit:
     def principals(self) -> Principals:
         """The pool's named principals, which are read once for each request."""
         if self._principals is None:
-            self._principals = Principals(principal_names.load(self.clients.connection()))
+            self._principals = Principals(principal_names.load(self.clients.connection()), self._labels)
         return self._principals
+
+    @property
+    def cloud(self) -> Cloud:
+        """The client for Resource Manager and Graph."""
+        self._cloud = self._cloud or Cloud(self.clients)
+        return self._cloud
+
+    def read_directory(self) -> list[directory.Entry]:
+        """Return the principals in the directory, which are read once for each request."""
+        if self._directory is None:
+            self._directory = directory.read(self.cloud)
+        return self._directory
+
+    def _labels(self) -> dict[str, str]:
+        try:
+            return {entry.object_id: entry.label for entry in self.read_directory()}
+        except (CloudError, PermissionDenied):
+            return {}
 
     def pool(self, default: str, timeout_seconds: float | None = None) -> Pool:
         """Return a cached gRPC client for the pool. See :meth:`Clients.pool` for the arguments.

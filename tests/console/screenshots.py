@@ -98,6 +98,8 @@ def _contents(camera: _Camera) -> None:
         "certificate": f"/vaults/{VAULT}/certificates/web",
         "roles": "/roles",
         "vault-roles": f"/vaults/{VAULT}/roles",
+        "resources": "/resources",
+        "identities": "/identities",
         "compatibility": "/compatibility",
         "controls": "/controls",
         "not-found": "/keys/missing",

@@ -226,6 +226,7 @@ def test_a_form_from_another_origin_is_rejected(tab, pool):
         f"/vaults/{VAULT}/roles",
         "/requests",
         "/requests/0/0",
+        "/resources",
         "/compatibility",
         "/controls",
         "/ceremonies",

@@ -11,7 +11,9 @@ from starlette.responses import Response
 
 from hsm_pool.cli.audit.audit_commands import full_identity, short_identity
 from hsm_pool.client import audit_calls
+from hsm_pool.client.pool import Pool
 from hsm_pool.console import permissions
+from hsm_pool.console.assignments import Assignments, Finding
 from hsm_pool.console.audit_feed import WINDOWS, Filter, Record
 from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action, Done, Form, Values
@@ -19,6 +21,7 @@ from hsm_pool.console.principals import TOKEN_PREFIX
 from hsm_pool.console.visit import Page, Visit
 from hsm_pool.errors import AuditRecordNotFound, InvalidField, MHSMError
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.partition.core.access.roles import WHOLE_POOL, vault_of_scope
 from hsm_pool.partition.core.access.vault_access import permission_for
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS
 from mhsm.audit.v1 import audit_pb2
@@ -106,10 +109,38 @@ def _show(visit: Visit) -> Response:
                 policy += [
                     word for each in dict.fromkeys([*held, missing]) for word in ("--permission", each)
                 ]
-    document = json.dumps(row.record, indent=2, ensure_ascii=False)
+    findings, scopes = _explain(visit, pool, row)
     return visit.render(
-        "request.html", row=row, partition=partition, index=index, document=document, policy=policy
+        "request.html",
+        row=row,
+        partition=partition,
+        index=index,
+        document=json.dumps(row.record, indent=2, ensure_ascii=False),
+        policy=policy,
+        findings=findings,
+        scopes=scopes,
     )
+
+
+def _explain(visit: Visit, pool: Pool, row: _Row) -> tuple[list[Finding], list[str]]:
+    """Return the caller's assignments that matter for a request, and the scopes at which it lacks a role."""
+    needs = permissions.needs_of(row.record)
+    if not needs or not (row.grants or row.record["resultType"] == "Success"):
+        return [], []
+    with suppress(MHSMError):
+        vault = vault_of_scope(needs[0].scope)
+        if vault and needs[0].is_in_vault and pool.get_vault(vault).uses_access_policies:
+            return [], []
+        assignments = Assignments(pool, visit.cloud)
+        findings = assignments.explain(row.caller.removeprefix(TOKEN_PREFIX), needs)
+        granting = [finding for finding in findings if finding.grants]
+        if not row.grants:
+            return granting, []
+        is_known = len(needs) == 1 and needs[0].resource_scope != WHOLE_POOL
+        return findings, assignments.scopes_above(
+            needs[0].resource_scope
+        ) if is_known and not granting else []
+    return [], []
 
 
 def _verify(visit: Visit) -> Form:

@@ -9,11 +9,13 @@ from starlette.responses import Response
 
 from hsm_pool.cli.access.role_commands import definitions
 from hsm_pool.client.pool import Pool
+from hsm_pool.console.assignments import Assignments
 from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action, Done, Field, Form, Values, choices
 from hsm_pool.console.principals import require_id
 from hsm_pool.console.visit import Page, Visit
 from hsm_pool.errors import PermissionDenied
+from hsm_pool.partition.core.access.resource_scopes import RESOURCES
 from hsm_pool.partition.core.access.roles import WHOLE_POOL, vault_of_scope
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
 from mhsm.roles.v1 import roles_pb2
@@ -45,13 +47,17 @@ def _list(visit: Visit) -> Response:
     pool, search = visit.pool(ADMINISTRATOR), visit.parameter("search").strip()
     roles = _roles(pool, vault)
     names = {role.role_definition_id: role.role_name for role in roles}
-    rows, label = [], visit.principals.label
+    rows, label, assignments = [], visit.principals.label, Assignments(pool, visit.cloud)
     for entry in pool.list_role_assignments(""):
         inherited = entry.scope == WHOLE_POOL and entry.role_definition_id in VAULT_ROLES
         applies = bool(vault) if inherited else vault_of_scope(entry.scope) == vault.lower()
-        name = names.get(entry.role_definition_id, entry.role_definition_id)
+        if entry.scope.startswith(RESOURCES):
+            applies = bool(vault) and assignments.covers(entry.scope, f"/vaults/{vault}") is not False
+        if not applies:
+            continue
+        name = names.get(entry.role_definition_id) or assignments.role(entry.role_definition_id).name
         searched = f"{label(entry.principal_id)} {entry.principal_id} {name} {entry.scope}"
-        if applies and search.casefold() in searched.casefold():
+        if search.casefold() in searched.casefold():
             rows.append((entry, name))
     rows.sort(key=lambda row: (label(row[0].principal_id), row[1], row[0].scope))
     policies = None
@@ -96,7 +102,7 @@ def _assign(visit: Visit) -> Form:
             "Principal",
             "--assignee",
             required=True,
-            default=label(visit.parameter("assignee")),
+            default=visit.principals.input_for(visit.parameter("assignee")),
             help="A name from a seed file or from mhsm run --as, an object ID, or client/NAME.",
             aliases=visit.principals.ids,
             suggests_aliases=True,

@@ -1,0 +1,155 @@
+"""The console's view of Resource Manager and Graph, and their reset, on a real testing pool."""
+
+from __future__ import annotations
+
+import re
+import uuid
+from collections.abc import Iterator
+from urllib.parse import urlencode
+
+import pytest
+
+from hsm_pool.console.clients import Clients
+from tests.console import served
+from tests.console.served import Visitor, inputs_of, text_of
+from tests.support.azure_rbac import ASSIGNMENTS, DEFINITIONS, OWNER
+from tests.support.gateway_client import MANAGEMENT, GatewayClient
+from tests.support.vault_client import body_of
+
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+
+GRAPH = "https://graph.microsoft.com/v1.0"
+HERE = {"location": "westeurope"}
+MARKUP = "<b>readers\u202e"
+GROUP_NAME = r"<b>readers\u202e (group)"
+IDENTITY = "providers/Microsoft.ManagedIdentity/userAssignedIdentities/worker"
+
+
+class Shop:
+    """A resource group with a vault, a web app, a lock and an identity that is in a group."""
+
+    def __init__(self, owner: GatewayClient) -> None:
+        self.owner, self.url = owner, f"{owner.subscription}/resourceGroups/shop"
+        self.put("", HERE)
+        vault = {"tenantId": owner.variables["AZURE_TENANT_ID"], "sku": {"family": "A", "name": "standard"}}
+        vault["enableRbacAuthorization"] = True
+        self.put("providers/Microsoft.KeyVault/vaults/shop-vault", {**HERE, "properties": vault})
+        self.put("providers/Microsoft.Web/sites/front", {**HERE, "identity": {"type": "SystemAssigned"}})
+        lock = {"level": "CanNotDelete", "notes": MARKUP}
+        self.put("providers/Microsoft.Authorization/locks/keep", {"properties": lock})
+        self.worker = self.put(IDENTITY, HERE)["properties"]
+        application = self.create("applications", {"displayName": "administrator"})
+        self.service_principal = self.create("servicePrincipals", {"appId": application["appId"]})
+        group = {"displayName": MARKUP, "mailNickname": "r", "mailEnabled": False, "securityEnabled": True}
+        self.group_id = self.create("groups", group)["id"]
+        member = {"@odata.id": f"{GRAPH}/directoryObjects/{self.worker['principalId']}"}
+        assert owner.call("POST", f"{GRAPH}/groups/{self.group_id}/members/$ref", member).status == 204
+
+    def put(self, path: str, body: dict) -> dict:
+        return body_of(self.owner.call("PUT", f"{self.url}/{path.lstrip('/')}".rstrip("/"), body))
+
+    def create(self, collection: str, body: dict) -> dict:
+        return body_of(self.owner.call("POST", f"{GRAPH}/{collection}", body))
+
+    def assign(self, principal_id: str, role: str) -> None:
+        properties = {"principalId": principal_id, "roleDefinitionId": f"{DEFINITIONS}/{role}"}
+        self.put(f"{ASSIGNMENTS}/{uuid.uuid4()}", {"properties": properties})
+
+
+@pytest.fixture(scope="module")
+def real(make_pool):
+    pool = make_pool(attended=False, options=("--activate", "--testing"))
+    yield pool
+    pool.down()
+
+
+@pytest.fixture(scope="module")
+def console(real) -> Iterator[Visitor]:
+    with served.in_thread(Clients(real.directory)) as link:
+        yield Visitor(link)
+
+
+@pytest.fixture(scope="module")
+def owner(real) -> GatewayClient:
+    return GatewayClient(real.directory)
+
+
+@pytest.fixture
+def shop(real, owner) -> Shop:
+    with real.client("administrator") as administrator:
+        administrator.reset()
+    return Shop(owner)
+
+
+def newest_request(console: Visitor, caller: str, result: str):
+    listed = console.get(f"/requests?result={result}&caller={caller}")
+    return console.get(re.search(r'href="(/requests/\d+/\d+)"', listed.text)[1])
+
+
+def test_resources_are_listed_by_group(console, shop):
+    response = console.get("/resources")
+    page = text_of(response)
+    assert r"keep CanNotDelete resource group shop <b>readers\u202e" in page
+    assert "<b>readers" not in response.text
+    group = page.partition("shop Resource group")[2].partition("Resource group")[0]
+    assert "shop-vault Microsoft.KeyVault/vaults westeurope" in group
+    assert "worker Microsoft.ManagedIdentity/userAssignedIdentities westeurope" in group
+    assert "front Microsoft.Web/sites Recorded only: it has no effect westeurope" in group
+    found = console.text("/resources?search=FRONT")
+    assert ("front" in found, "worker" in found, "mhsm" in found) == (True, False, False)
+    assert "VaultList" not in console.text("/requests?caller=administrator").partition("Apply")[2]
+
+
+def test_identities_are_listed_with_their_ids(console, shop):
+    response = console.get("/identities")
+    page = text_of(response)
+    assert "worker User-assigned, in shop {clientId} Copy {principalId} Copy".format_map(shop.worker) in page
+    assert "front System-assigned, in shop" in page
+    assert "administrator {appId} Copy {id} Copy".format_map(shop.service_principal) in page
+    assert rf"<b>readers\u202e worker (managed identity) {shop.group_id} Copy" in page
+    assert "<b>readers" not in response.text
+    assert "front" not in console.text(f"/identities?search={shop.worker['clientId']}")
+
+
+def test_a_console_with_another_certificate_reads_nothing(real, shop):
+    with served.in_thread(Clients(real.directory, "application")) as link:
+        assert Visitor(link).get("/identities").status_code == 403
+
+
+def test_a_request_is_explained_by_a_custom_role_of_a_group(real, console, shop):
+    object_id, secrets = shop.worker["principalId"], "https://shop-vault.vault.azure.net/secrets"
+    shop.assign(object_id, OWNER)
+    assert GatewayClient(real.directory, "--identity", "worker").call("GET", secrets).status == 403
+    denial = text_of(newest_request(console, object_id, "Denied"))
+    assert "Owner resource group shop worker (managed identity) Lacks the permission" in denial
+    assert "scopes: vault shop-vault, resource group shop, subscription, whole pool." in denial
+    form = console.get("/actions/role/assign?" + urlencode({"vault": "shop-vault", "assignee": object_id}))
+    assert inputs_of(form)["assignee"] == object_id
+
+    role = {
+        "roleName": "Lister",
+        "assignableScopes": [shop.url.removeprefix(MANAGEMENT)],
+        "permissions": [{"dataActions": ["Microsoft.KeyVault/vaults/secrets/readMetadata/*"]}],
+    }
+    shop.assign(shop.group_id, shop.put(f"{DEFINITIONS}/{uuid.uuid4()}", {"properties": role})["name"])
+    assert GatewayClient(real.directory, "--identity", "worker").call("GET", secrets).status == 200
+    allowed = text_of(newest_request(console, object_id, "Success"))
+    assert f"Lister Custom role resource group shop {GROUP_NAME} Grants it" in allowed
+    assert f"{GROUP_NAME} {shop.group_id} Copy Lister" in console.text("/vaults/shop-vault/roles")
+
+
+def test_a_reset_restores_the_baseline_and_keeps_groups(real, console, owner, shop):
+    worker = GatewayClient(real.directory, "--identity", "worker")
+    console.act("reset", confirm="reset")
+    with pytest.raises(KeyError, match="access_token"):
+        worker.token(MANAGEMENT)
+    assert owner.call("GET", f"{shop.url}/resources").value == {"value": []}
+    assert console.text("/identities").count("None yet") == 3
+    assert "shop Empty resource group" in console.text("/resources")
+
+    seeded = shop.put(IDENTITY, HERE)
+    assert owner.call("POST", f"{MANAGEMENT}/_mhsm/baseline").status == 200
+    owner.call("DELETE", f"{shop.url}/{IDENTITY}")
+    console.act("reset", confirm="reset")
+    assert owner.call("GET", f"{shop.url}/{IDENTITY}").value == seeded
+    assert owner.call("DELETE", f"{MANAGEMENT}/_mhsm/baseline").status == 200
