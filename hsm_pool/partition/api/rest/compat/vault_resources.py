@@ -14,6 +14,7 @@ from hsm_pool.partition.api.rest import resource_documents as documents
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.compat import contents
 from hsm_pool.partition.api.rest.compat.violations import Violation
+from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.services.compat.compatibility import Compatibility
@@ -41,7 +42,7 @@ def check_vault(request: RestCall, compatibility: Compatibility) -> Iterator[Vio
     body = request.fields()
     properties = body.nested("properties")
     stored = compatibility.stored_vault(request.names["name"].lower())
-    if stored and (stored.deleted or not documents.is_in_group(stored, request.names["group"])):
+    if stored and (stored.deleted or not resource_scopes.is_in_group(stored, request.names["group"])):
         stored = None
     yield from _ip_rules(properties)
     for name in ("enablePurgeProtection", *(["enableSoftDelete"] if stored else [])):
