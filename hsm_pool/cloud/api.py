@@ -27,6 +27,7 @@ from hsm_pool.cloud.graph.api import Graph
 from hsm_pool.cloud.managed_identity import ManagedIdentities
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import Caller, Principals
+from hsm_pool.cloud.private_sign_in import PrivateSignIn
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
@@ -73,6 +74,7 @@ class CloudApi:
         *,
         testing: bool = False,
     ) -> None:
+        self.private_sign_in = PrivateSignIn(directory, signing_key)
         key_file = directory / _SECRET_KEY_FILE
         if not key_file.is_file():
             write_atomically(key_file, secrets.token_bytes(_SECRET_KEY_BYTES))
@@ -184,8 +186,8 @@ class CloudHandler(RequestHandler):
 
     body_bytes_max = limits.REST_BODY_BYTES_MAX
 
-    def __init__(self, api: CloudApi, *arguments: object, tls: bool) -> None:
-        self._api, self._tls = api, tls
+    def __init__(self, api: CloudApi, *arguments: object, tls: bool, private: bool = False) -> None:
+        self._api, self._tls, self._private = api, tls, private
         super().__init__(*arguments)  # type: ignore[arg-type]
 
     def allowed_methods(self) -> Sequence[str]:
@@ -198,7 +200,11 @@ class CloudHandler(RequestHandler):
     def serve(self, body: bytes) -> None:
         """Handle one request."""
         headers = {name.lower(): value for name, value in self.headers.items()}
-        self._send(self._api.handle(Request(self.command, self.path, headers, body), tls=self._tls))
+        response = self._api.handle(Request(self.command, self.path, headers, body), tls=self._tls)
+        is_sign_in = not self._tls or azure_hosts.normalize(headers.get("host", "")) == azure_hosts.LOGIN
+        if self._private and is_sign_in:
+            response = self._api.private_sign_in.with_claim(response)
+        self._send(response)
 
     def reject(self, status: HTTPStatus, headers: Iterable[tuple[str, str]] = ()) -> None:
         """Send an error in Azure's format."""

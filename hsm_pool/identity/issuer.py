@@ -258,8 +258,9 @@ class _Server(HTTPServer):
     def _serve(self, request: Any, client_address: Any) -> None:
         deadline = self._open[request] = time.monotonic() + _REQUEST_SECONDS
         try:
+            private = self.cloud is not None and self.cloud.private_sign_in.read_preamble(request)
             if self.cloud and request.recv(1, socket.MSG_PEEK) != _TLS_HANDSHAKE:
-                CloudHandler(self.cloud, request, client_address, self, tls=False)
+                CloudHandler(self.cloud, request, client_address, self, tls=False, private=private)
                 return
             del self._open[request]
             request = self._context.wrap_socket(request, server_side=True, do_handshake_on_connect=False)
@@ -267,7 +268,7 @@ class _Server(HTTPServer):
             request.do_handshake()
             if self.cloud and request.context is not self._context:
                 self._open[request] = deadline + limits.RESOURCE_MANAGER_SECONDS
-                CloudHandler(self.cloud, request, client_address, self, tls=True)
+                CloudHandler(self.cloud, request, client_address, self, tls=True, private=private)
             else:
                 self.finish_request(request, client_address)
         except OSError:

@@ -62,7 +62,7 @@ class EndpointRoutes:
     def _disconnect(self, request: RestCall) -> Response:
         names = request.names
         group = ResourceId((("subscriptions", names["subscription"]), ("resourceGroups", names["group"])))
-        endpoint, vault_name = group.child(_TYPE, names["endpoint"]), request.query.get("vault", "")
+        endpoint, vault_name = group.child(_TYPE, names["endpoint"]), request.http.query.get("vault", "")
 
         def change(vault: VaultRecord) -> dict[str, str]:
             others = _without(vault, endpoint)
