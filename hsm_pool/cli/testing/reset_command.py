@@ -21,8 +21,9 @@ def reset(yes: bool, request_id: str, **common: Any) -> None:
     """Return a pool that was created with --testing to the state that its seed files declare.
 
     If no seed file was applied, the pool is emptied. Vaults, objects and role assignments that the seed files
-    do not declare are destroyed, even if they have purge protection. Injected faults and the clock are also
-    reset. The audit log and all credentials are kept.
+    do not declare are destroyed, even if they have purge protection. Injected faults, the clock, and
+    Resource Manager's locks, identities and recorded resources are also reset. The audit log, resource
+    groups, other Managed HSMs and the credentials of named principals are kept.
     """
 
     def on_progress(remaining_objects: int) -> None:

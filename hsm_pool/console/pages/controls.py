@@ -113,7 +113,8 @@ def _reset(visit: Visit) -> Form:
         run,
         _PATH,
         "Vaults, objects and role assignments that no seed file declares are destroyed, even if they have "
-        "purge protection. The clock and the faults are also reset. This cannot be undone.",
+        "purge protection. The clock, the faults, and Resource Manager's locks, identities and recorded "
+        "resources are also reset. This cannot be undone.",
         destructive=True,
         typed_confirmation="reset",
     )
