@@ -22,7 +22,6 @@ from hsm_pool.cloud.graph.objects import bad_request
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
-from security_domain.encoding import decode
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{2,119}")
 _VALUE_LENGTH_MAX: Final = 600
@@ -118,7 +117,7 @@ def _public_keys(key_set: JsonFields) -> list[Document]:
             continue
         key = {name: fields.string(name) for name in ("kty", "n", "e")}
         try:
-            is_valid = RSA_BITS_MIN <= int.from_bytes(decode(key["n"])).bit_length() <= _RSA_BITS_MAX
+            is_valid = RSA_BITS_MIN <= int.from_bytes(fields.base64url("n")).bit_length() <= _RSA_BITS_MAX
             is_valid = is_valid and bool(RSAKey.import_key({**key}))
         except (JoseError, ValueError):
             is_valid = False

@@ -40,7 +40,7 @@ class Objects:
             return found
         self._lookups.get(kind, object_id)
         raise bad_request(
-            f"'{object_id}' cannot be changed through Graph: it is a managed identity, or exists only by name. "
+            f"'{object_id}' cannot be changed here: it is a managed identity, or exists only by name. "
             "Use az ad sp create-for-rbac or az ad group create for an object that can be changed."
         )
 
