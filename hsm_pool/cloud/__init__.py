@@ -9,6 +9,8 @@ isolation/                  The network of ``mhsm run --isolate``, for programs 
 api, messages               HTTP handlers, which call entra, graph and resource_manager.
 entra, principals           Sign-in, like Microsoft Entra ID.
 managed_identity            The managed identity endpoint, and the lookup for ``mhsm run --identity``.
+private_network             The credential of ``mhsm run --network private``.
+private_sign_in             Verifies that credential, and adds its claim to tokens.
 client_authentication       Checks the secret or assertion of a token request.
 credentials, assertions     Passwords and certificates; assertions of certificates and external issuers.
 directory                   The stored applications, service principals, groups and memberships.

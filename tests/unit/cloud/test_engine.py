@@ -50,6 +50,12 @@ def test_a_recorded_resource_is_created_read_listed_and_deleted(cloud):
     assert cloud.code("GET", SITE) == cloud.code("PATCH", SITE, {}) == "ResourceNotFound"
 
 
+def test_an_inline_subnet_gets_an_id(cloud):
+    network = f"{GROUP}/providers/Microsoft.Network/virtualNetworks/net"
+    created = cloud.call("PUT", network, {**PLACED, "properties": {"subnets": [{"name": "one"}]}})
+    assert created.value["properties"]["subnets"] == [{"name": "one", "id": f"{network}/subnets/one"}]
+
+
 def test_a_recorded_password_is_not_returned_or_stored_in_plaintext(cloud, tmp_path):
     properties = {"administratorLoginPassword": "hunter2-hunter2", "note": "visible-text"}
     responses = [cloud.call("PUT", SITE, {**PLACED, "properties": properties}), cloud.call("GET", SITES)]

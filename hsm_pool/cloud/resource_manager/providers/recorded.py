@@ -95,8 +95,15 @@ class RecordedTypes:
         return response
 
 
-def _record(_: Call, body: JsonFields, __: Document | None) -> Document:
-    return {**body.value, "properties": {**body.nested("properties").value, "provisioningState": "Succeeded"}}
+def _record(call: Call, body: JsonFields, _: Document | None) -> Document:
+    properties = {**body.nested("properties").value, "provisioningState": "Succeeded"}
+    if call.id.type.lower() == "microsoft.network/virtualnetworks" and "subnets" in properties:
+        # Templates pass the id of an inline subnet to a private endpoint.
+        properties["subnets"] = [
+            {**subnet.value, "id": str(call.id.child("subnets", subnet.string("name")))}
+            for subnet in body.nested("properties").objects("subnets")
+        ]
+    return {**body.value, "properties": properties}
 
 
 def _without_secrets(value: Any) -> Any:

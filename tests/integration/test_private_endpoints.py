@@ -1,0 +1,187 @@
+"""Private endpoints: Resource Manager's engine in front of an in-process pool."""
+
+from __future__ import annotations
+
+import itertools
+import uuid
+from dataclasses import replace
+
+import pytest
+
+from hsm_pool import limits
+from hsm_pool.cloud.messages import ApiError, Response
+from hsm_pool.cloud.principals import Caller
+from hsm_pool.cloud.private_sign_in import PrivateSignIn
+from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from hsm_pool.errors import InvalidField
+from hsm_pool.identity.issuer import SIGNING_KEY, load_or_create_key
+from tests.support.rest_client import RestClient, token_of
+from tests.unit.cloud.resource_manager import Cloud, S
+
+SECRETS_USER = "4633458b-17de-408a-b874-0445c86b69e6"
+CONTRIBUTOR = "b24988ac-6180-42a0-ab88-20f7382dd24c"
+PLACED = {"location": "westeurope"}
+CLOSED = {**PLACED, "properties": {"enableRbacAuthorization": True, "publicNetworkAccess": "Disabled"}}
+BLOCKED = "ForbiddenByFirewall"
+_numbers = itertools.count()
+
+
+class SignedIn(FirstPool):
+    """Adds a caller's token to each request, and fails those whose method is ``lost``."""
+
+    def __init__(self, pool):
+        super().__init__(pool.connection.rest.url, pool.connection.client_ca_file)
+        self.client, self.lost = RestClient(pool), ""
+
+    def forward(self, request):
+        if request.method == self.lost:
+            raise ApiError(503, "ServiceUnavailable", "The pool did not respond.")
+        headers = {"authorization": self.client.authorization["Authorization"]}
+        return super().forward(replace(request, headers=headers))
+
+
+class Site:
+    """A vault without public access, and a second resource group for its endpoint."""
+
+    def __init__(self, pool, directory):
+        self.pool, self.link = pool, SignedIn(pool)
+        self.cloud, self.name = Cloud(directory, self.link), f"private{next(_numbers)}"
+        self.group, self.network = (f"{S}/resourceGroups/{self.name}-{part}" for part in ("vault", "network"))
+        self.vault = f"{self.group}/providers/Microsoft.KeyVault/vaults/{self.name}"
+        self.endpoint = f"{self.network}/providers/Microsoft.Network/privateEndpoints/one"
+        for path, body in ((self.group, PLACED), (self.network, PLACED), (self.vault, CLOSED)):
+            self.cloud.call("PUT", path, body).result()
+        key = load_or_create_key(pool.directory / "token-issuer" / SIGNING_KEY)
+        self._sign_in = PrivateSignIn(directory, key)
+
+    def body(self, target="", kind="privateLinkServiceConnections", groups=("vault",)):
+        link = {"privateLinkServiceId": target or self.vault, "groupIds": groups}
+        subnet = {"id": f"{self.network}/providers/Microsoft.Network/virtualNetworks/net/subnets/one"}
+        return {**PLACED, "properties": {"subnet": subnet, kind: [{"name": "link", "properties": link}]}}
+
+    def connect(self, **options):
+        return self.cloud.call("PUT", self.endpoint, self.body(), **options)
+
+    def assign(self, name, role, scope):
+        principal = token_of(self.pool, name)["oid"]
+        definition = f"{S}/providers/Microsoft.Authorization/roleDefinitions/{role}"
+        path = f"{scope}/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
+        body = {"properties": {"roleDefinitionId": definition, "principalId": principal}}
+        self.cloud.call("PUT", path, body).result()
+        return Caller(principal)
+
+    def data(
+        self, method="GET", path="/secrets", body=None, *, name="administrator", private=True, **headers
+    ):
+        """Return the status of a request to the vault, or the reason for its denial."""
+        issued = Response(200, token_of(self.pool, name))
+        token = (self._sign_in.with_claim(issued) if private else issued).value["access_token"]
+        headers |= {"Host": f"{self.name}.vault.localhost", "Authorization": f"Bearer {token}"}
+        reply = RestClient(self.pool, 1).call(method, path, body, **headers)
+        return reply.value["error"]["innererror"]["code"] if reply.status == 403 else reply.status
+
+    def connections(self):
+        found = (
+            self.cloud.call("GET", self.vault).result()["properties"].get("privateEndpointConnections", [])
+        )
+        return [one["properties"]["privateEndpoint"]["id"] for one in found]
+
+
+@pytest.fixture
+def site(api_pool, tmp_path):
+    return Site(api_pool, tmp_path)
+
+
+def status_of(response, kind="privateLinkServiceConnections"):
+    (connection,) = response.result()["properties"][kind]
+    return connection["properties"]["privateLinkServiceConnectionState"]["status"]
+
+
+def test_access_needs_the_endpoint_the_claim_and_a_role(site):
+    assert site.data() == BLOCKED
+    assert status_of(site.connect()) == status_of(site.cloud.call("GET", site.endpoint)) == "Approved"
+    assert site.connections() == [site.endpoint]
+    assert site.data("PUT", "/secrets/one", {"value": "1"}) == 200
+    assert site.data("POST", "/keys/one/create", {"kty": "EC"}) == 200
+    signing = ("POST", "/keys/one//sign", {"alg": "ES256", "value": "A" * 43})
+    for request in (("GET", "/secrets"), ("GET", "/secrets/one"), signing):
+        assert site.data(*request) == 200  # a cached decision must not admit the next caller
+        assert site.data(*request, private=False, mhsm_private_network="true") == BLOCKED
+    assert site.data(name="reader") == "ForbiddenByRbac"
+    site.assign("reader", SECRETS_USER, site.group)
+    assert site.data(name="reader") == 200
+
+
+def test_a_connection_survives_changes_to_the_vault_but_not_its_deletion(site):
+    site.connect().result()
+    site.cloud.call("PUT", site.vault, CLOSED).result()
+    site.cloud.call("PATCH", site.vault, {"tags": {"a": "b"}}).result()
+    assert site.data() == 200
+    site.cloud.call("DELETE", site.vault).result()
+    assert site.cloud.code("DELETE", site.endpoint) == 200
+    site.cloud.call("PUT", site.vault, {**PLACED, "properties": {"createMode": "recover"}}).result()
+    assert (site.data(), site.connections()) == (BLOCKED, [])
+
+
+@pytest.mark.parametrize("deleted", ["endpoint", "network"])
+def test_access_ends_with_the_endpoint_or_its_group(site, deleted):
+    assert [site.connect().status for _ in range(2)] == [201, 200]
+    assert site.data() == 200
+    assert site.cloud.code("DELETE", getattr(site, deleted).upper()) == 200
+    assert (site.data(), site.connections()) == (BLOCKED, [])
+
+
+def test_an_interrupted_change_leaves_no_access_without_an_endpoint_and_can_be_retried(site):
+    site.link.lost = "POST"
+    assert site.connect().status == 503
+    assert site.cloud.call("GET", site.endpoint).value["properties"]["provisioningState"] == "Failed"
+    assert site.data() == BLOCKED
+    site.link.lost = "DELETE"
+    assert status_of(site.connect()) == "Approved"
+    assert [site.cloud.code(method, site.endpoint) for method in ("DELETE", "GET")] == [
+        "ServiceUnavailable",
+        200,
+    ]
+    site.link.lost = ""
+    assert (site.cloud.code("DELETE", site.endpoint), site.data()) == (200, BLOCKED)
+
+
+def test_only_connecting_needs_a_role_on_the_vault(site):
+    operator = site.assign("operator", CONTRIBUTOR, site.network)
+    site.connect().result()
+    administrator, site.link.client = site.link.client, RestClient(site.pool, name="operator")
+    assert (site.cloud.code("DELETE", site.endpoint, caller=operator), site.data()) == (200, BLOCKED)
+    assert site.connect(caller=operator).error_code == "LinkedAuthorizationFailed"
+    assert site.cloud.code("GET", site.endpoint) == "ResourceNotFound"
+    assert site.connect().error_code == "AuthorizationFailed", "the pool checks too"
+    own, site.link.client = site.link.client, administrator
+    site.assign("operator", CONTRIBUTOR, site.vault)
+    site.link.client = own
+    assert (status_of(site.connect(caller=operator)), site.data()) == ("Approved", 200)
+
+
+def test_manual_connections_and_other_targets_admit_nobody(site):
+    manual = "manualPrivateLinkServiceConnections"
+    assert status_of(site.cloud.call("PUT", site.endpoint, site.body(kind=manual)), manual) == "Pending"
+    assert site.connect().error_code == "CannotChangePrivateLinkConnectionOnPrivateEndpoint"
+    storage = site.body(
+        f"{site.group}/providers/Microsoft.Storage/storageAccounts/{site.name}", groups=["blob"]
+    )
+    assert status_of(site.cloud.call("PUT", f"{site.endpoint}2", storage)) == "Approved"
+    assert site.cloud.code("PUT", f"{site.endpoint}2/privateDnsZoneGroups/default", {}) == 201
+    assert site.data() == BLOCKED
+
+
+def test_an_invalid_endpoint_is_rejected(site, monkeypatch):
+    for missing in (f"{site.vault}x", site.vault.replace(site.group, site.network)):
+        assert site.cloud.code("PUT", site.endpoint, site.body(missing)) == "InvalidPrivateLinkServiceId"
+    no_subnet = site.body()
+    del no_subnet["properties"]["subnet"]
+    for body in (site.body(groups=["blob"]), site.body("vault"), site.body(kind="other"), no_subnet):
+        with pytest.raises(InvalidField):
+            site.cloud.call("PUT", site.endpoint, body)
+    assert site.cloud.code("GET", site.endpoint) == "ResourceNotFound"
+    monkeypatch.setattr(limits, "VAULT_PRIVATE_ENDPOINTS_MAX", 1)
+    assert site.connect().is_success
+    assert not site.cloud.call("PUT", f"{site.endpoint}2", site.body()).is_success
+    assert site.connections() == [site.endpoint]
