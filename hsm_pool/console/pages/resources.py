@@ -67,7 +67,7 @@ def _resources(visit: Visit) -> Response:
         groups=groups[:_ROWS_SHOWN],
         locks=locks[:_ROWS_SHOWN],
         search=search,
-        incomplete=max(map(len, (found, groups, locks))) > _ROWS_SHOWN or len(listed) == ITEMS_MAX,
+        incomplete=max(len(found), len(groups), len(locks)) > _ROWS_SHOWN or len(listed) == ITEMS_MAX,
     )
 
 
