@@ -46,6 +46,7 @@ def explain(connection: Connection, since_ms: int, *, temporary: bool) -> None:
                 next_steps = f"mhsm vault create {vault}\nmhsm role assignment create --help"
             if temporary:  # the pool is gone before the user can run a command
                 next_steps = "set up a temporary pool's vaults and roles with --seed-file\nmhsm help seed"
+            next_steps += "\nif the vault has a private endpoint, the run needs --network private"
             echo(f"mhsm: a request to vault {vault} was denied: {cause}", err=True)
             print_next_steps(with_pool_options(next_steps))
 
