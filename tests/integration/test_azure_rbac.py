@@ -139,8 +139,8 @@ def test_no_role_opens_the_managed_hsm(pool, admin, group) -> None:
     assert user.assign(user, GUIDS["Administrator"], SUBSCRIPTION).status == 400
     with pool.client(token=token_of(pool, "owner")["access_token"]) as client:
         for attempt in (
-            lambda: client.create_key("k", key_type="EC"),
-            lambda: client.get_key("k"),
+            lambda: client.create_key("k", key_type="EC", curve="P-256"),
+            lambda: client.get_key("keys/k"),
             lambda: client.create_role_assignment(user.id, GUIDS["Administrator"]),
             client.reset,
         ):

@@ -30,7 +30,7 @@ from tests.support.vault_client import VaultClient, body_of
 pytestmark = pytest.mark.slow
 
 TENANT = str(uuid.UUID(int=1))
-VAULTS = f"/subscriptions/{TENANT}/resourceGroups/g/providers/Microsoft.KeyVault/vaults"
+VAULTS = f"/subscriptions/{TENANT}/resourceGroups/group/providers/Microsoft.KeyVault/vaults"
 VAULT = f"{VAULTS}/{cases.VAULT}"
 ROLES = "/providers/Microsoft.Authorization"
 CRYPTO_USER = "21dbd100-6940-42c2-9190-5d6cb909625b"

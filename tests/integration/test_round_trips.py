@@ -281,7 +281,7 @@ def test_an_implicit_role_can_be_assigned_explicitly(
     assert body_of(client(host, "PUT", path, body)) == body_of(client(host, "GET", path)) == created
     duplicate = client(host, "PUT", f"{scope}{ASSIGNMENTS}/{uuid.uuid4()}", body)
     assert (duplicate.status, duplicate.code) == (409, "RoleAssignmentExists" if scope else "Conflict")
-    assert client(host, "PUT", path, assignment(role, BOB)).status == 409
+    assert client(host, "PUT", path, assignment(role, BOB)).status == (400 if scope else 409)
     assert body_of(client(host, "DELETE", path)) == created
     assert client(host, "GET", path).status == 404
     # Terraform deletes the assignment first unless the keys depend on it.
@@ -326,13 +326,13 @@ def test_assignments_are_listed_at_every_scope(client: Client, monkeypatch: pyte
             path = page.get("nextLink", "").removeprefix(f"https://{ARM}")
         return sorted(found)
 
-    assert listed(subscription) == ["/", vault, secret, other]
+    assert listed(subscription) == ["/", elsewhere, vault, secret, other], "there is one subscription"
     assert listed(group) == listed(vault) == listed(secret) == ["/", vault, secret]
     assert listed(vault, "atScope() and ") == ["/", vault]
     assert listed(subscription, "atScope() and ") == ["/"]
     body_of(client(ARM, "DELETE", other))
-    assert listed(subscription) == ["/", vault, secret]
-    assert client(ARM, "GET", f"{group}{ASSIGNMENTS}/{ALICE}").status == 400
+    assert listed(subscription) == ["/", elsewhere, vault, secret]
+    assert client(ARM, "GET", f"{group}{ASSIGNMENTS}/{ALICE}").status == 404
 
 
 @pytest.mark.parametrize("scope", ["", SUBSCRIPTION, f"{SUBSCRIPTION}/resourceGroups/g", f"{VAULTS}/data"])

@@ -385,7 +385,7 @@ def test_a_role_at_one_secret_grants_no_access_to_others(
         assert [call("GET", path).status for path in ("/secrets/closed", "/secrets")] == [403, 403]
         administrator.delete_role_assignment(given.name, given.scope)
         assert call("GET", "/secrets/open").status == 403
-        with pytest.raises(errors.InvalidField, match="only the built-in Key Vault roles"):
+        with pytest.raises(errors.InvalidField, match="local role cannot be assigned in a vault"):
             administrator.create_role_assignment(
                 reader.principal, "21dbd100-6940-42c2-9190-5d6cb909625b", "/vaults/alpha"
             )

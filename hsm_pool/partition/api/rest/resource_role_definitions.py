@@ -23,7 +23,12 @@ def parse(guid: str, properties: JsonFields) -> RoleDefinitionRecord:
     if len(blocks) > 1:
         raise properties.field_error("must have at most one element", "permissions")
     block = blocks[0] if blocks else JsonFields({})
-    patterns = [_patterns(block, name) for name in ("actions", "notActions", "dataActions", "notDataActions")]
+    patterns = (
+        _patterns(block, "actions"),
+        _patterns(block, "notActions"),
+        _patterns(block, "dataActions"),
+        _patterns(block, "notDataActions"),
+    )
     given = properties.strings("assignableScopes") or ()
     scopes = tuple(str(resource_scopes.parse(scope, "assignableScopes")) for scope in given)
     if not scopes:
