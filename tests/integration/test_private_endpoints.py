@@ -168,7 +168,7 @@ def test_manual_connections_and_other_targets_admit_nobody(site):
         f"{site.group}/providers/Microsoft.Storage/storageAccounts/{site.name}", groups=["blob"]
     )
     assert status_of(site.cloud.call("PUT", f"{site.endpoint}2", storage)) == "Approved"
-    assert site.cloud.code("PUT", f"{site.endpoint}2/privateDnsZoneGroups/default", {}) == 201
+    assert site.cloud.code("PUT", f"{site.endpoint}2/privateDnsZoneGroups/default", {}) == 200
     assert site.data() == BLOCKED
 
 

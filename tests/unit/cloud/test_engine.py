@@ -20,8 +20,7 @@ PLACED = {"location": "West Europe"}
 @pytest.fixture
 def cloud(tmp_path):
     cloud = Cloud(tmp_path)
-    for path in (GROUP, OTHER, SITE):
-        assert cloud.code("PUT", path, PLACED) == 201
+    assert [cloud.code("PUT", path, PLACED) for path in (GROUP, OTHER, SITE)] == [201, 201, 200]
     return cloud
 
 
@@ -104,7 +103,7 @@ def test_a_resource_needs_its_group_and_parent(cloud):
 def test_a_deletion_removes_children_and_role_assignments(cloud, deleted):
     survivor = SITE.replace(GROUP, OTHER)
     for path in (f"{SITE}/slots/a", SITE + LOGS, survivor):
-        assert cloud.code("PUT", path, PLACED) == 201
+        assert cloud.code("PUT", path, PLACED) == 200
     assert cloud.code("DELETE", deleted) == 200
     assert [found["id"] for found in cloud.documents.below("")] == [survivor]
     assert cloud.pool.cleared_scopes == [deleted]
@@ -150,7 +149,7 @@ def test_a_named_principal_reads_groups_but_not_recorded_bodies(cloud):
 
 def test_a_role_applies_below_its_scope_only(cloud):
     cloud.pool.grant(GROUP.upper(), "*", excluded=["Microsoft.Authorization/*/Write"])
-    assert cloud.code("PUT", f"{SITES}/new", PLACED, caller=APPLICATION) == 201
+    assert cloud.code("PUT", f"{SITES}/new", PLACED, caller=APPLICATION) == 200
     listed = cloud.call("GET", f"{S}/resourceGroups", caller=APPLICATION).value["value"]
     assert [group["name"] for group in listed] == ["Bank"]
     assert cloud.code("PUT", SITE.replace(GROUP, OTHER), PLACED, caller=APPLICATION) == "AuthorizationFailed"

@@ -188,7 +188,7 @@ def test_a_rejected_write_changes_no_identity(cloud):
 def test_attaching_an_identity_needs_the_assign_action(cloud, field):
     cloud.pool.grant(GROUP, "Microsoft.Web/*")
     cloud.pool.grant(TWO, "Microsoft.ManagedIdentity/userAssignedIdentities/assign/action")
-    for identity, expected in ((ONE, "LinkedAuthorizationFailed"), (TWO, 201)):
+    for identity, expected in ((ONE, "LinkedAuthorizationFailed"), (TWO, 200)):
         body = {**HERE, field: {"type": "UserAssigned", "UserAssignedIdentities": {identity: {}}}}
         assert cloud.code("PUT", APP, body, APPLICATION) == expected
     assert cloud.write(APP, None, {ONE: {}}, "PATCH", APPLICATION).error_code == "LinkedAuthorizationFailed"

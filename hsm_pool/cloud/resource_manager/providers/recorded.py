@@ -92,7 +92,8 @@ class RecordedTypes:
         assert handle
         response = handle(call)
         self._written.add(call.id.type)
-        return response
+        # Clients reject 201 for types such as web apps and diagnostic settings, but rarely reject 200.
+        return replace(response, status=200) if response.is_success else response
 
 
 def _record(call: Call, body: JsonFields, _: Document | None) -> Document:
