@@ -6,6 +6,7 @@ import base64
 import itertools
 import json
 import uuid
+from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -13,9 +14,12 @@ import pytest
 from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.common.key_kinds import Curve, KeyType
 from hsm_pool.errors import PurgeProtected
+from hsm_pool.node.supervision.local_cloud import request_purge_protection
+from hsm_pool.partition.core.model import POOL
 from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
+from tests.support.running_pool import TestOfficer, until
 
 S = "/subscriptions/s"
 PROVIDER = "/providers/Microsoft.KeyVault"
@@ -291,6 +295,17 @@ def test_an_invalid_vault_name_is_reported_with_azures_codes(vault: Vault) -> No
     checked = ok(arm(vault.administrator, "POST", f"{S}{PROVIDER}/checkNameAvailability", name="a--b"))
     assert (checked["nameAvailable"], checked["reason"]) == (False, "AccountNameInvalid")
     assert vault.call("PUT", "--b", {}).code == "VaultNameNotValid"
+
+
+@pytest.mark.slow
+def test_purge_protection_that_was_requested_before_activation_is_committed(
+    make_api_pool: Callable[..., InProcessPool], officers: list[TestOfficer]
+) -> None:
+    pool = make_api_pool()
+    assert not request_purge_protection(pool.directory / "not-provisioned")
+    assert request_purge_protection(pool.directory)
+    pool.activate(officers, 2)
+    until(lambda: pool.records()[POOL].purge_protection, 60, "purge protection")
 
 
 def test_requested_purge_protection_applies_before_any_purge(

@@ -206,7 +206,7 @@ class LocalCloud:
         hsms = {name: self._reconcile_one(name, hsm) for name, hsm in self._wanted.hsms.items()}
         first = self._routes.first_pool
         protected = first.purge_protection or (
-            self._wanted.first_pool_purge_protection and _request_purge_protection(self._directory)
+            self._wanted.first_pool_purge_protection and request_purge_protection(self._directory)
         )
         hsms[first.name.lower()] = routes.HsmRoute(
             self._observer.status(), first.port, purge_protection=protected
@@ -229,7 +229,7 @@ class LocalCloud:
                 return routes.HsmRoute("starting", instance_id=hsm.instance_id)
             pool = self._hosted[name] = _HostedPool(self._directory, name)
         directory = cloud_settings.hosted_directory(self._directory, name)
-        protected = bool(hsm.purge_protection) and _request_purge_protection(directory)
+        protected = bool(hsm.purge_protection) and request_purge_protection(directory)
         return replace(
             pool.route(), purge_protection=protected, instance_id=hsm.instance_id, public=bool(hsm.public)
         )
@@ -264,7 +264,7 @@ class LocalCloud:
                 _log.error("resources are unreadable", reason=str(error))
 
 
-def _request_purge_protection(directory: Path) -> bool:
+def request_purge_protection(directory: Path) -> bool:
     """Tell each partition of a pool to enforce purge protection. Return False if it has no nodes yet."""
     nodes = [node for index in range(PARTITIONS) if (node := directory / "nodes" / str(index)).is_dir()]
     for node in nodes:

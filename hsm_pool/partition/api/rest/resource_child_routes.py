@@ -24,7 +24,7 @@ from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.core.access.azure_rbac import Management
 from hsm_pool.partition.core.access.roles import DataAction
 from hsm_pool.partition.core.commands import Reply, VersionReply
-from hsm_pool.partition.core.model import ObjectVersion, VaultRecord
+from hsm_pool.partition.core.model import ObjectVersion, RotationPolicy, VaultRecord
 from hsm_pool.partition.core.objects import lifecycle, vaults
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.core.state import View
@@ -178,8 +178,7 @@ class ResourceChildRoutes:
         if key.version_id:
             return Response(documents.key(parent, found, as_version=True))
         policy = self._services.keys.rotation_policy(call, key)
-        shown = policy and key_documents.rotation_policy_document(request, key.object_id, policy)
-        return Response(documents.key(parent, found, shown))
+        return _key_response(request, parent, found, policy)
 
     def _put_key(self, request: RestCall) -> Response:
         """Create a key's first version. An existing key is returned unchanged, as in Azure."""
@@ -203,13 +202,19 @@ class ResourceChildRoutes:
                 self._services.key_creation.create(
                     call, new, kind, mutations.without_response(created.append)
                 )
-                assert isinstance(created[-1], VersionReply)
-                shown = policy and key_documents.rotation_policy_document(request, key.object_id, policy)
-                return Response(documents.key(parent, created[-1], shown))
+                return _key_response(request, parent, created[-1], policy)
         except KeyExists as error:
             if error.metadata.get("state") != "active":
                 raise
         return self._key(request, _needing(call, "GetKey"), parent, key)
+
+
+def _key_response(request: RestCall, parent: Parent, found: Reply, policy: RotationPolicy | None) -> Response:
+    assert isinstance(found, VersionReply)
+    shown = (
+        key_documents.rotation_policy_document(request, found.version.object_id, policy) if policy else None
+    )
+    return Response(documents.key(parent, found, shown))
 
 
 def _needing(call: Call, method: str) -> Call:
