@@ -737,6 +737,21 @@ RESOURCE_TAGS_MAX: Final = (50, 512, 256)
 Resource Manager).
 """
 
+TEMPLATE_EXPRESSION_CHARACTERS_MAX: Final = 24_576
+"""Maximum length of one template expression (Azure Resource Manager)."""
+
+TEMPLATE_EXPRESSION_DEPTH_MAX: Final = 200
+"""Maximum nesting of calls in a template expression, including those in the variables that it uses."""
+
+TEMPLATE_JSON_DEPTH_MAX: Final = 128
+"""Maximum nesting of arrays and objects in a template, and in a value that it computes."""
+
+TEMPLATE_VALUE_CHARACTERS_MAX: Final = 4 * 1024 * 1024
+"""Maximum size as JSON of a value that a template computes."""
+
+TEMPLATE_STEPS_MAX: Final = 1_000_000
+"""Maximum number of evaluation steps for a template. A step is a call, or work of similar cost."""
+
 MANAGED_HSMS_DEFAULT: Final = 3
 """The default quota of Managed HSMs that Resource Manager may run in addition to the pool that ``mhsm up``
 started.

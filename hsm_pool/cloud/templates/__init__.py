@@ -1,0 +1,13 @@
+"""The ARM template language. It performs no I/O, and the caller supplies the time and new GUIDs.
+
+======================  =============================================================================
+errors                  ``TemplateError``, the only error that an invalid template causes.
+lenient_json            Reads template files and az's request bodies, which are not strict JSON.
+values                  Types, equality and case-insensitive fields of values, and secret tracking.
+budget                  The limits on steps, nesting and value size.
+syntax                  Parses an expression.
+expressions             Evaluates the expressions in a JSON value.
+signatures              ``Function``: how a template function is declared.
+functions/              The functions that need no deployment, by topic.
+======================  =============================================================================
+"""
