@@ -154,7 +154,7 @@ VAULT_REQUIRED_FIELDS: Final = CompatRule(
 VAULT_LOCATION: Final = CompatRule(
     "vault-location",
     "Azure returns 409 for a PUT of an existing vault with another location.",
-    "Send the vault's own location. A vault never moves.",
+    "Send the vault's own location, or create a new vault.",
     "Issue 70422 of azure-docs, which shows Resource Manager's error for a storage account. Azure's response "
     "for a vault has not been checked.",
 )

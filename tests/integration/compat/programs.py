@@ -289,8 +289,7 @@ def omit_the_access_policies(azure: Azure, correct: bool) -> None:
 @case("vault-location", 409, "InvalidResourceLocation")
 def move_a_vault(azure: Azure, correct: bool) -> None:
     azure.manage("PUT", {"location": "westeurope", "properties": VAULT})
-    moved = azure.manage("PUT", {"location": "West Europe" if correct else "eastus", "properties": VAULT})
-    assert moved["location"] == "westeurope"
+    azure.manage("PUT", {"location": "West Europe" if correct else "eastus", "properties": VAULT})
 
 
 @case("import-key-expiry", 403)

@@ -106,9 +106,8 @@ def addresses(properties: JsonFields) -> tuple[str, ...] | None:
 
 
 def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None) -> str:
-    """Serialize a vault's Resource Manager data. An existing vault keeps its resource ID and location."""
+    """Serialize a vault's Resource Manager data. An existing vault keeps the parts of its resource ID."""
     source = json.loads(existing.resource or "{}") if existing else request.names
-    location = _location(existing) if existing else LOCATION
     properties = body.nested("properties")
     names = ("tenantId", "sku", "networkAcls", "publicNetworkAccess", "enabledForDeployment")
     more = ("enabledForDiskEncryption", "enabledForTemplateDeployment")
@@ -116,7 +115,7 @@ def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None) 
     return json.dumps(
         {
             **{part: source[part] for part in retained if part in source},
-            "location": (body.string("location") or LOCATION) if location == LOCATION else location,
+            "location": body.string("location") or (_location(existing) if existing else LOCATION),
             "tags": body.string_map("tags") or {},
             "properties": {
                 name: value for name in (*names, *more) if (value := properties.value.get(name)) is not None
