@@ -142,11 +142,11 @@ class Assertion:
             raise InvalidClient(
                 700027, f"The client assertion must be signed by {signer}, with {' or '.join(algorithms)}."
             )
-        start, end, skew = self._claims.get("nbf", 0), self._claims.get("exp"), limits.TOKEN_SKEW_SECONDS
+        start, end, skew = self._claims.get("nbf", 0), self._claims.get("exp", 0), limits.TOKEN_SKEW_SECONDS
         are_numbers = all(
             type(one) in {int, float} and abs(one) <= sys.float_info.max for one in (start, end)
         )
-        if not (are_numbers and end and start - skew <= self._now < end + skew):
+        if not (are_numbers and start - skew <= self._now < end + skew):
             raise InvalidClient(
                 700024, "The client assertion is not within its valid time range (nbf to exp)."
             )
