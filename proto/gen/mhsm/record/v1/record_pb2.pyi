@@ -1172,7 +1172,7 @@ class PoolRecord(_message.Message):
     versions_per_key_max: _builtins.int
     """Maximum number of versions per key; 0 means 100."""
     key_management_through_arm: _builtins.bool
-    """Azure's AllowKeyManagementOperationsThroughARM setting. Stored for Azure clients; it has no effect."""
+    """Azure's AllowKeyManagementOperationsThroughARM setting."""
     testing: _builtins.bool
     """Whether the pool offers the test controls. Set at activation and never changed."""
     clock_offset_ms: _builtins.int
