@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from hsm_pool import limits
@@ -111,8 +111,8 @@ class _Evaluator:
 
     def _call(self, node: Call, variables: _Variables) -> Any:
         name = node.name.lower()
-        if name == "if":
-            return self._node(self._branch(node, variables), variables)
+        if name in ("if", "and", "or"):
+            return self._conditional(name, node.arguments, variables)
         if name == "lambda":
             raise TemplateError("function 'lambda' must be an argument of a function such as 'map'")
         if name == "lambdavariables":
@@ -132,15 +132,21 @@ class _Evaluator:
         ]
         return function.call(node.name, arguments, self._budget)
 
-    def _branch(self, node: Call, variables: _Variables) -> Node:
-        if len(node.arguments) != 3:
-            raise TemplateError(
-                f"function 'if': the number of arguments must be 3, got {len(node.arguments)}"
-            )
-        condition = self._node(node.arguments[0], variables)
-        if not isinstance(condition, bool):
-            raise TemplateError(f"function 'if': argument 1 must be of type bool, got {kind(condition)}")
-        return node.arguments[1 if condition else 2]
+    def _conditional(self, name: str, arguments: Sequence[Node], variables: _Variables) -> Any:
+        """Evaluate ``if``, ``and`` or ``or``, and only the arguments that decide the result."""
+        if len(arguments) < 2 or (name == "if" and len(arguments) != 3):
+            count = "3" if name == "if" else "at least 2"
+            raise TemplateError(f"function '{name}': the number of arguments must be {count}")
+        for position, argument in enumerate(arguments, 1):
+            condition = self._node(argument, variables)
+            if not isinstance(condition, bool):
+                problem = f"argument {position} must be of type bool, got {kind(condition)}"
+                raise TemplateError(f"function '{name}': {problem}")
+            if name == "if":
+                return self._node(arguments[1 if condition else 2], variables)
+            if condition == (name == "or"):
+                break
+        return condition
 
     def _lambda(self, node: Call, variables: _Variables) -> Callable[..., Any]:
         self._budget.spend(len(node.arguments))

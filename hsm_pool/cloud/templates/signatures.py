@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -67,6 +67,14 @@ def check_arguments(parameters: str, arguments: Sequence[Any]) -> None:
         allowed, found = types[min(index, len(types) - 1)], kind(argument)
         if found not in allowed and (found == "lambda" or "any" not in allowed):
             raise ArgumentError(f"argument {index + 1} must be of type {' or '.join(allowed)}, got {found}")
+
+
+def check_items(items: Iterable[Any], types: str, subject: str = "items") -> None:
+    """Raise ``ArgumentError`` unless every item has one of the types, such as ``string|int``."""
+    allowed = types.split("|")
+    for item in items:
+        if kind(item) not in allowed:
+            raise ArgumentError(f"the {subject} must be of type {' or '.join(allowed)}, got {kind(item)}")
 
 
 @functools.lru_cache(maxsize=256)

@@ -117,4 +117,4 @@ def identity(value: Any) -> Hashable:
     if isinstance(value, list):
         return tuple(map(identity, value))
     # Numbers become bytes because a template could choose integers whose hashes collide.
-    return value if isinstance(value, str) else str(value).encode()
+    return value if isinstance(value, str) else str(value).removesuffix(".0").encode()
