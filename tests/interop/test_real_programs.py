@@ -19,6 +19,7 @@ EXAMPLES = [
     pytest.param(_SMALL, marks=[pytest.mark.full, pytest.mark.needs(*_SMALL)]),
     pytest.param(("az",), marks=[pytest.mark.full, pytest.mark.needs("az", "azurite")]),
     pytest.param(("terraform",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
+    pytest.param(("terraform-identity",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
 ]
 """Each group shares one pool."""
 
