@@ -5,17 +5,27 @@ from __future__ import annotations
 import json
 import uuid
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from hsm_pool.common import azure_subscription
 from hsm_pool.common.atomic_write import write_atomically
+
+_CONFIG: Final = b"""[core]
+collect_telemetry = false
+survey_message = false
+first_run = yes
+
+[cloud]
+name = AzureCloud
+"""
+"""az adds the last two settings if they are missing, and corrupts the file if two commands do so at once."""
 
 
 def prepare(directory: Path, tenant_id: str, subscription_id: str, client_id: str, secret: str) -> None:
     """Write the files that ``az login --service-principal`` would write, replacing any other sign-in."""
     directory.mkdir(mode=0o700, exist_ok=True)
     if not (directory / "config").exists():
-        write_atomically(directory / "config", b"[core]\ncollect_telemetry = false\nsurvey_message = false\n")
+        write_atomically(directory / "config", _CONFIG)
     entries, profile = directory / "service_principal_entries.json", directory / "azureProfile.json"
     entry = {"client_id": client_id, "tenant": tenant_id, "client_secret": secret}
     subscription = azure_subscription.subscription(tenant_id)
