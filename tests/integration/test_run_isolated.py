@@ -8,14 +8,13 @@ import pty
 import signal
 import subprocess
 import sys
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from hsm_pool.node.supervision.processes import is_running
 from tests.support.running_pool import ROOT, until
-from tests.support.unprivileged_machine import USER, unprivileged_machine
+from tests.support.unprivileged_machine import MHSM, TOKEN, USER, Machine, unprivileged_machine
 
 pytestmark = [
     pytest.mark.pool,
@@ -24,16 +23,8 @@ pytestmark = [
     pytest.mark.needs("python-sdk", "javascript"),
 ]
 
-MHSM = (sys.executable, "-m", "hsm_pool.cli")
 SDK_PYTHON = ROOT / ".programs/python-sdk/bin/python"
 KEY = "https://kv1.vault.azure.net/keys/master?api-version=7.5"
-TOKEN = """
-token() {
-    url="$IDENTITY_ENDPOINT?api-version=2019-08-01&resource=$1"
-    curl -sSf -H "X-IDENTITY-HEADER: $IDENTITY_HEADER" "$url" | sed -E 's/.*"access_token": ?"([^"]*)".*/\\1/'
-}
-"""
-"""A shell function that gets a token from the managed identity endpoint."""
 FETCH = """
 fetch(process.argv[1], {headers: {Authorization: `Bearer ${process.argv[2]}`}})
     .then(response => response.text()).then(console.log)
@@ -94,38 +85,6 @@ until arm "$hsm" | grep -Eq '"provisioningState": ?"(Succeeded|Failed)"'; do sle
 curl -sS --noproxy '*' -o /dev/null -w '%{http_code}\\n' 'https://second.managedhsm.azure.net/keys?api-version=7.5'
 "$@" status --json --data-dir "$MHSM_DATA_DIR/hsms/second"
 """
-
-
-class Machine:
-    """Runs commands next to a pool, on a machine that has no other network than loopback."""
-
-    def __init__(self, enter: list[str], directory: Path) -> None:
-        self.enter, self.temporary = enter, directory / "tmp"
-        self.temporary.mkdir()
-        self.variables = {
-            "PATH": f"{os.environ['PATH']}:/usr/sbin:/sbin",
-            "HOME": str(directory),
-            "TMPDIR": str(self.temporary),
-            "MHSM_DATA_DIR": str(directory / "pool"),
-        }
-
-    def run(self, *command, code=0, **options):
-        options |= {"env": self.variables, "capture_output": True, "text": True, "timeout": 150}
-        ended = subprocess.run([*self.enter, *command], check=False, **options)
-        assert ended.returncode == code, ended.stdout + ended.stderr
-        return ended
-
-    def isolated(self, *arguments, **options):
-        return self.run(*MHSM, "run", "--isolate", *arguments, **options)
-
-    @contextmanager
-    def started(self, *command, **options):
-        options |= {"env": self.variables, "stdout": subprocess.PIPE, "text": True}
-        with subprocess.Popen([*self.enter, *command], **options) as process:
-            try:
-                yield process
-            finally:
-                process.kill()
 
 
 @pytest.fixture(scope="module")

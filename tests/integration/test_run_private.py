@@ -6,9 +6,8 @@ import json
 
 import pytest
 
-from tests.integration.test_run_isolated import MHSM, TOKEN, Machine
 from tests.support.running_pool import ROOT
-from tests.support.unprivileged_machine import unprivileged_machine
+from tests.support.unprivileged_machine import MHSM, TOKEN, Machine, unprivileged_machine
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 
