@@ -50,7 +50,11 @@ DAY = 86_400
 EC: dict[str, Any] = {"key_type": "EC", "curve": "P-256"}
 DIGEST = bytes(32)
 METHODS = testing_pb2.DESCRIPTOR.services_by_name["TestingService"].methods
-ROUTES = testing_routes.TestingRoutes(cast("Any", None)).routes()
+ROUTES = [
+    one
+    for one in testing_routes.TestingRoutes(cast("Any", None)).routes()
+    if "/mhsm.testing." in one.operation
+]
 
 
 @pytest.fixture(scope="module")

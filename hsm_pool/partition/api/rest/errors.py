@@ -23,6 +23,7 @@ from hsm_pool.errors import (
 from hsm_pool.partition.api.http.messages import error_body
 from hsm_pool.partition.audit.record import http_status
 from hsm_pool.partition.core.access.azure_rbac import ManagementDenied
+from hsm_pool.partition.core.access.azure_role_rules import ChangeRejected
 from hsm_pool.partition.core.access.resource_scopes import PREFIXES
 
 _CODE: Final = {
@@ -59,8 +60,8 @@ def body_of(error: MHSMError, correlation_id: str, path: Sequence[str] = ()) -> 
 def _resource_code(error: MHSMError, path: Sequence[str]) -> str:
     """Return Resource Manager's error code if it differs from the data plane's, and otherwise ""."""
     match error:
-        case InvalidField() if "azure_code" in error.metadata:
-            return error.metadata["azure_code"]
+        case ChangeRejected():
+            return error.azure_code
         case PermissionDenied():
             return "AuthorizationFailed"
         case VaultNotFound() | KeyNotFound() | KeySoftDeleted():

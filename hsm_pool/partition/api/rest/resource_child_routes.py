@@ -13,7 +13,7 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.resource_ids import ResourceId
-from hsm_pool.errors import InvalidField, KeyExists, PermissionDenied, VaultNotFound
+from hsm_pool.errors import KeyExists, PermissionDenied, VaultNotFound
 from hsm_pool.partition.api.rest import key_documents, resource_documents, resource_lists, secret_documents
 from hsm_pool.partition.api.rest import resource_child_documents as documents
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
@@ -22,6 +22,7 @@ from hsm_pool.partition.api.rest.resource_child_documents import Parent
 from hsm_pool.partition.api.rest.resource_documents import GROUP, VAULT
 from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.core.access.azure_rbac import Management
+from hsm_pool.partition.core.access.azure_role_rules import ChangeRejected
 from hsm_pool.partition.core.access.roles import DataAction
 from hsm_pool.partition.core.commands import Reply, VersionReply
 from hsm_pool.partition.core.model import ObjectVersion, RotationPolicy, VaultRecord
@@ -238,7 +239,8 @@ def _paging(request: RestCall) -> tuple[int, str]:
 
 
 def _reject_deletion(_: RestCall) -> Response:
-    raise InvalidField(
+    raise ChangeRejected(
         "The operation 'delete' is disallowed on secrets and keys in Resource Manager. Use the data plane.",
+        field="name",
         azure_code="DisallowedResourceOperation",
     )

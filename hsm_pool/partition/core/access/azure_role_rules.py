@@ -12,6 +12,14 @@ from hsm_pool.partition.core.model import AzurePermissions, RoleAssignment, Role
 from hsm_pool.partition.core.state import View
 
 
+class ChangeRejected(InvalidField):
+    """An invalid change, for which Resource Manager has an error code of its own."""
+
+    def __init__(self, message: str, *, field: str, azure_code: str) -> None:
+        super().__init__(message, field=field)
+        self.azure_code = azure_code
+
+
 def check_definition(view: View, new: RoleDefinitionRecord, existing: Iterable[RoleAssignment]) -> None:
     """Check that a custom role can be created or replaced, given the pool's ``existing`` assignments.
 
@@ -23,7 +31,7 @@ def check_definition(view: View, new: RoleDefinitionRecord, existing: Iterable[R
     others = [other for other in azure_roles.custom(view) if other.role_definition_id != guid]
     names = {other.role_name.casefold() for other in (*azure_roles.BUILT_IN.values(), *others)}
     if new.role_name.casefold() in names:
-        raise InvalidField(
+        raise ChangeRejected(
             "another role already has this name",
             field="role_name",
             azure_code="RoleDefinitionWithSameNameExists",
@@ -32,7 +40,7 @@ def check_definition(view: View, new: RoleDefinitionRecord, existing: Iterable[R
         raise LimitExceeded(f"the subscription already has the maximum of {len(others)} custom roles")
     assert new.azure
     if not all(resource_scopes.is_assignable(new.azure, key) for key in _assigned_at(view, guid, existing)):
-        raise InvalidField(
+        raise ChangeRejected(
             "assignableScopes must include every scope at which the role is assigned",
             field="assignableScopes",
             azure_code="RoleScopeBeingRemovedContainsAssignments",
@@ -46,7 +54,7 @@ def check_deletion(view: View, role_definition_id: str, existing: Iterable[RoleA
         InvalidField: The role is assigned.
     """
     if _assigned_at(view, role_definition_id, existing):
-        raise InvalidField(
+        raise ChangeRejected(
             "the role has assignments: delete them first",
             field="role_definition_id",
             azure_code="RoleDefinitionHasAssignments",
@@ -71,7 +79,7 @@ def check_assignment(view: View, new: RoleAssignment, permissions: AzurePermissi
 
 def update_not_permitted(name: str) -> InvalidField:
     """Return the error for a PUT that would change who has which role where."""
-    return InvalidField(
+    return ChangeRejected(
         f"the principal, role and scope of role assignment {name} cannot be changed",
         field="name",
         azure_code="RoleAssignmentUpdateNotPermitted",
