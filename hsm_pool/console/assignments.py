@@ -29,7 +29,7 @@ GRANTS: Final = "Grants it"
 GRANTS_CONDITIONALLY: Final = "Grants it if the condition is met"
 LACKS: Final = "Lacks the permission"
 ELSEWHERE: Final = "Applies to another scope"
-GROUP_UNKNOWN: Final = "Grants it if the vault is in this scope"
+GRANTS_IF_IN_SCOPE: Final = "Grants it if the vault is in this scope"
 _GROUPS_MAX: Final = 50
 """The number of a caller's groups whose assignments are read."""
 
@@ -62,7 +62,7 @@ class Finding:
     @property
     def grants(self) -> bool:
         """Whether the assignment can allow the request."""
-        return self.result in {GRANTS, GRANTS_CONDITIONALLY, GROUP_UNKNOWN}
+        return self.result in {GRANTS, GRANTS_CONDITIONALLY, GRANTS_IF_IN_SCOPE}
 
 
 def describe(scope: str) -> str:
@@ -80,6 +80,14 @@ def describe(scope: str) -> str:
         case ["keys", name]:
             return f"key {name}"
     return "all keys" if scope == "/keys" else "whole pool"
+
+
+def _covers_unknown_vault(scope: str) -> bool | None:
+    """Like ``Assignments.covers``, for an audit record that names no vault, such as that of a list."""
+    if not scope.startswith(RESOURCES):
+        return None
+    resource = ResourceId.parse(scope)
+    return None if resource.group and not resource.root else resource.key == SUBSCRIPTION_KEY
 
 
 class Assignments:
@@ -138,7 +146,7 @@ class Assignments:
             for assignment in self._pool.list_role_assignments("", holder):
                 role = self.role(assignment.role_definition_id)
                 results = {self._result(assignment, role, need) for need in needs}
-                order = (GRANTS, GRANTS_CONDITIONALLY, GROUP_UNKNOWN, ELSEWHERE, LACKS)
+                order = (GRANTS, GRANTS_CONDITIONALLY, GRANTS_IF_IN_SCOPE, ELSEWHERE, LACKS)
                 if result := next((each for each in order if each in results), None):
                     findings.append(Finding(assignment, role, result))
         return sorted(findings, key=lambda finding: not finding.grants)
@@ -146,10 +154,12 @@ class Assignments:
     def _result(self, assignment: roles_pb2.RoleAssignment, role: Role, need: Need) -> str | None:
         scope = assignment.scope
         covers = self.covers(scope, need.resource_scope if scope.startswith(PREFIXES) else need.scope)
+        if need.is_in_vault and need.scope == WHOLE_POOL and scope.startswith(PREFIXES):
+            covers = _covers_unknown_vault(scope)
         if not role.allows(need, scope):
             return LACKS if covers else None
         if not covers:
-            return GROUP_UNKNOWN if covers is None else ELSEWHERE
+            return GRANTS_IF_IN_SCOPE if covers is None else ELSEWHERE
         return GRANTS_CONDITIONALLY if assignment.condition else GRANTS
 
     @cached_property

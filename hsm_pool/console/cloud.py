@@ -22,7 +22,7 @@ ITEMS_MAX: Final = 2_000
 """The number of items that the console reads from one list."""
 _SECONDS: Final = 10.0
 _RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
-_AUDITED_READS: Final = ("VaultList", "ListRoleDefinitions")
+_AUDITED_READS: Final = ("ListVaults", "ListRoleDefinitions")
 """The pool's operations that the console's requests to Resource Manager cause."""
 
 Document = dict[str, Any]

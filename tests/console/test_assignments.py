@@ -70,6 +70,15 @@ def test_an_allowed_request_names_the_scope_that_granted_it(console, api_pool, a
     assert re.search(r"Result Contributor subscription \S+ Grants it Request", page)
 
 
+def test_a_record_without_a_vault_names_the_scopes_that_can_grant_it(console, api_pool, administrator, vault):
+    caller = Principal(api_pool)
+    group = vault.partition("/providers/")[0]
+    administrator.grant(caller, SECRETS_USER, group)
+    body_of(caller.data(vault)("GET", "/secrets"))
+    expected = rf"resource group {group.rpartition('/')[2]} \S+ Grants it if the vault is in this scope"
+    assert re.search(expected, newest_request(console, caller, "Success"))
+
+
 def test_a_subscription_role_is_listed_at_vaults_but_not_at_the_managed_hsm(
     console, api_pool, administrator, vault
 ):

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from urllib.parse import urlencode
 
 import pytest
+import requests
 
 from hsm_pool.console.clients import Clients
 from tests.console import served
@@ -23,6 +24,24 @@ HERE = {"location": "westeurope"}
 MARKUP = "<b>readers\u202e"
 GROUP_NAME = r"<b>readers\u202e (group)"
 IDENTITY = "providers/Microsoft.ManagedIdentity/userAssignedIdentities/worker"
+
+
+class Worker(GatewayClient):
+    """A program that runs as the managed identity, and gets a new token for each request."""
+
+    def __init__(self, real) -> None:
+        super().__init__(real.directory, "--identity", "worker")
+
+    def sign_in(self, resource: str) -> requests.Response:
+        with requests.Session() as session:
+            session.trust_env = False
+            headers = {"X-IDENTITY-HEADER": self.variables["IDENTITY_HEADER"]}
+            return session.get(
+                self.variables["IDENTITY_ENDPOINT"], params={"resource": resource}, headers=headers
+            )
+
+    def token(self, resource: str) -> str:
+        return self.sign_in(resource).json()["access_token"]
 
 
 class Shop:
@@ -97,7 +116,9 @@ def test_resources_are_listed_by_group(console, shop):
     assert "front Microsoft.Web/sites Recorded only: it has no effect westeurope" in group
     found = console.text("/resources?search=FRONT")
     assert ("front" in found, "worker" in found, "mhsm" in found) == (True, False, False)
-    assert "VaultList" not in console.text("/requests?caller=administrator").partition("Apply")[2]
+    log = "/requests?caller=administrator"
+    assert 'href="/requests/' in console.get(f"{log}&operation=ListVaults").text
+    assert 'href="/requests/' not in console.get(log).text  # the console hides its own reads
 
 
 def test_identities_are_listed_with_their_ids(console, shop):
@@ -117,9 +138,10 @@ def test_a_console_with_another_certificate_reads_nothing(real, shop):
 
 
 def test_a_request_is_explained_by_a_custom_role_of_a_group(real, console, shop):
-    object_id, secrets = shop.worker["principalId"], "https://shop-vault.vault.azure.net/secrets"
+    object_id, secret = shop.worker["principalId"], "https://shop-vault.vault.azure.net/secrets/db"
+    body_of(shop.owner.call("PUT", secret, {"value": "v"}))
     shop.assign(object_id, OWNER)
-    assert GatewayClient(real.directory, "--identity", "worker").call("GET", secrets).status == 403
+    assert Worker(real).call("GET", secret).status == 403
     denial = text_of(newest_request(console, object_id, "Denied"))
     assert "Owner resource group shop worker (managed identity) Lacks the permission" in denial
     assert "scopes: vault shop-vault, resource group shop, subscription, whole pool." in denial
@@ -127,22 +149,22 @@ def test_a_request_is_explained_by_a_custom_role_of_a_group(real, console, shop)
     assert inputs_of(form)["assignee"] == object_id
 
     role = {
-        "roleName": "Lister",
+        "roleName": "Getter",
         "assignableScopes": [shop.url.removeprefix(MANAGEMENT)],
-        "permissions": [{"dataActions": ["Microsoft.KeyVault/vaults/secrets/readMetadata/*"]}],
+        "permissions": [{"dataActions": ["Microsoft.KeyVault/vaults/secrets/getSecret/*"]}],
     }
     shop.assign(shop.group_id, shop.put(f"{DEFINITIONS}/{uuid.uuid4()}", {"properties": role})["name"])
-    assert GatewayClient(real.directory, "--identity", "worker").call("GET", secrets).status == 200
+    assert Worker(real).call("GET", secret).status == 200
     allowed = text_of(newest_request(console, object_id, "Success"))
-    assert f"Lister Custom role resource group shop {GROUP_NAME} Grants it" in allowed
-    assert f"{GROUP_NAME} {shop.group_id} Copy Lister" in console.text("/vaults/shop-vault/roles")
+    assert f"Getter Custom role resource group shop {GROUP_NAME} Grants it" in allowed
+    assert f"{GROUP_NAME} {shop.group_id} Copy Getter" in console.text("/vaults/shop-vault/roles")
 
 
 def test_a_reset_restores_the_baseline_and_keeps_groups(real, console, owner, shop):
-    worker = GatewayClient(real.directory, "--identity", "worker")
+    worker = Worker(real)
+    assert worker.sign_in(MANAGEMENT).status_code == 200
     console.act("reset", confirm="reset")
-    with pytest.raises(KeyError, match="access_token"):
-        worker.token(MANAGEMENT)
+    assert worker.sign_in(MANAGEMENT).status_code == 401
     assert owner.call("GET", f"{shop.url}/resources").value == {"value": []}
     assert console.text("/identities").count("None yet") == 3
     assert "shop Empty resource group" in console.text("/resources")
