@@ -328,7 +328,11 @@ def test_a_custom_role_is_enforced_as_it_changes(admin, user, group) -> None:
     assignment = admin.grant(user, role, vault)
     assert (user("GET", vault).status, user("DELETE", vault).status, user.reads(vault)) == (200, 403, True)
     excluded = [f"{SECRET_ACTIONS}/getsecret/action"]
-    body_of(admin.define(role, [group], dataActions=[f"{SECRET_ACTIONS}/*"], notDataActions=excluded))
+    changed = admin.define(role, [group], dataActions=[f"{SECRET_ACTIONS}/*"], notDataActions=excluded)
+    assert body_of(admin("GET", path)) == body_of(changed)
+    assert changed.value["properties"]["createdOn"] < changed.value["properties"]["updatedOn"], (
+        "for Terraform"
+    )
     assert (user("GET", vault).status, user.reads(vault)) == (403, False)
     body_of(user.data(vault)("GET", "/secrets"))
     assert admin.define(role, [new_group()]).code == "RoleScopeBeingRemovedContainsAssignments"

@@ -542,6 +542,9 @@ class RoleDefinitionRecord:
     not_data_actions: tuple[str, ...]
     azure: AzurePermissions | None = None
     """Set for a role of Azure RBAC. It has no ``data_actions``, so it grants nothing as a local role."""
+    created_ms: int = 0
+    updated_ms: int = 0
+    """Both times are 0, except for a custom role of Azure RBAC."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -423,6 +423,8 @@ def encode_role_definition(record: RoleDefinitionRecord) -> record_pb2.RoleDefin
         data_actions=record.data_actions,
         not_data_actions=record.not_data_actions,
         azure=record_pb2.AzurePermissions(**asdict(record.azure)) if record.azure else None,
+        created_ms=record.created_ms,
+        updated_ms=record.updated_ms,
     )
 
 
@@ -437,6 +439,8 @@ def decode_role_definition(message: record_pb2.RoleDefinitionRecord) -> RoleDefi
         AzurePermissions(*(tuple(getattr(message.azure, name)) for name in AzurePermissions.__slots__))
         if message.HasField("azure")
         else None,
+        message.created_ms,
+        message.updated_ms,
     )
 
 

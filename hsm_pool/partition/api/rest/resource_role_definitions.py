@@ -8,6 +8,7 @@ from hsm_pool import limits
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.partition.api.rest.resource_documents import AUTHORIZATION
+from hsm_pool.partition.audit.record import timestamp
 from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.core.model import AzurePermissions, RoleDefinitionRecord
 from hsm_pool.partition.services.pipeline import values
@@ -72,6 +73,7 @@ def role_type(permissions: AzurePermissions) -> str:
 def document(scope: ResourceId, role: RoleDefinitionRecord) -> dict[str, Any]:
     """Build the JSON of a role that was requested at ``scope``."""
     assert role.azure
+    times = {"createdOn": timestamp(role.created_ms), "updatedOn": timestamp(role.updated_ms)}
     return {
         "id": definition_id(scope, role.role_definition_id),
         "name": role.role_definition_id,
@@ -82,6 +84,7 @@ def document(scope: ResourceId, role: RoleDefinitionRecord) -> dict[str, Any]:
             "description": role.description,
             "assignableScopes": list(role.azure.assignable_scopes),
             "permissions": [permission_fields(role.azure)],
+            **(times if role.created_ms else {}),
         },
     }
 

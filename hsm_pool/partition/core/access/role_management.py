@@ -195,6 +195,10 @@ def _create_definition(command: CreateRoleDefinition, view: View) -> tuple[RoleD
         )
     if record.azure:
         azure_role_rules.check_definition(view, record, assignments(view))
+        if isinstance(stored, RoleDefinitionRecord):
+            # Terraform waits for an update until the two times differ.
+            updated_ms = max(record.updated_ms, stored.updated_ms + 1)
+            record = replace(record, created_ms=stored.created_ms, updated_ms=updated_ms)
     else:
         _check_definition(view, record)
     return RoleDefinitionReply(record), {name: record, **counter}

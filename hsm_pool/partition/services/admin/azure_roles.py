@@ -77,7 +77,10 @@ class AzureRoles:
         Raises:
             MHSMError: The command is rejected.
         """
-        require_support(self._partition.serving())
+        serving = self._partition.serving()
+        require_support(serving)
+        now_ms = serving.real_time_ms()
+        new = replace(new, created_ms=now_ms, updated_ms=now_ms)
         assert new.azure
         scopes = new.azure.assignable_scopes
         return self._change(call, new.role_definition_id, scopes, CreateRoleDefinition(new), request)

@@ -1433,12 +1433,18 @@ class RoleDefinitionRecord(_message.Message):
     DATA_ACTIONS_FIELD_NUMBER: _builtins.int
     NOT_DATA_ACTIONS_FIELD_NUMBER: _builtins.int
     AZURE_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
+    UPDATED_MS_FIELD_NUMBER: _builtins.int
     role_definition_id: _builtins.str
     """GUID."""
     role_name: _builtins.str
     """Display name."""
     description: _builtins.str
     """Description."""
+    created_ms: _builtins.int
+    """Unix milliseconds; 0 for a local role."""
+    updated_ms: _builtins.int
+    """Unix milliseconds; 0 for a local role."""
     @_builtins.property
     def data_actions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Data actions, without Azure's prefix."""
@@ -1460,10 +1466,12 @@ class RoleDefinitionRecord(_message.Message):
         data_actions: _abc.Iterable[_builtins.str] | None = ...,
         not_data_actions: _abc.Iterable[_builtins.str] | None = ...,
         azure: Global___AzurePermissions | None = ...,
+        created_ms: _builtins.int = ...,
+        updated_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["azure", b"azure"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["azure", b"azure", "data_actions", b"data_actions", "description", b"description", "not_data_actions", b"not_data_actions", "role_definition_id", b"role_definition_id", "role_name", b"role_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["azure", b"azure", "created_ms", b"created_ms", "data_actions", b"data_actions", "description", b"description", "not_data_actions", b"not_data_actions", "role_definition_id", b"role_definition_id", "role_name", b"role_name", "updated_ms", b"updated_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -30,7 +30,7 @@ GROUP = "/subscriptions/any/resourceGroups/Shop"
 READ = roles.Access(("who",), VaultAction.SECRETS_GET, "/vaults/kv1/secrets/db", time_ms=5)
 VAULT = VaultRecord("kv1", 0, resource=json.dumps({"group": "SHOP", "name": "kv1"}))
 PERMISSIONS = AzurePermissions(("*",), ("a/b",), ("*",), ("c/d",), (GROUP,))
-ROLE = RoleDefinitionRecord("role", "All", "", (), (), PERMISSIONS)
+ROLE = RoleDefinitionRecord("role", "All", "", (), (), PERMISSIONS, 1, 2)
 PRINCIPAL = PrincipalRecord("who", (RoleAssignment("a", "who", "role", GROUP, effective_ms=5, delay_id=1),))
 POOL = PoolRecord(role_delay_ms=1000, role_delay_id=1)
 
