@@ -14,8 +14,8 @@ from hsm_pool.cloud.directory import Principal, is_generated
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import Request, Response
 from hsm_pool.cloud.principals import Principals
-from hsm_pool.cloud.resource_manager.identity_blocks import ATTACHED, system_identity_id
 from hsm_pool.cloud.resource_manager.providers import identities
+from hsm_pool.cloud.resource_manager.providers.identity_blocks import ATTACHED, system_identity_id
 from hsm_pool.cloud.routes import MANAGED_IDENTITY_PATH
 from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField

@@ -5,12 +5,12 @@ from __future__ import annotations
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager.engine import Engine
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.identity_blocks import IdentityBlocks, WithIdentity
 from hsm_pool.cloud.resource_manager.provider import Provider
 from hsm_pool.cloud.resource_manager.providers import hsm_documents
 from hsm_pool.cloud.resource_manager.providers.groups import Groups
 from hsm_pool.cloud.resource_manager.providers.hsm_keys import HsmKeys
 from hsm_pool.cloud.resource_manager.providers.identities import Identities
+from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks, WithIdentity
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.providers.private_endpoints import PrivateEndpoints
 from hsm_pool.cloud.resource_manager.providers.recorded import RecordedTypes, WrittenTypes

@@ -15,8 +15,8 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.resource_manager.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
+from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.subscription import REGISTER
 from hsm_pool.cloud.resource_manager.stored import StoredResources
 from hsm_pool.common.json_fields import JsonFields
