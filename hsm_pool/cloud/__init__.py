@@ -15,7 +15,9 @@ client_authentication       Checks the secret or assertion of a token request.
 credentials, assertions     Passwords and certificates; assertions of certificates and external issuers.
 directory                   The stored applications, service principals, groups and memberships.
 graph/                      Reads and changes the directory, like Microsoft Graph.
-resource_manager/           Resource groups and Managed HSMs, like Azure Resource Manager.
+resource_manager/           Resources, roles and deployments, like Azure Resource Manager.
+templates/                  The language of ARM templates. It performs no I/O.
+documents                   The encrypted store of resources and directory objects.
 resets                      Follows the resets of a testing pool.
 settings                    The settings that are stored in the data directory.
 environment, az_profile     The variables and files that ``mhsm run`` gives to a program.
