@@ -1,0 +1,83 @@
+"""Resource Manager's cost with 50 and with 2,000 resources: ``python -m benchmarks.resources [--rounds N]``.
+
+Each resource group holds 5 vaults, 5 identities, 39 recorded resources and a lock. The caller is a
+Contributor of the first group, so each request also checks its roles. The output is one JSON object.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+import uuid
+from statistics import median
+from typing import Any
+
+from benchmarks import testing_pool
+from benchmarks.cloud_client import CloudClient
+from hsm_pool.testing.managed_hsm import ManagedHSM
+
+GROUPS = 40
+RATIO_MAX = 2
+_CONTRIBUTOR = "/providers/Microsoft.Authorization/roleDefinitions/b24988ac-6180-42a0-ab88-20f7382dd24c"
+_PLACED = {"location": "westeurope"}
+
+
+def measure(pool: ManagedHSM, rounds: int) -> dict[str, Any]:
+    """Return the median milliseconds of each request with one group and with all groups, and their ratios."""
+    owner, caller = CloudClient(pool.directory), CloudClient(pool.directory, "--as", "contributor")
+    properties = {"tenantId": owner.variables["AZURE_TENANT_ID"], "sku": {"family": "A", "name": "standard"}}
+    vault = {**_PLACED, "properties": {**properties, "enableRbacAuthorization": True}}
+    group = _fill(owner, 0, vault)
+    grant = {"roleDefinitionId": _CONTRIBUTOR, "principalId": caller.variables["AZURE_CLIENT_ID"]}
+    assignment = f"{group}/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
+    owner.call("PUT", assignment, {"properties": grant})
+    site_id = f"{group}/providers/Microsoft.Web/sites/site0"
+    vault_id = f"{group}/providers/Microsoft.KeyVault/vaults/vault-0-0"
+    requests = {
+        "get_resource": ("GET", site_id, None),
+        "put_resource": ("PUT", site_id, _PLACED),
+        "get_vault": ("GET", vault_id, None),
+        "put_vault": ("PUT", vault_id, vault),
+        "list_group": ("GET", f"{group}/resources", None),
+    }
+
+    def medians() -> dict[str, float]:
+        samples: dict[str, list[float]] = {name: [] for name in requests}
+        for _ in range(rounds):
+            for name, request in requests.items():
+                began = time.perf_counter()
+                caller.call(*request)
+                samples[name].append(1_000 * (time.perf_counter() - began))
+        return {name: round(median(values), 2) for name, values in samples.items()}
+
+    few = medians()
+    for number in range(1, GROUPS):
+        print(f"\rfilling group {number + 1} of {GROUPS}", end="", file=sys.stderr)
+        _fill(owner, number, vault)
+    print(file=sys.stderr)
+    many = medians()
+    ratios = {name: round(many[name] / few[name], 2) for name in requests}
+    return {
+        "few_ms": few,
+        "many_ms": many,
+        "ratio": ratios,
+        "within_target": max(ratios.values()) <= RATIO_MAX,
+    }
+
+
+def _fill(owner: CloudClient, number: int, vault: dict[str, Any]) -> str:
+    group: str = owner.call("PUT", f"{owner.subscription}/resourceGroups/group{number}", _PLACED)["id"]
+    providers = f"{group}/providers"
+    for index in range(5):
+        owner.call("PUT", f"{providers}/Microsoft.KeyVault/vaults/vault-{number}-{index}", vault)
+        owner.call("PUT", f"{providers}/Microsoft.ManagedIdentity/userAssignedIdentities/app{index}", _PLACED)
+    for index in range(39):
+        owner.call("PUT", f"{providers}/Microsoft.Web/sites/site{index}", _PLACED)
+    owner.call(
+        "PUT", f"{providers}/Microsoft.Authorization/locks/keep", {"properties": {"level": "CanNotDelete"}}
+    )
+    return group
+
+
+if __name__ == "__main__":
+    testing_pool.main(measure, __doc__, default_rounds=100)
