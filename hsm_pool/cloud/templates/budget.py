@@ -9,6 +9,7 @@ from hsm_pool.cloud.templates.errors import TemplateError
 
 _CHARACTERS_PER_STEP = 64
 _NODES_PER_STEP = 2
+_CACHED_NODES_MIN = 8
 TOO_DEEP = "the template is nested too deeply, or refers to itself"
 
 
@@ -61,7 +62,7 @@ class Budget:
             self.spend(len(fields) // 8 + sum(map(len, fields)) // _CHARACTERS_PER_STEP)
 
     def measure(self, value: Any, level: int = 0) -> Extent:
-        """Check a value's size and depth. Each array or object is visited once, however often it occurs."""
+        """Check a value's size and depth. A large part is visited once, however often it occurs."""
         if isinstance(value, str):
             self.reserve(len(value))
             return Extent(len(value) + 2, 1, 0)
@@ -71,7 +72,7 @@ class Budget:
             return known[0]
         if level > limits.TEMPLATE_JSON_DEPTH_MAX:
             raise TemplateError(TOO_DEEP)
-        self.spend(len(value) // _NODES_PER_STEP)
+        self.spend(1 + len(value) // _NODES_PER_STEP)
         characters, nodes, depth = 2 + len(value), 1, 0
         for item in [*value, *value.values()] if isinstance(value, dict) else value:
             part = self.measure(item, level + 1)
@@ -80,5 +81,6 @@ class Budget:
         if depth >= limits.TEMPLATE_JSON_DEPTH_MAX:
             raise TemplateError(TOO_DEEP)
         extent = Extent(characters, nodes, depth + 1)
-        self._extents[id(value)] = extent, value
+        if nodes >= _CACHED_NODES_MIN:
+            self._extents[id(value)] = extent, value
         return extent

@@ -11,7 +11,7 @@ from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.cloud.templates.functions import FUNCTIONS
 from hsm_pool.cloud.templates.signatures import Function
 from hsm_pool.cloud.templates.syntax import Call, Index, Node, is_expression, parse
-from hsm_pool.cloud.templates.values import field, kind, mark_like
+from hsm_pool.cloud.templates.values import field, is_secure, kind, redact
 
 _MISSING = object()
 _PARSING_STEPS = 8
@@ -54,10 +54,10 @@ class _Evaluator:
             return [self.value(item, f"{place}[{index}]") for index, item in enumerate(value)]
         if isinstance(value, dict):
             return self._object(value, place)
-        if not isinstance(value, str):
+        if not isinstance(value, str) or is_secure(value):  # an error could quote a part of an expression
             return value
         if not is_expression(value):
-            return mark_like(value, value[1:]) if value.startswith("[[") and value.endswith("]") else value
+            return value[1:] if value.startswith("[[") and value.endswith("]") else value
         try:
             if value not in self._budget.parsed:
                 self._budget.parsed[value] = parse(value)
@@ -70,7 +70,7 @@ class _Evaluator:
     def _object(self, fields: dict[str, Any], place: str) -> dict[str, Any]:
         result = {}
         for key, item in fields.items():
-            inner = f"{place}.{key[:100]}" if place else key[:100]
+            inner = place + "." * bool(place) + redact(key)[:100]
             name = self.value(key, inner) if key.startswith("[") else key
             if not isinstance(name, str):
                 raise TemplateError(f"a field name must be a string, got {kind(name)}", inner)
@@ -110,14 +110,14 @@ class _Evaluator:
         return found
 
     def _call(self, node: Call, variables: _Variables) -> Any:
-        name = node.name.lower()
+        name = self._lower(node.name)
         if name in ("if", "and", "or"):
             return self._conditional(name, node.arguments, variables)
         if name == "lambda":
             raise TemplateError("function 'lambda' must be an argument of a function such as 'map'")
         if name == "lambdavariables":
             match [self._node(argument, variables) for argument in node.arguments]:
-                case [str(variable)] if variable.lower() in variables:
+                case [str(variable)] if self._lower(variable) in variables:
                     return variables[variable.lower()]
             raise TemplateError("function 'lambdaVariables': the argument must name a lambda's parameter")
         try:
@@ -126,11 +126,16 @@ class _Evaluator:
             raise TemplateError(f"function '{node.name[:100]}' is unknown or not allowed here") from None
         arguments = [
             self._lambda(argument, variables)
-            if isinstance(argument, Call) and argument.name.lower() == "lambda"
+            if isinstance(argument, Call) and self._lower(argument.name) == "lambda"
             else self._node(argument, variables)
             for argument in node.arguments
         ]
         return function.call(node.name, arguments, self._budget)
+
+    def _lower(self, name: str) -> str:
+        if len(name) > 64:
+            self._budget.scan(name)
+        return name.lower()
 
     def _conditional(self, name: str, arguments: Sequence[Node], variables: _Variables) -> Any:
         """Evaluate ``if``, ``and`` or ``or``, and only the arguments that decide the result."""
@@ -150,7 +155,7 @@ class _Evaluator:
 
     def _lambda(self, node: Call, variables: _Variables) -> Callable[..., Any]:
         self._budget.spend(len(node.arguments))
-        names = [name.lower() for name in node.arguments[:-1] if isinstance(name, str)]
+        names = [self._lower(name) for name in node.arguments[:-1] if isinstance(name, str)]
         if not names or len(names) != len(node.arguments) - 1:
             raise TemplateError("function 'lambda': the arguments must be parameter names and an expression")
 

@@ -48,6 +48,8 @@ class Function:
                 raise ArgumentError("the result must fit in 64 bits")
         except ArgumentError as error:
             raise TemplateError(f"function '{name}': {error.message}", error.place) from None
+        except UnicodeEncodeError:
+            raise TemplateError(f"function '{name}': strings must be valid Unicode") from None
         if not self.derives:
             budget.measure(result)
             return result

@@ -12,7 +12,7 @@ from hsm_pool.cloud.templates.functions import text
 from hsm_pool.cloud.templates.signatures import ArgumentError, Function, check_items
 from hsm_pool.cloud.templates.values import field, identity, kind, mark_like
 
-_RANGE_COUNT_MAX, _RANGE_END_MAX = 10_000, 2**31 - 1
+_RANGE_COUNT_MAX, _INT32_MAX = 10_000, 2**31 - 1
 _MISSING = object()
 
 
@@ -82,20 +82,37 @@ def _length(budget: Budget, value: Any) -> int:
     return text.length(value)
 
 
-def _slice(value: Any, start: int, end: int | None = None) -> Any:
-    return value[start:end] if isinstance(value, list) else mark_like(value, text.cut(value, start, end))
+def _slice(budget: Budget, value: Any, start: int, end: int | None = None) -> Any:
+    if isinstance(value, list):
+        return value[start:end]
+    budget.scan(value)
+    return mark_like(value, text.cut(value, start, end))
 
 
-def _end(value: Any, index: int) -> Any:
+def _int32(number: int) -> int:
+    if not -_INT32_MAX - 1 <= number <= _INT32_MAX:
+        raise ArgumentError("a count or index must fit in 32 bits")
+    return number
+
+
+def _skip(budget: Budget, value: Any, count: int) -> Any:
+    return _slice(budget, value, max(_int32(count), 0))
+
+
+def _take(budget: Budget, value: Any, count: int) -> Any:
+    return _slice(budget, value, 0, max(_int32(count), 0))
+
+
+def _end(budget: Budget, value: Any, *, index: int) -> Any:
     if isinstance(value, str):
-        return _slice(value, index, index + 1 or None)
+        return _slice(budget, value, index, index + 1 or None)
     return value[index] if value else None
 
 
 def _range(budget: Budget, start: int, count: int) -> list[int]:
-    if not 0 <= count <= _RANGE_COUNT_MAX or start + count > _RANGE_END_MAX:
+    if not 0 <= count <= _RANGE_COUNT_MAX or _int32(start) + count > _INT32_MAX:
         raise ArgumentError(
-            f"the count must be between 0 and {_RANGE_COUNT_MAX:,}, and the end at most {_RANGE_END_MAX:,}"
+            f"the count must be between 0 and {_RANGE_COUNT_MAX:,}, and the end at most {_INT32_MAX:,}"
         )
     budget.spend(count // 8)
     return list(range(start, start + count))
@@ -114,17 +131,21 @@ def _union(*values: Any) -> Any:
 
 
 def _merge(objects: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """Merge recursively. A later value replaces an earlier one, unless it is null."""
-    names: dict[str, str] = {}
-    values: dict[str, list[Any]] = {}
+    """Merge recursively. A repeated field moves to the end, and null does not replace a value."""
+    fields: dict[str, tuple[str, list[Any]]] = {}
     for name, value in (pair for one in objects for pair in one.items()):
-        names[name.lower()] = name
-        earlier = values.setdefault(name.lower(), [value])
-        if isinstance(value, dict) and isinstance(earlier[0], dict):
-            earlier += [value] * (value is not earlier[-1])
-        elif value is not None:
-            earlier[:] = [value]
-    return {names[key]: _merge(parts) if len(parts) > 1 else parts[0] for key, parts in values.items()}
+        _, values = fields.pop(name.lower(), (name, []))
+        fields[name.lower()] = name, values
+        if value is not None:
+            values.append(value)
+    return {name: _merge_values(values) if values else None for name, values in fields.values()}
+
+
+def _merge_values(values: list[Any]) -> Any:
+    kinds = set(map(kind, values))
+    if len(kinds) > 1 and kinds & {"array", "object"}:
+        raise ArgumentError(f"fields of the types {' and '.join(sorted(kinds))} cannot be merged")
+    return _merge(values) if kinds == {"object"} and len(values) > 1 else values[-1]
 
 
 def _shallow_merge(objects: list[Any]) -> dict[str, Any]:
@@ -188,7 +209,7 @@ FUNCTIONS = {
     "createObject": _selecting(_create_object, "any*"),
     "distinct": _copying(_distinct, "array"),
     "empty": _selecting(lambda value: not value, "array|object|string|null"),
-    "first": _copying(lambda value: _end(value, 0), "array|string"),
+    "first": _selecting(functools.partial(_end, index=0), "array|string", budgeted=True),
     "flatten": _copying(_flatten, "array"),
     "indexFromEnd": _selecting(_from_end, "array int"),
     "indexOf": _copying(functools.partial(_index_of, last=False), "array|string any"),
@@ -196,14 +217,14 @@ FUNCTIONS = {
     "items": _copying(
         lambda fields: [{"key": one, "value": fields[one]} for one in _names(fields)], "object"
     ),
-    "last": _copying(lambda value: _end(value, -1), "array|string"),
+    "last": _selecting(functools.partial(_end, index=-1), "array|string", budgeted=True),
     "lastIndexOf": _copying(functools.partial(_index_of, last=True), "array|string any"),
     "length": _selecting(_length, "array|object|string", budgeted=True),
     "objectKeys": _copying(_names, "object"),
     "range": Function(_range, "int int", budgeted=True),
     "shallowMerge": _copying(_shallow_merge, "array"),
-    "skip": _copying(lambda value, count: _slice(value, max(count, 0)), "array|string int"),
-    "take": _copying(lambda value, count: _slice(value, 0, max(count, 0)), "array|string int"),
+    "skip": _selecting(_skip, "array|string int", budgeted=True),
+    "take": _selecting(_take, "array|string int", budgeted=True),
     "tryGet": _selecting(_try_get, "any string|int string|int*", budgeted=True),
     "tryIndexFromEnd": _selecting(_try_from_end, "any int string|int*", budgeted=True),
     "union": _copying(_union, "array|object array|object array|object*"),

@@ -64,8 +64,7 @@ def _uri(budget: Budget, base: str, relative: str) -> str:
         raise ArgumentError(f"a URI must not exceed {_URI_CHARACTERS_MAX:,} characters")
     budget.spend(10 + len(base + relative) // 4)
     try:
-        # The undecorated function, because the cache would retain secrets.
-        old, new = (urlsplit.__wrapped__(one.strip()) for one in (base, relative))  # type: ignore[attr-defined]
+        old, new = urlsplit(base.strip()), urlsplit(relative.strip())
     except ValueError:
         raise ArgumentError("the arguments must be valid URIs") from None
     if not (old.scheme and old.netloc):

@@ -9,6 +9,7 @@ import re
 from collections.abc import Callable
 from typing import Any, NoReturn
 
+from hsm_pool.cloud.templates.budget import Budget
 from hsm_pool.cloud.templates.functions import text
 from hsm_pool.cloud.templates.signatures import ArgumentError, Function, check_items
 from hsm_pool.cloud.templates.values import identity, redact
@@ -56,12 +57,13 @@ def _extreme(choose: Callable[[Any], Any], *arguments: Any) -> Any:
 
 
 def _comparison(compare: Callable[[Any, Any], bool]) -> Function:
-    def run(left: Any, right: Any) -> bool:
+    def run(budget: Budget, left: Any, right: Any) -> bool:
         if isinstance(left, str) != isinstance(right, str):
             raise ArgumentError("the arguments must be two numbers or two strings")
+        budget.spend(len(f"{left}{right}") // 12)
         return compare(*(text.collation_key(one) if isinstance(one, str) else one for one in (left, right)))
 
-    return Function(run, "int|float|string int|float|string")
+    return Function(run, "int|float|string int|float|string", budgeted=True)
 
 
 def _fail(message: str) -> NoReturn:

@@ -21,8 +21,8 @@ def _join(budget: Budget, items: list[Any], delimiter: str) -> str:
 
 
 def _pad_left(value: str | int, width: int, character: str = " ") -> str:
-    if not 0 <= width <= _PADDED_LENGTH_MAX:
-        raise ArgumentError(f"the total length must be between 0 and {_PADDED_LENGTH_MAX}")
+    if not 1 <= width <= _PADDED_LENGTH_MAX:
+        raise ArgumentError(f"the total length must be between 1 and {_PADDED_LENGTH_MAX}")
     if text.length(character) != 1:
         raise ArgumentError("the padding must be one character")
     return character * (width - text.length(str(value))) + str(value)
@@ -43,7 +43,8 @@ def _split(budget: Budget, value: str, delimiter: str | list[str]) -> list[str]:
         budget.scan(value)
         budget.spend(value.count(one) * len(delimiters))
     positions = dict.fromkeys(filter(None, delimiters), -1)
-    parts, start = [], 0
+    parts: list[str] = []
+    start = 0
     while True:
         positions = {one: at if at >= start else value.find(one, start) for one, at in positions.items()}
         positions = {one: at for one, at in positions.items() if at >= 0}

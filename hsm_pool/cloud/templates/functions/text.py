@@ -55,7 +55,7 @@ def collation_key(text: str) -> tuple[str, str, str]:
     """Order as the invariant culture does for Latin text: by letter, then accent, then lower case first."""
     accented = unicodedata.normalize("NFD", lower(text)) if len(text) < 1000 else lower(text)
     accents = {ord(one): None for one in set(accented) if unicodedata.combining(one)}
-    return accented.translate(_RANKS | accents), accented, text.swapcase()
+    return accented.translate({**_RANKS, **accents}), accented, text.swapcase()
 
 
 def to_string(value: Any) -> str:
