@@ -14,6 +14,7 @@ _COMMANDS = {
     "setup": Deferred("hsm_pool.cli.pool.setup_command:setup", "Install etcd, which a pool needs."),
     "up": Deferred("hsm_pool.cli.pool.up_command:up", "Start a pool, creating it if necessary."),
     "apply": Deferred("hsm_pool.cli.pool.apply_command:apply", "Create what a seed file declares."),
+    "deploy": Deferred("hsm_pool.cli.pool.deploy_command:deploy", "Deploy a Bicep file or an ARM template."),
     "machines": Deferred(
         "hsm_pool.cli.pool.machines_command:machines_group", "Create a pool that runs on three machines."
     ),

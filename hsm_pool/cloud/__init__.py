@@ -21,6 +21,9 @@ documents                   The encrypted store of resources and directory objec
 resets                      Follows the resets of a testing pool.
 settings                    The settings that are stored in the data directory.
 environment, az_profile     The variables and files that ``mhsm run`` gives to a program.
+app_settings                Resolves the Key Vault references in a program's variables.
+client                      Calls the simulated services through the gateway.
+template_files, deploying   Read and deploy a template, for ``mhsm deploy`` and seed files.
 vault_urls                  Chooses the vault URL that a command prints.
 ==========================  =========================================================================
 """

@@ -43,6 +43,8 @@ _ANY_TENANT: Final = {
     "AZURE_ADDITIONALLY_ALLOWED_TENANTS": "*",
 }
 """Lets a credential for any tenant respond to a challenge, which always names the pool's tenant."""
+_BICEP_FROM_PATH: Final = {"AZURE_BICEP_USE_BINARY_FROM_PATH": "true", "AZURE_BICEP_CHECK_VERSION": "false"}
+"""Keeps az from downloading bicep or looking for a newer version, which the gateway would reject."""
 _LOCAL_VAULT_URL: Final = re.compile(r"https://([0-9A-Za-z-]+)\.vault\.localhost:[0-9]+/?")
 _OWN_JAVA_OPTION: Final = re.compile(
     r'(?<!\S)-D(https\.proxy(Host|Port)|javax\.net\.ssl\.trustStore\w*+)=("[^"]*+"|\S*+)'
@@ -110,6 +112,8 @@ def prepare(
         **_ANY_TENANT,
     }
     variables |= _ansible(variables, inherited)
+    if shutil.which("bicep", path=inherited.get("PATH", "")):
+        variables |= {name: inherited.get(name, value) for name, value in _BICEP_FROM_PATH.items()}
     unset = [name for name in inherited if OTHER_SIGN_IN.fullmatch(name) and name not in variables]
     return Environment(variables, tuple(sorted(unset)))
 

@@ -66,12 +66,25 @@ class ManagedIdentities:
             if identity.display_name.lower() == name.lower() or (key and _key_of(identity.resource_id) == key)
         ]
         if len(found) == 1:
-            return self._principals.credentials(found[0])
+            return self._principals.credentials(found[0]) | self._reference_identity(found[0])
         if not found:
             kinds = "a user-assigned identity nor a resource with a system-assigned identity"
             return {"problem": f"{name} is neither {kinds}"}
         ids = ", ".join(identity.resource_id for identity in found[:_LISTED_IDS_MAX])
         return {"problem": f"{len(found)} identities are named {name}; use a resource id instead: {ids}"}
+
+    def _reference_identity(self, own: Principal) -> dict[str, str]:
+        """Return the ``reference_identity`` of an app that uses another identity for Key Vault references.
+
+        It is a resource id, or "" if that identity is not assigned to the app.
+        """
+        resource = self._documents.get(_key_of(own.resource_id)) or {}
+        chosen = resource.get("properties", {}).get("keyVaultReferenceIdentity")
+        if not chosen or str(chosen).lower() == "systemassigned":
+            return {}
+        found = self._user_assigned(str(chosen))
+        is_assigned = found and found.client_id in self._attached(own)
+        return {"reference_identity": found.resource_id if found and is_assigned else ""}
 
     def _select(self, own: Principal, query: Mapping[str, str]) -> Principal | None:
         """Return the principal that a request gets, or None if the identity that it names is not available.

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-import http.client
-import json
-import ssl
-from contextlib import ExitStack, closing
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from functools import cached_property
-from typing import Any, Final
-from urllib.parse import urlencode, urlsplit
+from http import HTTPStatus
+from itertools import islice
+from typing import Final
 
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.client import tokens
 from hsm_pool.client.connection import GatewayConnection
+from hsm_pool.cloud.client import CloudClient, CloudError, Document, sign_in
 from hsm_pool.common import azure_hosts
 from hsm_pool.console.clients import ADMINISTRATOR, Clients, token_caller
 from hsm_pool.errors import PermissionDenied
@@ -21,15 +21,8 @@ from hsm_pool.limits import TOKEN_BYTES_MAX
 ITEMS_MAX: Final = 2_000
 """The number of items that the console reads from one list."""
 _SECONDS: Final = 10.0
-_RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
 _AUDITED_READS: Final = ("ListVaults", "ListRoleDefinitions")
 """The pool's operations that the console's requests to Resource Manager cause."""
-
-Document = dict[str, Any]
-
-
-class CloudError(OSError):
-    """Resource Manager or Graph is not available, or rejected a request."""
 
 
 class Cloud:
@@ -63,7 +56,9 @@ class Cloud:
     def groups_of(self, object_id: str) -> list[str]:
         """Return the ids of a principal's groups, including those that it is in through other groups."""
         target = f"/v1.0/directoryObjects/{object_id}/getMemberGroups"
-        return list(self._call(azure_hosts.GRAPH, target, '{"securityEnabledOnly": false}')["value"])
+        with _denials():
+            body = {"securityEnabledOnly": False}
+            return list(self._client.call("POST", target, body, azure_hosts.GRAPH)["value"])
 
     @cached_property
     def _gateway(self) -> GatewayConnection:
@@ -73,12 +68,12 @@ class Cloud:
         return gateway
 
     @cached_property
-    def _context(self) -> ssl.SSLContext:
-        return ssl.create_default_context(cafile=self._gateway.ca_file)
+    def _client(self) -> CloudClient:
+        return CloudClient(self._gateway, lambda: self._token, _SECONDS)
 
     @cached_property
     def _token(self) -> str:
-        tenant_id = self._gateway.tenant_id
+        gateway = self._gateway
         if self._clients.token_file:
             return read_token(self._clients.token_file, TOKEN_BYTES_MAX)
         self._clients.require_administrator()
@@ -86,46 +81,18 @@ class Cloud:
             credentials = tokens.principal_credentials(self._clients.connection(), ADMINISTRATOR)
         except tokens.NoIssuer as error:
             raise CloudError(str(error)) from None
-        form = {name: credentials[name] for name in ("client_id", "client_secret")}
-        form |= {
-            "grant_type": "client_credentials",
-            "scope": f"https://{azure_hosts.RESOURCE_MANAGER}/.default",
-        }
-        headers = {"Content-Type": "application/x-www-form-urlencoded"}
-        response = self._send(azure_hosts.LOGIN, f"/{tenant_id}/oauth2/v2.0/token", urlencode(form), headers)
-        return str(response["access_token"])
+        return sign_in(gateway, credentials, timeout_seconds=_SECONDS)
 
     def _list(self, host: str, target: str, link_field: str) -> list[Document]:
-        items: list[Document] = []
-        for _ in range(ITEMS_MAX):
-            page = self._call(host, target)
-            items += page["value"]
-            if not page.get(link_field) or len(items) >= ITEMS_MAX:
-                break
-            link = urlsplit(page[link_field])
-            target = f"{link.path}?{link.query}"
-        return items[:ITEMS_MAX]
+        with _denials():
+            return list(islice(self._client.items(target, host, link_field), ITEMS_MAX))
 
-    def _call(self, host: str, target: str, body: str | None = None) -> Document:
-        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
-        return self._send(host, target, body, headers)
 
-    def _send(self, host: str, target: str, body: str | None, headers: dict[str, str]) -> Document:
-        proxy = urlsplit(self._gateway.proxy_url).netloc
-        with closing(
-            http.client.HTTPSConnection(proxy, timeout=_SECONDS, context=self._context)
-        ) as connection:
-            connection.set_tunnel(host, 443)
-            try:
-                connection.request("GET" if body is None else "POST", target, body, headers)
-                response = connection.getresponse()
-                value: Document = json.loads(response.read(_RESPONSE_BYTES_MAX))
-            except (OSError, ValueError, http.client.HTTPException):
-                raise CloudError(f"{host} did not respond through the pool's gateway") from None
-        if response.status == http.client.OK:
-            return value
-        error = value.get("error")
-        message = error["message"] if isinstance(error, dict) else f"{host} returned HTTP {response.status}"
-        if response.status in {http.client.UNAUTHORIZED, http.client.FORBIDDEN}:
-            raise PermissionDenied(message)
-        raise CloudError(message)
+@contextmanager
+def _denials() -> Iterator[None]:
+    try:
+        yield
+    except CloudError as error:
+        if error.status in {HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN}:
+            raise PermissionDenied(str(error)) from None
+        raise

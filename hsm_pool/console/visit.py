@@ -17,10 +17,11 @@ from hsm_pool.cli.common.suggestions import COMMAND
 from hsm_pool.client import principal_names
 from hsm_pool.client.connection import NoConnection
 from hsm_pool.client.pool import Pool
+from hsm_pool.cloud.client import CloudError
 from hsm_pool.console import assignments, directory, text
 from hsm_pool.console.audit_feed import AuditFeed, Verification
 from hsm_pool.console.clients import APPLICATION, Clients, Operand
-from hsm_pool.console.cloud import Cloud, CloudError
+from hsm_pool.console.cloud import Cloud
 from hsm_pool.console.monitor import Monitor
 from hsm_pool.console.principals import Principals
 from hsm_pool.console.problems import Problem, problem_of

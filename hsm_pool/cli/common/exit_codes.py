@@ -6,7 +6,8 @@ invalid, 7 the outcome is unknown (retry with the same request id), and 130 inte
 
 Results go to standard output, and everything else goes to standard error. If --json is given, an error is
 printed on the last line as one object: ``{"error": {"message", "reason", "definite", "exit_code", "next",
-"hints"}}``. The object also has ``"retry_seconds"`` if the pool sent a retry delay.
+"hints"}}``. The object also has ``"retry_seconds"`` if the pool sent a retry delay, and ``"details"``
+if more lines follow the message.
 """
 
 from __future__ import annotations
@@ -35,6 +36,8 @@ class Failure(click.ClickException):
 
     retry_seconds: float | None = None
     """The retry delay that the pool requested, if any."""
+    details: tuple[str, ...] = ()
+    """Lines that follow the message, such as a compiler's errors."""
 
     def __init__(
         self,
@@ -59,7 +62,7 @@ class Failure(click.ClickException):
 
     def show(self, file: Any = None) -> None:  # noqa: ARG002
         """Print the message and the next steps to standard error."""
-        echo(f"mhsm: {self.message}", err=True)
+        echo(f"mhsm: {self.message}", *self.details, err=True)
         print_next_steps(self.next_steps)
 
 

@@ -7,6 +7,7 @@ from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, QUORUM, UNKNOWN, UNRE
 from hsm_pool.cli.common.suggestions import hints_for_error
 from hsm_pool.client.connection import NoClient, NoConnection, NotAClientDirectory, PoolStarting
 from hsm_pool.client.errors import NoResponse, PoolUnreachable, SignatureInvalid
+from hsm_pool.cloud.client import CloudError, OutcomeUnknown
 from hsm_pool.errors import (
     AlreadyActivated,
     AvailabilityError,
@@ -91,6 +92,9 @@ def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME
     if isinstance(error, FileNotFoundError) and error.filename == "setpriv":
         return programs.not_found("setpriv")
     failure = _failure_of(error, request_id, key)
+    failure.details = tuple(getattr(error, "__notes__", ()))
+    if isinstance(error, CloudError):
+        failure.reason, failure.definite = error.error.get("code", ""), not isinstance(error, OutcomeUnknown)
     if isinstance(error, MHSMError):
         failure.reason, failure.definite = error.reason, error.definite
     if isinstance(error, Overloaded):
@@ -128,6 +132,10 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
         case PoolUnreachable(metadata={"expired_client": client}):
             return Failure(text, f"mhsm client renew {client}", UNREACHABLE)
         case PoolUnreachable() | NoResponse() | AvailabilityError() | InternalError():
+            return Failure(text, "mhsm status", UNREACHABLE)
+        case OutcomeUnknown():
+            return Failure(text, f"mhsm status\n{retry}", UNKNOWN)
+        case CloudError(status=0):
             return Failure(text, "mhsm status", UNREACHABLE)
         case OSError():
             detail = error.strerror or text

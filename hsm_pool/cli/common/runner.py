@@ -104,6 +104,8 @@ def _show(error: click.ClickException) -> None:
     }
     if failure.retry_seconds is not None:
         details["retry_seconds"] = failure.retry_seconds
+    if failure.details:
+        details["details"] = list(failure.details)
     click.echo(json.dumps({"error": details}), err=True)
 
 

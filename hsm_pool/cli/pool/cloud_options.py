@@ -1,6 +1,6 @@
 """Options and helpers for the gateway, the proxy that routes Azure's host names to the pool.
 
-They are shared by ``mhsm run``, ``mhsm env --proxy`` and ``mhsm up``.
+They are shared by ``mhsm run``, ``mhsm deploy``, ``mhsm env --proxy`` and ``mhsm up``.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -16,6 +17,7 @@ from click.core import ParameterSource
 
 from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
+from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
 from hsm_pool.cloud import settings as cloud_settings
@@ -38,7 +40,18 @@ def identity_options(function: F) -> F:
         show_default=True,
         help="Set only the environment variables for this sign-in method.",
     )
-    principal = click.option(
+    identity = click.option(
+        "--identity",
+        metavar="NAME",
+        help="Sign in as the user-assigned managed identity with this name or resource id, or as the "
+        "system-assigned identity of the resource that has it (mhsm help identities).",
+    )
+    return principal_option(identity(credential(function)))
+
+
+def principal_option(function: F) -> F:
+    """Add --as, which chooses the principal that signs in."""
+    return click.option(
         "--as",
         "principal",
         metavar="NAME",
@@ -47,14 +60,7 @@ def identity_options(function: F) -> F:
         callback=_checked_principal,
         help="Sign in as this principal. A principal other than the default has only the roles that "
         "you assign to it.",
-    )
-    identity = click.option(
-        "--identity",
-        metavar="NAME",
-        help="Sign in as the user-assigned managed identity with this name or resource id, or as the "
-        "system-assigned identity of the resource that has it (mhsm help identities).",
-    )
-    return principal(identity(credential(function)))
+    )(function)
 
 
 def check_identity(identity: str | None) -> None:
@@ -122,6 +128,18 @@ def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
     if cloud_settings.is_supported(directory):
         fail("this pool was started by a version without a gateway", "mhsm down\nmhsm up")
     fail("only a pool on one machine with the development issuer has a gateway", "mhsm help run")
+
+
+def report_recorded_types(connection: Connection, since_ms: int) -> None:
+    """Warn about the resource types without effect that were written since ``since_ms`` (Unix time)."""
+    import http.client
+
+    from hsm_pool.client import tokens
+
+    with suppress(tokens.NoIssuer, http.client.HTTPException, OSError):
+        if types := ", ".join(tokens.recorded_types(connection, since_ms)):
+            message = f"these resource types are recorded but not simulated, and had no effect: {types}"
+            echo(f"mhsm: {message}", err=True)
 
 
 def prepared_environment(

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 import os
 import shutil
 import signal
@@ -26,9 +25,7 @@ from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import cloud_options, run_denials, run_findings, run_network, strict_options
 from hsm_pool.cli.pool.temporary_pool import temporary_pool
-from hsm_pool.client import tokens
-from hsm_pool.client.connection import Connection
-from hsm_pool.cloud import private_network, rejections, routes
+from hsm_pool.cloud import app_settings, private_network, rejections, routes
 from hsm_pool.cloud.isolation import destinations
 from hsm_pool.node.supervision.processes import with_parent_death_signal
 
@@ -120,6 +117,8 @@ def run(
             gateway = replace(gateway, proxy_url=url, identity_endpoint=endpoint)
         changes = cloud_options.prepared_environment(connection, gateway, principal, credential, "", identity)
         changes = run_network.on_private_network(changes, private) if private else changes
+        variables = changes.applied_to(os.environ)
+        variables = app_settings.for_identity(variables, connection, gateway, identity, _warn)
         # Blocked before a thread starts, so that only _run receives them.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {*_FORWARDED, signal.SIGCHLD})
         if isolate:
@@ -127,8 +126,8 @@ def run(
         else:
             _watch_gateway(stack, gateway.proxy_url)
         began_ms = time.time_ns() // 1_000_000
-        code = _run(command, changes.applied_to(os.environ), {signal.Signals(number) for number in mask})
-        _report_recorded_types(connection, began_ms)
+        code = _run(command, variables, {signal.Signals(number) for number in mask})
+        cloud_options.report_recorded_types(connection, began_ms)
         if lines := run_findings.summary(connection, began_ms):
             with suppress(OSError):
                 echo(f"mhsm: {lines[0]}", *lines[1:], err=True)
@@ -156,14 +155,6 @@ def _isolate(
         stack.enter_context(network.isolated(directory, proxy_url, allowed_hosts, _warn, private))
     except namespaces.IsolationFailed as error:
         fail(f"--isolate {error}", f"{error.advice}\nmhsm help isolation".strip())
-
-
-def _report_recorded_types(connection: Connection, since_ms: int) -> None:
-    with suppress(tokens.NoIssuer, http.client.HTTPException):
-        if types := tokens.recorded_types(connection, since_ms):
-            _warn(
-                f"these resource types are recorded but not simulated, and had no effect: {', '.join(types)}"
-            )
 
 
 def _warn(message: str) -> None:

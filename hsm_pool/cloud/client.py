@@ -1,0 +1,149 @@
+"""A client for Azure's host names, which it reaches only through a pool's gateway."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import ssl
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing
+from functools import cached_property
+from typing import Any, Final
+from urllib.parse import urlencode, urlsplit
+
+from hsm_pool import limits
+from hsm_pool.client import tokens
+from hsm_pool.client.connection import Connection, GatewayConnection
+from hsm_pool.common import azure_hosts
+
+_SECONDS: Final = 60.0
+_RETRY_SECONDS: Final = 0.2
+_RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
+_PAGES_MAX: Final = 2_000
+
+Document = dict[str, Any]
+
+
+class CloudError(OSError):
+    """A simulated Azure service did not respond, or rejected a request.
+
+    Attributes:
+        status: The HTTP status, or 0 if there was no response.
+        error: Azure's error object, with ``code``, ``message`` and optional ``details``; or empty.
+    """
+
+    def __init__(self, message: str, status: int = 0, error: Document | None = None) -> None:
+        super().__init__(message)
+        self.status = status
+        self.error = error or {}
+
+
+class OutcomeUnknown(CloudError):
+    """An operation was requested, and may still be running."""
+
+
+class CloudClient:
+    """Sends JSON requests with one access token. Each method raises CloudError.
+
+    Args:
+        gateway: The pool's gateway, or that of one run.
+        token: Returns the access token. It is called before the first request.
+        timeout_seconds: The time limit for each step of a request.
+    """
+
+    def __init__(
+        self, gateway: GatewayConnection, token: Callable[[], str], timeout_seconds: float = _SECONDS
+    ) -> None:
+        self.gateway = gateway
+        self._get_token = token
+        self._timeout_seconds = timeout_seconds
+
+    @classmethod
+    def of_principal(cls, connection: Connection, name: str) -> CloudClient:
+        """Return a Resource Manager client that signs in as with ``mhsm run --as NAME``."""
+        if connection.gateway is None:
+            raise CloudError("this pool has no gateway")
+        gateway = connection.gateway
+        return cls(gateway, lambda: sign_in(gateway, _credentials(connection, name)))
+
+    @property
+    def subscription(self) -> str:
+        """The resource id of the pool's subscription."""
+        return f"/subscriptions/{self.gateway.subscription_id}"
+
+    def call(
+        self, method: str, target: str, body: Any = None, host: str = azure_hosts.RESOURCE_MANAGER
+    ) -> Document:
+        """Send a request for a path with its query, and return the body of a successful response."""
+        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": "application/json"}
+        content = None if body is None else json.dumps(body, ensure_ascii=False, separators=(",", ":"))
+        return self._send(host, method, target, content, headers)
+
+    def items(
+        self, target: str, host: str = azure_hosts.RESOURCE_MANAGER, link_field: str = "nextLink"
+    ) -> Iterator[Document]:
+        """Yield the items of a collection, page by page."""
+        for _ in range(_PAGES_MAX):
+            page = self.call("GET", target, host=host)
+            yield from page["value"]
+            if not page.get(link_field):
+                return
+            link = urlsplit(page[link_field])
+            target = f"{link.path}?{link.query}"
+
+    @cached_property
+    def _token(self) -> str:
+        return self._get_token()
+
+    @cached_property
+    def _context(self) -> ssl.SSLContext:
+        return ssl.create_default_context(cafile=self.gateway.ca_file)
+
+    def _send(
+        self, host: str, method: str, target: str, body: str | None, headers: dict[str, str]
+    ) -> Document:
+        content = None if body is None else body.encode()
+        proxy = urlsplit(self.gateway.proxy_url).netloc
+        connection = http.client.HTTPSConnection(proxy, timeout=self._timeout_seconds, context=self._context)
+        with closing(connection):
+            connection.set_tunnel(host, http.client.HTTPS_PORT)
+            try:
+                connection.request(method, target, content, headers)
+                response = connection.getresponse()
+                value: Document = json.loads(response.read(_RESPONSE_BYTES_MAX) or "{}")
+            except (OSError, ValueError, http.client.HTTPException):
+                raise CloudError(f"{host} did not respond through the pool's gateway") from None
+        if response.status < http.client.MULTIPLE_CHOICES:
+            return value
+        if isinstance(error := value.get("error"), dict):
+            raise CloudError(error["message"], response.status, error)
+        raise CloudError(f"{host} returned HTTP {response.status}", response.status)
+
+
+def sign_in(
+    gateway: GatewayConnection,
+    credentials: Mapping[str, str],
+    resource: str = azure_hosts.RESOURCE_MANAGER,
+    timeout_seconds: float = _SECONDS,
+) -> str:
+    """Return an access token for the host name ``resource``, given a ``client_id`` and ``client_secret``."""
+    form = {name: credentials[name] for name in ("client_id", "client_secret")}
+    form |= {"grant_type": "client_credentials", "scope": f"https://{resource}/.default"}
+    headers = {"Content-Type": "application/x-www-form-urlencoded"}
+    target = f"/{gateway.tenant_id}/oauth2/v2.0/token"
+    anonymous = CloudClient(gateway, str, timeout_seconds)
+    response = anonymous._send(azure_hosts.LOGIN, "POST", target, urlencode(form), headers)
+    return str(response["access_token"])
+
+
+def _credentials(connection: Connection, name: str) -> Mapping[str, str]:
+    """Wait for the token issuer, which may still be starting when ``mhsm up`` returns."""
+    deadline = time.monotonic() + limits.GATEWAY_CONNECT_SECONDS
+    while True:
+        try:
+            return tokens.principal_credentials(connection, name)
+        except tokens.NoIssuer as error:
+            if time.monotonic() > deadline:
+                raise CloudError(str(error)) from None
+        time.sleep(_RETRY_SECONDS)
