@@ -41,6 +41,8 @@ DENIED = (403, "AuthorizationFailed")
 PROVIDER = f"{SUBSCRIPTION}/providers/Microsoft.KeyVault"
 SECRET_ACTIONS = "Microsoft.KeyVault/vaults/secrets"
 ONLY_DB = "@Resource[Microsoft.KeyVault/vaults/secrets:name] StringEquals 'db'"
+DATA_ACCESS_ADMINISTRATOR = "8b54135c-b56d-4d72-a534-26097cfdc8d8"
+CERTIFICATE_USER = "db79e9a7-68ee-4b58-9aeb-b90e7c24fcba"
 BLOB_READER = "2a2b9908-6ea1-4ae2-8e65-a410df84e7d1"
 
 
@@ -344,6 +346,34 @@ def test_a_custom_role_is_enforced_as_it_changes(admin, user, group) -> None:
     assert [admin(method, path).status for method in ("DELETE", "DELETE", "GET")] == [200, 204, 404]
 
 
+def test_spaces_around_an_action_are_ignored(admin, user, group) -> None:
+    vault = admin.new_vault(group)
+    excluded = [f"{SECRET_ACTIONS}/getSecret/action "]
+    role = admin.new_role(group, dataActions=[f" {SECRET_ACTIONS}/* "], notDataActions=excluded)
+    admin.grant(user, role, vault)
+    assert (user.data(vault)("GET", "/secrets").status, user.reads(vault)) == (200, False)
+
+
+def test_a_data_access_administrator_manages_only_delegated_roles(pool, admin, user, group) -> None:
+    vault, other = admin.new_vault(group), Principal(pool)
+    admin.grant(user, DATA_ACCESS_ADMINISTRATOR, group)
+    assert (user("GET", f"{vault}{ASSIGNMENTS}").status, user.reads(vault)) == (200, False)
+    for scope in (group, vault):
+        assignment = user.grant(other, SECRETS_USER, scope)
+        assert other.reads(vault)
+        assert [user("DELETE", assignment).status for _ in range(2)] == [200, 204]
+    assert error(user.assign(other, SECRETS_USER, SUBSCRIPTION)) == DENIED
+    for role in (OWNER, DATA_ACCESS_ADMINISTRATOR, CERTIFICATE_USER, admin.new_role(group), BLOB_READER):
+        assert error(user.assign(other, role, group)) == DENIED
+        assignment = admin.grant(other, role, group)
+        assert error(user("DELETE", assignment)) == DENIED
+        body_of(admin("GET", assignment))
+    admin.grant(user, CONTRIBUTOR, group)
+    assert user.put_vault(vault, enableRbacAuthorization=False).status == 403
+    admin.grant(user, OWNER, group)
+    body_of(user("DELETE", assignment))
+
+
 def test_changing_a_custom_role_needs_every_assignable_scope(admin, user, group) -> None:
     admin.grant(user, OWNER, group)
     wide, own = admin.new_role(SUBSCRIPTION), user.new_role(group)
@@ -363,7 +393,7 @@ def test_changing_a_custom_role_needs_every_assignable_scope(admin, user, group)
         {"assignableScopes": []},
         {"assignableScopes": ["/"]},
         {"permissions": [{}, {}]},
-        {"permissions": [{"notActions": ["Microsoft.KeyVault/vaults/delete "]}]},
+        {"permissions": [{"notActions": ["Microsoft.KeyVault/vaults/ delete"]}]},
         {"permissions": [{"actions": ["*"], "condition": ONLY_DB}]},
         {"permissions": [{"actions": ["*" * limits.AZURE_ROLE_BYTES_MAX]}]},
     ],

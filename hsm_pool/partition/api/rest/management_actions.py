@@ -42,7 +42,8 @@ def of(request: HttpRequest, route_path: str) -> Management | None:
     target = ResourceId.from_segments(request.parts, "path")
     kind, verb = target.type.lower(), _VERBS.get(request.method, "action")
     if role_type := _ROLE_TYPES.get(kind):
-        return Management(f"{role_type}/{verb}", target.parent, anywhere=role_type.endswith("Definitions"))
+        anywhere = role_type.endswith("Definitions")
+        return Management(f"{role_type}/{verb}", target.parent, anywhere, assigned_role=None)
     if "/Microsoft.Authorization/" in route_path:
         raise InvalidField("the scope must be a subscription, resource group or resource", field="scope")
     if kind.startswith("microsoft.keyvault/managedhsms/"):

@@ -51,8 +51,11 @@ def parse(guid: str, properties: JsonFields) -> RoleDefinitionRecord:
 
 
 def _patterns(block: JsonFields, name: str) -> tuple[str, ...]:
-    """Reject what cannot be an action: in ``notActions``, it would exclude nothing."""
-    found = tuple(block.strings(name) or ())
+    """Reject what cannot be an action: in ``notActions``, it would exclude nothing.
+
+    Surrounding spaces are removed, because the custom role in Microsoft's Key Vault RBAC guide has one.
+    """
+    found = tuple(pattern.strip(" ") for pattern in block.strings(name) or ())
     for pattern in found:
         is_word = pattern.isascii() and pattern.isprintable() and " " not in pattern
         if not is_word or {"/", "*"}.isdisjoint(pattern):

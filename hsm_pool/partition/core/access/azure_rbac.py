@@ -39,6 +39,10 @@ class Management:
     resource: ResourceId
     anywhere: bool = False
     """Whether any role at any scope suffices. The operation then filters or checks each item itself."""
+    assigned_role: str | None = ""
+    """The role of the assignment that is created or deleted, or "" if the caller must be able to assign every
+    role. None if it is not known yet; the operation must check again once it is.
+    """
 
 
 class ManagementDenied(PermissionDenied):
@@ -91,6 +95,8 @@ def check(view: View, principals: tuple[str, ...], time_ms: int, wanted: Managem
     """
     name = resource_scopes.vault_in(wanted.resource)
     held = list(grants(view, principals, time_ms, None if wanted.anywhere else name))
+    if _changes_undelegated_role(wanted):
+        held = [grant for grant in held if grant[1] is not azure_roles.DATA_ACCESS_ADMINISTRATOR.azure]
     key = wanted.resource.key
     if name and isinstance(vault := view.get(vault_name(name)), VaultRecord):
         key = resource_scopes.key_in(vault, resource_scopes.stored_form(wanted.resource))
@@ -105,6 +111,13 @@ def check(view: View, principals: tuple[str, ...], time_ms: int, wanted: Managem
         action=wanted.action,
         scope=scope,
     )
+
+
+def _changes_undelegated_role(wanted: Management) -> bool:
+    """Return whether the built-in condition of Key Vault Data Access Administrator excludes a request."""
+    is_change = wanted.action.lower() in {f"{ASSIGNMENTS.lower()}/{verb}" for verb in ("write", "delete")}
+    role = wanted.assigned_role
+    return is_change and role is not None and role not in azure_roles.DELEGATED_ROLES
 
 
 def _grant(view: View, assignment: RoleAssignment) -> Grant | None:

@@ -52,6 +52,26 @@ def _data_role(role: VaultRole) -> RoleDefinitionRecord:
     )
 
 
+DATA_ACCESS_ADMINISTRATOR: Final = _role(
+    "8b54135c-b56d-4d72-a534-26097cfdc8d8",
+    "Key Vault Data Access Administrator",
+    "Manages the assignments of Key Vault data roles, except Certificate User and Release User.",
+    (
+        *(f"{_AUTHORIZATION}/roleAssignments/{verb}" for verb in ("write", "delete")),
+        f"{_AUTHORIZATION}/*/read",
+        f"{_KEY_VAULT}/vaults/*/read",
+        "Microsoft.Resources/deployments/*",
+        "Microsoft.Resources/subscriptions/read",
+        "Microsoft.Resources/subscriptions/resourceGroups/read",
+        "Microsoft.Support/*",
+    ),
+)
+DELEGATED_ROLES: Final = frozenset(
+    guid
+    for guid, role in VAULT_ROLES.items()
+    if not role.role_name.endswith(("Certificate User", "Release User"))
+)
+"""The roles whose assignments a Key Vault Data Access Administrator may create and delete."""
 MANAGEMENT_ROLES: Final = (
     _role("8e3af657-a8ff-443c-a75c-2fe8c4bcb635", "Owner", "Manages all resources and roles.", ("*",)),
     _role(
@@ -85,6 +105,7 @@ MANAGEMENT_ROLES: Final = (
         (*_BASICS, f"{_KEY_VAULT}/*"),
         (_PURGE_VAULT, f"{_KEY_VAULT}/hsmPools/*", f"{_KEY_VAULT}/managedHsms/*"),
     ),
+    DATA_ACCESS_ADMINISTRATOR,
     _role(
         "18500a29-7fe2-46b2-a342-b16a415e101d",
         "Managed HSM contributor",

@@ -168,7 +168,7 @@ class Roles:
         is_new_role = assignment.role_definition_id not in VAULT_ROLES
         if scope.startswith(resource_scopes.PREFIXES if is_new_role else resource_scopes.RESOURCES):
             azure_roles.require_support(serving)
-        access = call.access(scope)
+        access = _for_role(call.access(scope), assignment.role_definition_id)
         initial = frozenset(initial_roles(self._partition.settings))
         command = CreateRoleAssignment(assignment, new.upsert, initial, new.condition == "", access.time_ms)
         return mutations.commit(serving, call, access, command, request)
@@ -242,7 +242,21 @@ class Roles:
         scope = roles.parse_scope(scope)
         command = DeleteRoleAssignment(scope, values.guid(name, "name"))
         call.record.role = RoleChange(assignment=command.name, scope=scope)
-        return mutations.commit(self._partition.serving(), call, call.access(scope), command, request)
+        serving, access = self._partition.serving(), call.access(scope)
+        if not access.management:
+            return mutations.commit(serving, call, access, command, request)
+
+        def authorize(view: View) -> None:
+            found = role_management.assignment(view, scope, command.name)
+            roles.check(view, _for_role(access, found.role_definition_id))
+
+        return mutations.transact(serving, call, access, authorize, lambda _: command, request)
+
+
+def _for_role(access: roles.Access, role_definition_id: str) -> roles.Access:
+    """Return ``access`` with the role of the assignment that the request creates or deletes."""
+    wanted = access.management and replace(access.management, assigned_role=role_definition_id)
+    return replace(access, management=wanted)
 
 
 def _listed_at(state: State, assigned: str, listed: str) -> bool:
