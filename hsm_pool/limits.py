@@ -752,6 +752,42 @@ TEMPLATE_VALUE_CHARACTERS_MAX: Final = 4 * 1024 * 1024
 TEMPLATE_STEPS_MAX: Final = 1_000_000
 """Maximum number of evaluation steps for a template. A step is a call, or work of similar cost."""
 
+TEMPLATE_RESOURCES_MAX: Final = 800
+"""Maximum number of resources in a template, and of iterations of a loop (Azure Resource Manager)."""
+
+TEMPLATE_PARAMETERS_MAX: Final = 256
+"""Maximum number of parameters in a template (Azure Resource Manager)."""
+
+TEMPLATE_VARIABLES_MAX: Final = 512
+"""Maximum number of variables in a template."""
+
+TEMPLATE_OUTPUTS_MAX: Final = 64
+"""Maximum number of outputs in a template (Azure Resource Manager)."""
+
+DEPLOYMENT_BYTES_MAX: Final = 4 * 1024 * 1024
+"""Maximum size in bytes of a deployment's request, with its template (Azure Resource Manager)."""
+
+DEPLOYMENT_DEPTH_MAX: Final = 10
+"""Maximum number of levels of nested deployments."""
+
+DEPLOYMENT_RESOURCES_MAX: Final = 4_000
+"""Maximum number of resources in a deployment and all its nested deployments."""
+
+DEPLOYMENT_REQUESTS_MAX: Final = 4
+"""Maximum number of resources that a deployment and its nested deployments write at once."""
+
+DEPLOYMENT_ATTEMPTS_MAX: Final = 10
+"""How often a deployment sends a request while the pool throttles it or is unavailable."""
+
+DEPLOYMENT_SECONDS_MAX: Final = 1_800
+"""How long a deployment may run."""
+
+DEPLOYMENTS_RUNNING_MAX: Final = 16
+"""Maximum number of deployments that are run, validated or previewed at once, not counting nested ones."""
+
+DEPLOYMENT_HISTORY_MAX: Final = 800
+"""The number of deployments that are retained for a resource group or the subscription (Azure's limit)."""
+
 MANAGED_HSMS_DEFAULT: Final = 3
 """The default quota of Managed HSMs that Resource Manager may run in addition to the pool that ``mhsm up``
 started.

@@ -29,6 +29,7 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.cloud.private_sign_in import PrivateSignIn
 from hsm_pool.cloud.resource_manager import state
+from hsm_pool.cloud.resource_manager.deployments.routes import carries_template
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
@@ -106,15 +107,6 @@ class CloudApi:
         store = state.Store(directory / state.FILE)
         hsms = ManagedHsms(store, read_routes, principals.tenant_id, resource)
         first_pool = FirstPool(pool_url, settings.identity.ca_file)
-        self._resource_manager = resource_manager(
-            principals.tenant_id,
-            store,
-            self._documents,
-            hsms,
-            first_pool,
-            str(directory.parent / CA_CERTIFICATE),
-            self._written,
-        )
         self._resets = resets.Resets(
             self._documents,
             FirstPool(pool_url, settings.identity.ca_file, resets.TIMEOUT_SECONDS) if testing else None,
@@ -123,6 +115,16 @@ class CloudApi:
                     principals.named(_OWN_NAME), f"https://{azure_hosts.RESOURCE_MANAGER}/"
                 ).value
             ),
+        )
+        self._resource_manager = resource_manager(
+            principals.tenant_id,
+            store,
+            self._documents,
+            hsms,
+            first_pool,
+            str(directory.parent / CA_CERTIFICATE),
+            self._written,
+            self._resets.serve,
         )
 
     def handle(self, request: Request, *, tls: bool = True, administrator: bool = False) -> Response:
@@ -184,11 +186,15 @@ class CloudApi:
 class CloudHandler(RequestHandler):
     """The HTTP request handler of one connection. It passes each request to a :class:`CloudApi`."""
 
-    body_bytes_max = limits.REST_BODY_BYTES_MAX
-
     def __init__(self, api: CloudApi, *arguments: object, tls: bool, private: bool = False) -> None:
         self._api, self._tls, self._private = api, tls, private
         super().__init__(*arguments)  # type: ignore[arg-type]
+
+    @property
+    def body_bytes_max(self) -> int:  # type: ignore[override]
+        """The size limit for this request's body."""
+        is_template = self._tls and carries_template(self.path)
+        return limits.DEPLOYMENT_BYTES_MAX if is_template else limits.REST_BODY_BYTES_MAX
 
     def allowed_methods(self) -> Sequence[str]:
         """Return the HTTP methods that are accepted on this connection, before the path is considered.

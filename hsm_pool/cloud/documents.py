@@ -107,6 +107,12 @@ class DocumentStore:
         with self._database() as database:
             return database.execute(query, (kind.lower(), *_range(key))).fetchone() is not None
 
+    def keys_by_age(self, key: str, kind: str) -> list[str]:
+        """Return the keys of one kind below a key, the least recently written first."""
+        query = "SELECT key FROM documents WHERE kind = ? AND key > ? AND key < ? ORDER BY rowid"
+        with self._database() as database:
+            return [found for (found,) in database.execute(query, (kind.lower(), *_range(key)))]
+
     def kinds(self) -> list[str]:
         """Return the kinds of the stored documents, in lowercase."""
         with self._database() as database:

@@ -5,9 +5,9 @@ engine                  Applies Resource Manager's conventions to each request, 
 provider                The interface between the engine and a resource type.
 authorization, lists    The conventions for RBAC, and for filters and paging.
 locks                   Management locks: the resource type and its enforcement.
-identity_blocks         The ``identity`` field of any resource, and system-assigned identities.
 fields, stored          Helpers for providers: common fields, and resources that are plain documents.
 providers/              One module for each resource type or family of types.
+deployments/            Template deployments, which are clients of the engine.
 service                 Assembles the engine and its providers.
 first_pool              The client of the pool that stores vaults and role assignments.
 state                   The file of groups and Managed HSMs, which tells the supervisor what to run.

@@ -72,6 +72,18 @@ class Engine:
         kind = self._type_of(call.id)
         method = "GET" if call.request.method == "HEAD" else call.request.method
         handle = self._handler(call, kind, method)
+        call, target = self.check(call)
+        response = handle(call)
+        if method == "DELETE" and response.is_success:
+            self._documents.delete(target.key)
+            if not kind.forward:
+                self._first_pool.delete_role_assignments(call.request, target)
+        return response
+
+    def check(self, call: Call) -> tuple[Call, ResourceId]:
+        """Apply the checks of :meth:`dispatch`. Return the handler's call, and the id that locks see."""
+        kind = self._type_of(call.id)
+        method = "GET" if call.request.method == "HEAD" else call.request.method
         if "api-version" not in call.request.query:
             raise ApiError(400, "MissingApiVersionParameter", "The query parameter api-version is required.")
         if kind.forward:
@@ -81,12 +93,7 @@ class Engine:
             target = call.id
         if method != "GET" and kind.access is not Access.EVERYONE:
             self._locks.check(method, target)
-        response = handle(call)
-        if method == "DELETE" and response.is_success:
-            self._documents.delete(target.key)
-            if not kind.forward:
-                self._first_pool.delete_role_assignments(call.request, target)
-        return response
+        return call, target
 
     def find(self, call: Call) -> Document | None:
         """Return the resource ``call.id``, or None."""
@@ -127,7 +134,7 @@ class Engine:
     def _check(self, call: Call, kind: ResourceType, method: str) -> Call:
         """Authorize a request, check its group and parent, and return it with the stored form of its id."""
         is_list = method == "GET" and call.id.is_collection and kind.list is not None
-        located = self._locate(call) if call.id.parent.root else call.id
+        located = self._locate(call) if kind.needs_parent and call.id.parent.root else call.id
         call = replace(call, id=located or call.id)
         if not is_list and not _is_allowed(call, kind, _VERBS[method]):
             raise call.permissions.denial(f"{call.id.type}/{_VERBS[method]}", call.id)

@@ -8,7 +8,13 @@ from __future__ import annotations
 import http.client
 import json
 import ssl
+import threading
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import replace
+from functools import partial
 from typing import Final
 from urllib.parse import urlencode, urlsplit
 
@@ -23,6 +29,40 @@ _RESPONSE_HEADERS: Final = ("Allow", "Location", "Retry-After", "WWW-Authenticat
 _RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024
 API_VERSION: Final = "2023-07-01"
 """The api-version of the requests that Resource Manager itself sends."""
+_IDLE_SECONDS_MAX: Final = 1.0
+_CONNECTIONS: Final[ContextVar[Connections | None]] = ContextVar("connections", default=None)
+
+
+class Connections:
+    """Keeps one connection for each thread and client, for a caller that sends many requests. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._open: dict[tuple[int, object], tuple[http.client.HTTPConnection, float]] = {}
+
+    @contextmanager
+    def reused(self) -> Iterator[None]:
+        """Send this thread's requests in the block over these connections."""
+        token = _CONNECTIONS.set(self)
+        try:
+            yield
+        finally:
+            _CONNECTIONS.reset(token)
+
+    def get(
+        self, client: object, connect: Callable[[], http.client.HTTPConnection]
+    ) -> http.client.HTTPConnection:
+        """Return this thread's connection for a client."""
+        key = threading.get_ident(), client
+        connection, used_at = self._open.get(key) or (connect(), 0.0)
+        if time.monotonic() - used_at > _IDLE_SECONDS_MAX:
+            connection.close()  # the pool may have closed it; the next request reconnects
+        self._open[key] = connection, time.monotonic()
+        return connection
+
+    def close(self) -> None:
+        """Close all connections. No request may be in progress."""
+        while self._open:
+            self._open.popitem()[1][0].close()
 
 
 class FirstPool:
@@ -41,10 +81,12 @@ class FirstPool:
         Raises:
             ApiError: The pool does not respond.
         """
-        connection = http.client.HTTPSConnection(
-            self._authority, timeout=self._timeout_seconds, context=self._context
+        connect = partial(
+            http.client.HTTPSConnection, self._authority, timeout=self._timeout_seconds, context=self._context
         )
-        return send(request, connection)
+        if connections := _CONNECTIONS.get():
+            return send(request, connections.get(self, connect), keep_open=True)
+        return send(request, connect())
 
     def find(self, request: Request) -> Document | None:
         """Send a GET request and return its resource, or None if the resource does not exist.
@@ -91,8 +133,8 @@ class FirstPool:
             response.result()
 
 
-def send(request: Request, connection: http.client.HTTPConnection) -> Response:
-    """Send a request once to a pool, with the caller's token, and close the connection.
+def send(request: Request, connection: http.client.HTTPConnection, *, keep_open: bool = False) -> Response:
+    """Send a request once to a pool, with the caller's token, and close the connection unless it is kept.
 
     Raises:
         ApiError: The pool does not respond.
@@ -100,10 +142,12 @@ def send(request: Request, connection: http.client.HTTPConnection) -> Response:
     headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
     headers["host"] = azure_hosts.RESOURCE_MANAGER
     method = "GET" if request.method == "HEAD" else request.method
+    is_reusable = False
     try:
         connection.request(method, request.target, request.body, headers)
         response = connection.getresponse()
         body = response.read(_RESPONSE_BYTES_MAX)
+        is_reusable = keep_open and response.isclosed()
         forwarded = {name: value for name in _RESPONSE_HEADERS if (value := response.getheader(name))}
         return Response(response.status, json.loads(body) if body else None, forwarded)
     except (http.client.InvalidURL, UnicodeError):
@@ -112,7 +156,8 @@ def send(request: Request, connection: http.client.HTTPConnection) -> Response:
         message = "The pool did not respond. The request may have been applied."
         raise ApiError(503, "ServiceUnavailable", message, {"Retry-After": "1"}) from None
     finally:
-        connection.close()
+        if not is_reusable:
+            connection.close()
 
 
 def _has_no_access(response: Response) -> bool:

@@ -108,6 +108,8 @@ class ResourceType:
     """The fields that ``$filter`` may name."""
     listed: bool = False
     """Whether ``list`` contributes to lists of all resources. Stored documents with a location always do."""
+    needs_parent: bool = True
+    """Whether the engine rejects a request if the top-level resource above it does not exist."""
 
 
 class Provider(Protocol):
@@ -127,6 +129,9 @@ class Dispatcher(Protocol):
             ApiError: The request is rejected. An error from a pool is returned as a response instead.
             InvalidField: The request is malformed.
         """
+
+    def check(self, call: Call) -> tuple[Call, ResourceId]:
+        """Apply the checks of :meth:`dispatch`. Return the handler's call, and the id that locks see."""
 
     def find(self, call: Call) -> Document | None:
         """Return the resource ``call.id``, or None. Only a pool checks the caller's roles."""

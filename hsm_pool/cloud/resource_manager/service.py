@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from hsm_pool.cloud.documents import DocumentStore
+from hsm_pool.cloud.resource_manager.deployments.routes import Deployments, Guard
 from hsm_pool.cloud.resource_manager.engine import Engine
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Provider
@@ -28,12 +29,15 @@ def resource_manager(
     first_pool: FirstPool,
     cloud_ca_file: str = "",
     written: WrittenTypes | None = None,
+    guard: Guard = lambda _, handle: handle(),
 ) -> Engine:
     """Return the engine with all providers."""
     blocks = IdentityBlocks(tenant_id, documents)
+    deployments = Deployments(tenant_id, documents, first_pool, guard)
     providers: list[Provider] = [
         Subscription(tenant_id, documents),
-        Groups(store, hsms),
+        Groups(store, hsms, deployments.history.stop_in),
+        deployments,
         # Earlier releases had no identities, and let a Managed HSM name any.
         WithIdentity(blocks, hsms, hsm_documents.TYPE, allow_missing=True),
         Identities(tenant_id, documents),

@@ -9,5 +9,10 @@ syntax                  Parses an expression.
 expressions             Evaluates the expressions in a JSON value.
 signatures              ``Function``: how a template function is declared.
 functions/              The functions that need no deployment, by topic.
+type_checks             Checks values against declared types, and marks the secure ones.
+scopes                  Resource ids, and the functions that describe the deployment's scope.
+template                Parameters, variables, user-defined functions and ``copy`` loops.
+resources               Expands the resources, and finds their dependencies.
+plan                    The requests and outputs of a deployment; ``reference`` and ``list*``.
 ======================  =============================================================================
 """

@@ -8,7 +8,7 @@ started.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -34,7 +34,10 @@ _DELETED_SEPARATELY: Final = {vaults.TYPE.lower(), private_endpoints.TYPE.lower(
 class Groups:
     """Handles resource group requests. Thread-safe."""
 
-    def __init__(self, store: Store, hsms: ManagedHsms) -> None:
+    def __init__(
+        self, store: Store, hsms: ManagedHsms, stop_deployments: Callable[[ResourceId], None]
+    ) -> None:
+        self._stop_deployments = stop_deployments
         self._store = store
         self._hsms = hsms
 
@@ -100,6 +103,7 @@ class Groups:
         """Delete the resources in a group, then the group. Vaults and Managed HSMs are soft-deleted."""
         group = self._require(call)
         self._hsms.delete_group(self._store.read(), group.name)  # a dry run: fail before a vault is deleted
+        self._stop_deployments(call.id)
         for resource in call.engine.resources(call):
             if resource["type"].lower() in _DELETED_SEPARATELY:
                 call.engine.dispatch(call.to(ResourceId.parse(resource["id"]), "DELETE")).result()

@@ -30,6 +30,8 @@ _SIMULATED_NAMESPACES: Final = (
     "microsoft.authorization/",
 )
 """Callers expect an effect from every type in these namespaces."""
+SCRIPT_TYPE: Final = "microsoft.resources/deploymentscripts"
+"""The exception: a script is recorded, and its deployment reports that it was not run."""
 _RESTRICTING_TYPES: Final = (
     "microsoft.authorization/policy",
     "microsoft.authorization/denyassignments",
@@ -83,7 +85,7 @@ class RecordedTypes:
             message = f"{target.type} is not simulated. It restricts access, so it cannot just be recorded."
             raise ApiError(400, "InvalidResourceType", message)
         is_valid = target.subscription and _NAMESPACE.fullmatch(name.partition("/")[0])
-        if not is_valid or name.startswith(_SIMULATED_NAMESPACES):
+        if not is_valid or (name.startswith(_SIMULATED_NAMESPACES) and name != SCRIPT_TYPE):
             raise ApiError(404, "InvalidResourceType", f"The resource type '{target.type}' is not simulated.")
         kind = self._identities.add_to(self._resources.type(target.type))
         return replace(kind, put=partial(self._write, kind.put), patch=partial(self._write, kind.patch))

@@ -1,0 +1,267 @@
+"""Computes the requests and outputs of a deployment, as the resources that they refer to become available."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Final, Protocol
+
+from hsm_pool import limits
+from hsm_pool.cloud.templates import scopes
+from hsm_pool.cloud.templates.budget import Budget
+from hsm_pool.cloud.templates.errors import TemplateError
+from hsm_pool.cloud.templates.resources import Resource, Resources
+from hsm_pool.cloud.templates.signatures import ArgumentError, Function
+from hsm_pool.cloud.templates.template import Evaluation, Pending, Template, Unknown, has_unknown, quoted
+from hsm_pool.cloud.templates.type_checks import Fields, expect, join, part
+from hsm_pool.cloud.templates.values import field, mark, reveal
+from hsm_pool.common.resource_ids import ResourceId
+
+_TEMPLATE_FIELDS: Final = {
+    *("type", "name", "apiversion", "scope", "subscriptionid", "resourcegroup", "existing"),
+    *("condition", "copy", "dependson", "resources", "comments", "metadata"),
+}
+"""The fields of a resource that are not part of its request."""
+
+
+class Cloud(Protocol):
+    """Reads what a template refers to. In a preview, each method may raise ``Pending``."""
+
+    def read(self, target: ResourceId, api_version: str) -> Fields:
+        """Return a resource."""
+
+    def act(self, target: ResourceId, action: str, api_version: str, body: Fields | None) -> Any:
+        """Return the result of an action such as ``listKeys``."""
+
+    def secret(self, vault_id: str, name: str, version: str, place: str) -> str:
+        """Return the value of a Key Vault reference."""
+
+
+@dataclass(frozen=True, slots=True)
+class Definition:
+    """The parts of a deployment's request that determine what is deployed."""
+
+    template: Any
+    arguments: Fields
+    context: scopes.Context
+    place: str = ""
+
+    @classmethod
+    def parse(cls, properties: Fields, context: scopes.Context, cloud: Cloud, place: str = "") -> Definition:
+        """Validate the ``properties`` of a deployment, and read its Key Vault references.
+
+        Args:
+            properties: Without expressions, other than in the template.
+            context: The deployment.
+            cloud: Reads the secrets.
+            place: The place of ``properties`` in the outermost template, for a nested deployment.
+        """
+        for name in ("templateLink", "parametersLink"):
+            if field(properties, name) is not None:
+                message = f"{name} is not supported, because nothing is fetched. Include its content instead"
+                raise TemplateError(message, place)
+        for name in ("onErrorDeployment", "externalInputs", "extensionConfigs"):
+            if field(properties, name):
+                raise TemplateError(f"{name} is not supported", place)
+        if part(properties, "mode", "Incremental", place).lower() != "incremental":
+            raise TemplateError("mode must be Incremental. Complete mode is not supported", place)
+        given = part(properties, "parameters", {}, place)
+        if len(given) > limits.TEMPLATE_PARAMETERS_MAX:
+            raise TemplateError(f"at most {limits.TEMPLATE_PARAMETERS_MAX} parameters are allowed", place)
+        at = join(place, "parameters")
+        arguments = {name: _argument(item, cloud, join(at, name)) for name, item in given.items()}
+        return cls(field(properties, "template"), arguments, context, place and join(place, "template"))
+
+
+class Plan:
+    """One deployment of a template. Whoever deploys a resource sets its ``result`` and ``is_done``.
+
+    A method raises ``Pending`` if it needs a resource that is not done, and ``TemplateError`` if the
+    template is invalid.
+
+    Args:
+        definition: What to deploy.
+        cloud: Reads other resources.
+        budget: Shared with nested deployments.
+        parent: For a nested deployment, the enclosing plan and the deployment's resource in it.
+        outer: Whether a nested template's expressions use the enclosing template's parameters and functions.
+    """
+
+    def __init__(
+        self,
+        definition: Definition,
+        cloud: Cloud,
+        budget: Budget,
+        parent: tuple[Plan, Resource] | None = None,
+        *,
+        outer: bool = False,
+    ) -> None:
+        self.context, self.budget, self._cloud = definition.context, budget, cloud
+        self._outer = parent[0] if parent and outer else None
+        self._depth: int = parent[0]._depth + 1 if parent else 0
+        if self._depth > limits.DEPLOYMENT_DEPTH_MAX:
+            message = f"deployments must be nested at most {limits.DEPLOYMENT_DEPTH_MAX} levels deep"
+            raise TemplateError(message, definition.place)
+        self._template = Template(
+            definition.template, definition.arguments, definition.context, budget, definition.place
+        )
+        self.parameters = {} if outer else self._template.parameters()
+        self._evaluation = parent[1].evaluation if parent and outer else self._template.evaluation
+        self.owner = parent[1] if parent else None
+        self.resources = Resources(self._template, self._evaluation, self.owner)
+        self._functions = _RuntimeFunctions(self._list)
+        self._functions["reference"] = Function(self._reference, "string string? string?", derives=False)
+        self._functions["references"] = Function(self._references, "string string?", derives=False)
+
+    def body(self, resource: Resource, *, preview: bool = False) -> Fields:
+        """Return a resource's request body, without null fields.
+
+        A preview has ``Unknown`` for each pending value, and adds the implicit dependencies.
+        """
+        skipped = _TEMPLATE_FIELDS | ({"properties"} if resource.is_deployment else set())
+        fields = {name: item for name, item in resource.source.items() if name.lower() not in skipped}
+        body: Fields = _without_nulls(self._runtime(resource, preview).value(fields, resource.place))
+        return body
+
+    def nested(self, resource: Resource, location: str, *, preview: bool = False) -> Plan:
+        """Return the plan of a nested deployment."""
+        place = join(resource.place, "properties")
+        source = part(resource.source, "properties", {}, resource.place)
+        self.budget.spend(len(source))
+        fields = {name: item for name, item in source.items() if name.lower() != "template"}
+        properties = self._runtime(resource, preview).value(fields, place)
+        if any(isinstance(item, Unknown) for item in properties.values()):
+            raise Pending
+        properties["template"] = field(source, "template")
+        default = "inner" if field(self._template.source, "languageVersion") else "outer"
+        scope = part(part(properties, "expressionEvaluationOptions", {}, place), "scope", default, place)
+        if scope.lower() not in {"inner", "outer", "notspecified"}:
+            raise TemplateError("expressionEvaluationOptions.scope must be inner or outer", place)
+        context = replace(self.context, id=resource.id, location=location)
+        definition = Definition.parse(properties, context, self._cloud, place)
+        return Plan(definition, self._cloud, self.budget, (self, resource), outer=scope.lower() != "inner")
+
+    def outputs(self, *, preview: bool = False) -> dict[str, Fields]:
+        """Return the ``type`` and ``value`` of each output. A preview omits those that are pending."""
+        types, found = self._template.types, {}
+        evaluation = self._evaluation.having(self._functions)
+        if preview:
+            evaluation = replace(evaluation, on_pending=lambda _: None)
+        for name, output in self._template.section("outputs").items():
+            place = join(join(self._template.place, "outputs"), name)
+            condition = evaluation.value(field(expect(output, "object", place), "condition", True), place)
+            if isinstance(condition, Unknown) or not expect(condition, "bool", join(place, "condition")):
+                continue
+            if loop := part(output, "copy", {}, place):
+                value = evaluation.loop(loop, "", join(place, "copy"))
+            else:
+                value = evaluation.value(field(output, "value"), join(place, "value"))
+            if not has_unknown(value):
+                value = types.check(value, output, place)
+                found[name] = {"type": types.name(output, value, place), "value": value}
+        return found
+
+    def _runtime(self, resource: Resource, preview: bool) -> Evaluation:
+        def depend(pending: Pending) -> None:
+            if pending.resource:
+                resource.depend_on(pending.resource)
+
+        return replace(resource.evaluation.having(self._functions), on_pending=depend if preview else None)
+
+    def _find(self, name: str) -> Resource | None:
+        """Return the resource of this template, or of the enclosing one, after it is done."""
+        found = self.resources.find(name) or []
+        self.budget.spend(len(found))
+        found = [one for one in found if one.is_deployed] or found
+        if len({one.id.key for one in found}) > 1:
+            raise ArgumentError(f"the name {quoted(name)} matches several resources; use a resource id")
+        if not found:
+            return self._outer._find(name) if self._outer else None
+        if not found[0].is_done:
+            raise Pending(found[0])
+        return found[0]
+
+    def _locate(self, name: str, resource: Resource | None, api_version: str) -> tuple[ResourceId, str]:
+        if resource and resource.id.pairs:
+            return resource.id, api_version or resource.api_version
+        if resource or "/" not in name or not api_version:
+            raise ArgumentError(
+                f"the resource {quoted(name)} must be defined in the template with a valid name, "
+                "or be given by its id and an API version"
+            )
+        path = name if name.startswith("/") else f"{self.context.id.parent}/providers/{reveal(name)}"
+        return scopes.parse_id(path), reveal(api_version)
+
+    def _reference(self, name: str, api_version: str = "", full: str = "") -> Any:
+        return self._state(name, self._find(name), api_version, full)
+
+    def _references(self, name: str, full: str = "") -> list[Any]:
+        found = self.resources.symbols.get(name.lower())
+        if found is None:
+            raise ArgumentError(f"the symbolic name {quoted(name)} is not defined")
+        self.budget.spend(len(found))
+        if waiting := next((one for one in reversed(found) if not one.is_done), None):
+            raise Pending(waiting)
+        wanted = [one for one in found if one.is_deployed or field(one.source, "existing")]
+        return [self._state(name, one, "", full) for one in wanted]
+
+    def _state(self, name: str, resource: Resource | None, api_version: str, full: str) -> Any:
+        target, api_version = self._locate(name, resource, api_version)
+        state = (
+            resource.result if resource and resource.is_deployed else self._cloud.read(target, api_version)
+        )
+        if full.lower() != "full":
+            return state.get("properties", {})
+        return state | {
+            "apiVersion": api_version,
+            "resourceId": str(target).partition("/providers/")[2],
+            "subscriptionId": target.subscription,
+            "resourceGroupName": target.group,
+        }
+
+    def _list(self, action: str, name: str, api_version: str, body: Fields | None = None) -> Any:
+        resource = self._find(name)
+        if resource and resource.is_deployment and action == "listoutputswithsecurevalues":
+            outputs = resource.result.get("properties", {}).get("outputs", {})
+            return {key: output["value"] for key, output in outputs.items()}
+        target, api_version = self._locate(name, resource, api_version)
+        return mark(self._cloud.act(target, action, api_version, body))
+
+
+class _RuntimeFunctions(dict[str, Function]):
+    """The functions that read resources. Every name that starts with ``list`` is an action."""
+
+    def __init__(self, act: Callable[..., Any]) -> None:
+        super().__init__()
+        self._act = act
+
+    def __missing__(self, name: str) -> Function:
+        if not name.startswith("list") or "." in name:
+            raise KeyError(name)
+        return Function(partial(self._act, name), "string string object?", derives=False)
+
+
+def _argument(given: Any, cloud: Cloud, place: str) -> Any:
+    if isinstance(given, Unknown):
+        return given
+    reference = field(expect(given, "object", place), "reference")
+    if reference is None:
+        if field(given, "expression") is not None:
+            raise TemplateError("a parameter must have a value or a reference, not an expression", place)
+        return field(given, "value")
+    if has_unknown(reference):
+        return Unknown()
+    at = join(place, "reference")
+    vault_id = part(part(expect(reference, "object", at), "keyVault", {}, at), "id", "", join(at, "keyVault"))
+    name, version = (part(reference, one, "", at) for one in ("secretName", "secretVersion"))
+    try:
+        return mark(cloud.secret(reveal(vault_id), reveal(name), reveal(version), place))
+    except Pending:
+        return Unknown()
+
+
+def _without_nulls(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _without_nulls(item) for name, item in value.items() if item is not None}
+    return list(map(_without_nulls, value)) if isinstance(value, list) else value

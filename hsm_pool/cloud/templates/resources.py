@@ -1,0 +1,206 @@
+"""Expands a template's resources, and finds the order in which they can be deployed."""
+
+from __future__ import annotations
+
+import graphlib
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any, Final
+
+from hsm_pool import limits
+from hsm_pool.cloud.templates import scopes, values
+from hsm_pool.cloud.templates.errors import TemplateError
+from hsm_pool.cloud.templates.template import Evaluation, Pending, Template, quoted
+from hsm_pool.cloud.templates.type_checks import Fields, expect, join, part
+from hsm_pool.common.resource_ids import ResourceId
+
+_EDGES_PER_STEP: Final = 4
+_CYCLE_NAMES_MAX: Final = 10
+_RESOURCE_STEPS: Final = 20
+_FIELDS_MAX: Final = 100
+
+
+@dataclass(eq=False, slots=True)
+class Resource:
+    """A resource of a template, or one iteration of its loop."""
+
+    source: Fields
+    place: str
+    evaluation: Evaluation
+    owner: Resource | None
+    """The nested deployment whose template declares it."""
+    is_deployed: bool
+    """False if it is ``existing``, or its condition is false."""
+    id: ResourceId = field(default_factory=ResourceId)
+    """Empty for a resource that is not deployed and has no valid name."""
+    type: str = ""
+    name: str = ""
+    api_version: str = ""
+    dependencies: dict[Resource, None] = field(default_factory=dict)
+    """An ordered set."""
+    is_done: bool = False
+    result: Fields = field(default_factory=dict)
+    """The deployed resource."""
+
+    @property
+    def is_deployment(self) -> bool:
+        """Whether it is a nested deployment."""
+        return self.type.lower() == scopes.DEPLOYMENT_TYPE.lower()
+
+    def depend_on(self, other: Resource) -> Resource:
+        """Add a dependency. Return the dependent: this resource, or its owner in the other's template."""
+        dependent = self
+        while dependent.owner and dependent.owner is not other.owner:
+            dependent = dependent.owner
+        dependent.dependencies[other] = None
+        return dependent
+
+    def wait_for(self, other: Resource) -> None:
+        """Add a dependency that was found during the deployment, and fail if it closes a cycle."""
+        dependent, seen, unvisited = self.depend_on(other), {other}, [other]
+        while unvisited:
+            current = unvisited.pop()
+            if current is dependent:
+                raise _cycle_error([dependent, other])
+            self.evaluation.budget.spend(1 + len(current.dependencies) // _EDGES_PER_STEP)
+            found = [one for one in current.dependencies if not one.is_done and one not in seen]
+            seen.update(found)
+            unvisited += found
+
+
+class Resources:
+    """The resources of one template, with their explicit dependencies.
+
+    Raises:
+        TemplateError: A resource is invalid.
+        Pending: In a preview, a name, condition or count depends on an unknown parameter.
+    """
+
+    def __init__(self, template: Template, evaluation: Evaluation, owner: Resource | None) -> None:
+        self.all: list[Resource] = []
+        self.symbols: dict[str, list[Resource]] = {}
+        """The resources of each lower-case symbolic name, such as ``vault``, ``keys`` or ``keys[0]``."""
+        self._names: dict[str, list[Resource]] = defaultdict(list)
+        self._scope, self._owner, self._budget = template.context.id.parent, owner, evaluation.budget
+        self._expand_all(template.source, template.place, evaluation, None)
+        for resource in self.all:
+            if resource.is_deployed or (resource.id.pairs and values.field(resource.source, "existing")):
+                self._add_dependencies(resource)
+
+    def find(self, name: str) -> list[Resource] | None:
+        """Return the resources that a symbolic name, loop name, resource name or id denotes."""
+        key = scopes.parse_id(name).key if name.startswith("/") else name.lower()
+        return self.symbols.get(key, self._names.get(key))
+
+    def check_order(self) -> None:
+        """Fail if the dependencies have a cycle."""
+        try:
+            graphlib.TopologicalSorter({one: one.dependencies for one in self.all}).prepare()
+        except graphlib.CycleError as error:
+            raise _cycle_error(error.args[1][:0:-1]) from None
+
+    def _expand_all(
+        self, source: Fields, place: str, evaluation: Evaluation, parent: Resource | None
+    ) -> None:
+        declared, place = values.field(source, "resources"), join(place, "resources")
+        if isinstance(declared, dict):
+            for symbol, item in declared.items():
+                self._expand(item, join(place, symbol), evaluation, parent, symbol.lower())
+        elif declared is not None or parent is None:
+            for index, item in enumerate(expect(declared, "array", place)):
+                self._expand(item, f"{place}[{index}]", evaluation, parent, "")
+
+    def _expand(
+        self, source: Any, place: str, evaluation: Evaluation, parent: Resource | None, symbol: str
+    ) -> None:
+        self._budget.spend(_RESOURCE_STEPS)
+        if len(expect(source, "object", place)) > _FIELDS_MAX:
+            raise TemplateError(f"a resource must have at most {_FIELDS_MAX} fields", place)
+        if loop := part(source, "copy", {}, place):
+            at = join(place, "copy")
+            name = evaluation.part(loop, "name", "", at)
+            iterations = evaluation.iterations(loop, ("", name), at)
+            found = [self._add(source, place, one, parent) for one in iterations]
+            self._names[name.lower()].extend(found)
+            self._serialize(found, loop, evaluation, at)
+            if symbol:
+                self.symbols |= {f"{symbol}[{index}]": [one] for index, one in enumerate(found)}
+        else:
+            found = [self._add(source, place, evaluation, parent)]
+        if symbol:
+            self.symbols[symbol] = found
+
+    def _serialize(self, resources: list[Resource], loop: Fields, evaluation: Evaluation, place: str) -> None:
+        mode = evaluation.part(loop, "mode", "parallel", place).lower()
+        size = evaluation.part(loop, "batchSize", 1, place)
+        if mode not in {"serial", "parallel"} or size < 1:
+            raise TemplateError("mode must be serial or parallel, and batchSize must be at least 1", place)
+        for index in range(size, len(resources) if mode == "serial" else 0):
+            start = index - index % size
+            self._budget.spend(size // _EDGES_PER_STEP)
+            resources[index].dependencies |= dict.fromkeys(resources[start - size : start])
+
+    def _add(self, source: Fields, place: str, evaluation: Evaluation, parent: Resource | None) -> Resource:
+        self._budget.spend(_RESOURCE_STEPS + len(source))
+        if len(self.all) >= limits.TEMPLATE_RESOURCES_MAX:
+            raise TemplateError(f"a template must have at most {len(self.all)} resources", place)
+        is_wanted = evaluation.part(source, "condition", True, place)
+        is_deployed = is_wanted and not part(source, "existing", False, place)
+        resource = Resource(source, place, evaluation, self._owner, is_deployed)
+        self.all.append(resource)
+        # The name of an unused resource is often invalid, for example empty.
+        with suppress(*(() if is_deployed else (TemplateError, Pending))):
+            self._identify(resource, parent)
+        if is_deployed and any(one.is_deployed for one in self._names.get(resource.id.key, ())):
+            raise TemplateError(f"the resource '{resource.id}' is defined more than once", place)
+        for name in set(_names_of(resource)):
+            self._names[name.lower()].append(resource)
+        self._expand_all(source, place, evaluation, resource)
+        return resource
+
+    def _identify(self, resource: Resource, parent: Resource | None) -> None:
+        type_name, name, version, subscription, group, scope = (
+            values.reveal(resource.evaluation.part(resource.source, one, "", resource.place))
+            for one in ("type", "name", "apiVersion", "subscriptionId", "resourceGroup", "scope")
+        )
+        if parent and "." not in type_name.partition("/")[0]:
+            type_name, name = f"{parent.type}/{type_name}", f"{parent.name}/{name}"
+        resource.type, resource.name, resource.api_version = type_name, name, version
+        base = scopes.scope_path(self._scope, subscription, group)
+        if scope:
+            base = scope if scope.startswith("/") else f"{base}/providers/{scope}"
+        try:
+            path = scopes.resource_path(base, type_name, name.split("/"))
+            resource.id = scopes.parse_id(path)
+        except TemplateError as error:
+            raise TemplateError(error.message, join(resource.place, "name")) from None
+        if not version:
+            raise TemplateError("apiVersion must be set", resource.place)
+        if options := values.field(resource.source, "@options"):
+            names = ", ".join(expect(options, "object", resource.place))[:100]
+            raise TemplateError(f"resource options are not supported: {names}", resource.place)
+
+    def _add_dependencies(self, resource: Resource) -> None:
+        place = join(resource.place, "dependsOn")
+        for entry in resource.evaluation.part(resource.source, "dependsOn", [], resource.place):
+            for name in entry if isinstance(entry, list) else [entry]:
+                found = self.find(expect(name, "string", place))
+                if found is None:
+                    raise TemplateError(f"the resource {quoted(name)} is not defined in the template", place)
+                self._budget.spend(1 + len(found) // _EDGES_PER_STEP)
+                # A short name can match both a resource and its child.
+                others = [one for one in found if one is not resource] or found
+                resource.dependencies |= dict.fromkeys(others)
+
+
+def _names_of(resource: Resource) -> Iterator[str]:
+    yield from (resource.name, resource.name.rpartition("/")[2], f"{resource.type}/{resource.name}")
+    if resource.id.pairs:
+        yield from (resource.id.key, str(resource.id).partition("/providers/")[2])
+
+
+def _cycle_error(cycle: list[Resource]) -> TemplateError:
+    names = " -> ".join(f"'{one.type}/{one.name}'"[:300] for one in cycle[:_CYCLE_NAMES_MAX])
+    return TemplateError(f"circular dependency between the resources {names}", cycle[0].place)

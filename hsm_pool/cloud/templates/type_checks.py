@@ -1,0 +1,161 @@
+"""Checks parameters, outputs and function arguments against their declared types."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from hsm_pool import limits
+from hsm_pool.cloud.templates.budget import TOO_DEEP, Budget
+from hsm_pool.cloud.templates.errors import TemplateError
+from hsm_pool.cloud.templates.values import field, identity, kind, mark
+
+Fields = dict[str, Any]
+_NAMES: Final = {
+    name.lower(): name
+    for name in ("String", "SecureString", "Int", "Bool", "Object", "SecureObject", "Array")
+}
+_DEFINITIONS: Final = "#/definitions/"
+_LISTED_CHARACTERS_MAX: Final = 400
+
+
+def expect(value: Any, expected: str, place: str) -> Any:
+    """Return ``value`` if its ``kind`` is the expected one."""
+    if kind(value) != expected:
+        raise TemplateError(f"the value must be of type {expected}, got {kind(value)}", place)
+    return value
+
+
+def part(fields: Fields, name: str, default: Any, place: str) -> Any:
+    """Return an optional field, which must have the same ``kind`` as its default."""
+    value = field(fields, name)
+    return default if value is None else expect(value, kind(default), join(place, name))
+
+
+def join(place: str, name: str) -> str:
+    """Return the place of a field."""
+    return f"{place}.{name[:100]}" if place else name[:100]
+
+
+class Types:
+    """The types of one template, including those in its ``definitions``."""
+
+    def __init__(self, definitions: Fields, budget: Budget) -> None:
+        self._definitions = definitions
+        self._budget = budget
+
+    def resolve(self, declaration: Any, place: str) -> Fields:
+        """Return a declaration merged with those that its ``$ref`` names, with lower-case field names."""
+        merged: Fields = {}
+        for _ in range(limits.TEMPLATE_JSON_DEPTH_MAX):
+            self._budget.spend(1 + len(expect(declaration, "object", place)) // 4)
+            merged = {name.lower(): item for name, item in declaration.items()} | merged
+            if (pointer := merged.pop("$ref", None)) is None:
+                return merged
+            declaration = self._follow(expect(pointer, "string", join(place, "$ref")), place)
+        raise TemplateError(TOO_DEEP, place)
+
+    def name(self, declaration: Any, value: Any, place: str) -> str:
+        """Return the type as a deployment's response spells it, such as ``SecureString``."""
+        declared = part(self.resolve(declaration, place), "type", kind(value), place)
+        return _NAMES.get(declared.lower(), "Object")
+
+    def check(self, value: Any, declaration: Any, place: str) -> Any:
+        """Return a valid value with its secure parts marked."""
+        try:
+            return self._check(value, declaration, place)
+        except RecursionError:
+            raise TemplateError(TOO_DEEP, place) from None
+
+    def _follow(self, pointer: str, place: str) -> Any:
+        found: Any = self._definitions if pointer.startswith(_DEFINITIONS) else None
+        self._budget.scan(pointer)
+        for segment in pointer.split("/")[2:]:
+            if isinstance(found, list):
+                self._budget.spend(len(found))
+                found = {str(index): item for index, item in enumerate(found)}
+            name = segment.replace("~1", "/").replace("~0", "~")
+            found = found.get(name) if isinstance(found, dict) else None
+        if found is None:
+            raise TemplateError(f"the type '{pointer[:100]}' is not defined", place)
+        return found
+
+    def _check(self, value: Any, declaration: Any, place: str) -> Any:
+        rules = self.resolve(declaration, place)
+        declared = part(rules, "type", "", place).lower()
+        if declared and declared not in _NAMES:
+            raise TemplateError(f"the type must be one of {', '.join(_NAMES)}", place)
+        if value is None and (rules.get("nullable") is True or not declared):
+            return None
+        if declared.startswith("secure"):
+            self._budget.scan(value)
+            value = mark(value)
+        if declared:
+            expect(value, declared.removeprefix("secure"), place)
+        _check_range(value, rules, place)
+        if allowed := part(rules, "allowedvalues", [], place):
+            self._check_allowed(value, allowed, place, listed=not declared.startswith("secure"))
+        if isinstance(value, list):
+            return self._array(value, rules, place)
+        return self._object(value, rules, place) if isinstance(value, dict) else value
+
+    def _check_allowed(self, value: Any, allowed: list[Any], place: str, *, listed: bool) -> None:
+        self._budget.scan([value, allowed])
+        keys = set(map(_comparable, allowed))
+        if _comparable(value) in keys or (isinstance(value, list) and keys >= set(map(_comparable, value))):
+            return
+        choices = ", ".join(map(repr, allowed))[:_LISTED_CHARACTERS_MAX] if listed else "its allowedValues"
+        raise TemplateError(f"the value must be one of {choices}", place)
+
+    def _array(self, items: list[Any], rules: Fields, place: str) -> list[Any]:
+        prefix, rest = part(rules, "prefixitems", [], place), rules.get("items", True)
+        if len(items) < len(prefix) or (rest is False and len(items) > len(prefix)):
+            raise TemplateError(f"the array must have {len(prefix)} items, got {len(items)}", place)
+        if not prefix and rest is True:
+            return items
+        rest = {} if isinstance(rest, bool) else rest
+        return [
+            self._check(item, prefix[index] if index < len(prefix) else rest, f"{place}[{index}]")
+            for index, item in enumerate(items)
+        ]
+
+    def _object(self, fields: Fields, rules: Fields, place: str) -> Any:
+        self._budget.spend(len(fields))
+        if discriminator := part(rules, "discriminator", {}, place):
+            name = part(discriminator, "propertyName", "", place)
+            tag = expect(field(fields, name), "string", join(place, name))
+            mapping = part(discriminator, "mapping", {}, place)
+            self._budget.lookup(mapping, tag)
+            if (variant := field(mapping, tag)) is None:
+                choices = ", ".join(mapping)[:_LISTED_CHARACTERS_MAX]
+                raise TemplateError(f"the value must be one of {choices}", join(place, name))
+            return self._check(fields, variant, place)
+        properties, others = part(rules, "properties", {}, place), rules.get("additionalproperties", True)
+        spellings, result = {name.lower(): name for name in fields}, dict(fields)
+        for name, declaration in properties.items():
+            given = spellings.pop(name.lower(), None)
+            checked = self._check(None if given is None else fields[given], declaration, join(place, name))
+            if given is not None:
+                result[given] = checked
+        # The names of other fields are part of the value, so errors do not quote them.
+        if others is False and spellings:
+            raise TemplateError("the object must have only the properties that its type declares", place)
+        if not isinstance(others, bool):
+            result |= {one: self._check(fields[one], others, join(place, "*")) for one in spellings.values()}
+        return result
+
+
+def _check_range(value: Any, rules: Fields, place: str) -> None:
+    if isinstance(value, str | list):
+        what, number = "Length", len(value)
+    elif kind(value) == "int":
+        what, number = "Value", value
+    else:
+        return
+    if number < (least := part(rules, f"min{what}", int(number), place)):
+        raise TemplateError(f"the {what.lower()} must be at least {least}", place)
+    if number > (most := part(rules, f"max{what}", int(number), place)):
+        raise TemplateError(f"the {what.lower()} must be at most {most}", place)
+
+
+def _comparable(value: Any) -> object:
+    return value.lower() if isinstance(value, str) else identity(value)
