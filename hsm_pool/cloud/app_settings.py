@@ -36,7 +36,8 @@ def resolve(
         read: Returns the secret at a host and path, or raises CloudError.
         warn: Receives a message for each reference that fails.
     """
-    resolved, outage = dict(variables), None
+    resolved = dict(variables)
+    outage: CloudError | None = None
     for name, text in sorted(variables.items()):
         if not text.lstrip().lower().startswith(_PREFIX):
             continue

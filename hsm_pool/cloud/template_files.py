@@ -69,7 +69,7 @@ class TemplateFile:
 
     def add_text(self, name: str, text: str) -> None:
         """Set a parameter from text, which is converted to the type that the template declares."""
-        name = self._declared_name(name, "the parameter")
+        name = self._declared_name(name, "a parameter")
         kind = self._type_of(self._section("parameters")[name])
         try:
             self.parameters[name] = {"value": _converted(text, kind)}

@@ -124,18 +124,14 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
         case EvidenceRefused():
             other_code = error.metadata.get("claim") == "mhsm.measurement"
             return Failure(text, _OTHER_MEASUREMENT if other_code else _STOP, VERIFICATION)
-        case MHSMError(definite=False):
+        case MHSMError(definite=False) | OutcomeUnknown():
             return Failure(text, f"mhsm status\n{retry}", UNKNOWN)
         case Overloaded():
             later = f"retry in {error.retry_seconds:g} s, or give a longer --timeout"
             return Failure(text, later, UNREACHABLE)
         case PoolUnreachable(metadata={"expired_client": client}):
             return Failure(text, f"mhsm client renew {client}", UNREACHABLE)
-        case PoolUnreachable() | NoResponse() | AvailabilityError() | InternalError():
-            return Failure(text, "mhsm status", UNREACHABLE)
-        case OutcomeUnknown():
-            return Failure(text, f"mhsm status\n{retry}", UNKNOWN)
-        case CloudError(status=0):
+        case PoolUnreachable() | NoResponse() | AvailabilityError() | InternalError() | CloudError(status=0):
             return Failure(text, "mhsm status", UNREACHABLE)
         case OSError():
             detail = error.strerror or text

@@ -118,16 +118,30 @@ def _add_parameters(template: TemplateFile, given: str) -> None:
 
 
 def _show_progress(resource_id: str, result: str) -> None:
-    echo(f"  {result.lower():<9} {resource_id.rpartition('/providers/')[2]}", err=True)
+    echo(f"  {result.lower():<9} {_short(resource_id)}", err=True)
+
+
+def _short(resource_id: str) -> str:
+    return resource_id.rpartition("/providers/")[2]
 
 
 def _report(state: dict[str, Any], *, as_json: bool) -> None:
     outputs, resources = state["properties"].get("outputs") or {}, deploying.resource_ids(state)
+    diagnostics = state["properties"].get("diagnostics") or []
     if not as_json:
+        for item in diagnostics:
+            if item["code"] != "ResourceOnlyRecorded":  # already reported, by type
+                echo(f"warning: {_short(item['target'])}: {item['message']}", err=True)
         echo(f"deployed {format_count(len(resources), 'resource')}", err=True)
     if as_json or outputs:
         report(
-            {"id": state["id"], "name": state["name"], "outputs": outputs, "resources": resources},
+            {
+                "id": state["id"],
+                "name": state["name"],
+                "outputs": outputs,
+                "resources": resources,
+                "diagnostics": diagnostics,
+            },
             as_json=as_json,
             text=[f"{name}: {_text(output)}" for name, output in outputs.items()],
         )
