@@ -785,6 +785,9 @@ DEPLOYMENT_SECONDS_MAX: Final = 1_800
 DEPLOYMENTS_RUNNING_MAX: Final = 16
 """Maximum number of deployments that are run, validated or previewed at once, not counting nested ones."""
 
+SEED_DEPLOYMENTS_MAX: Final = 50
+"""Maximum number of templates that a seed file deploys."""
+
 DEPLOYMENT_HISTORY_MAX: Final = 800
 """The number of deployments that are retained for a resource group or the subscription (Azure's limit)."""
 

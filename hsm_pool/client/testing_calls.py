@@ -143,14 +143,23 @@ def clear_faults(fault_id: int | None = None, request_id: str | None = None) -> 
 
 
 def set_baseline(
-    vaults: Sequence[str], objects: Sequence[str], grants: Sequence[tuple[str, str, str]], *, replace: bool
+    vaults: Sequence[str],
+    objects: Sequence[str],
+    grants: Sequence[tuple[str, str, str]],
+    *,
+    replace: bool,
+    role_definitions: Sequence[str] = (),
 ) -> Call[None]:
     """Build a SetBaseline call, which defines the state that a later Reset call restores.
 
     Each item of ``grants`` is a role assignment, given as (principal id, role definition id, scope).
     """
     request = testing_pb2.SetBaselineRequest(
-        vaults=vaults, objects=objects, replace=replace, request_id=request_id_or_new(None)
+        vaults=vaults,
+        objects=objects,
+        replace=replace,
+        role_definitions=role_definitions,
+        request_id=request_id_or_new(None),
     )
     for principal_id, role_definition_id, scope in grants:
         request.role_assignments.add(

@@ -147,6 +147,17 @@ class DocumentStore:
                 database.execute("INSERT INTO baseline_documents SELECT * FROM documents")
                 database.execute("INSERT INTO baseline_aliases SELECT * FROM aliases")
 
+    def extend_baseline(self, keys: Iterable[str], *, replace: bool) -> None:
+        """Copy the documents that have these keys into the baseline, after emptying it if ``replace``."""
+        with self.transaction(), self._database() as database:
+            if replace:
+                self.set_baseline(empty=True)
+            for key in keys:
+                for table in ("documents", "aliases"):
+                    database.execute(f"DELETE FROM baseline_{table} WHERE key = ?", (key,))  # noqa: S608
+                    copy = f"INSERT INTO baseline_{table} SELECT * FROM {table} WHERE key = ?"  # noqa: S608
+                    database.execute(copy, (key,))
+
     def reset(self, reset_id: str) -> None:
         """Replace all documents with the baseline, unless the last reset had the same id."""
         with self.transaction(), self._database() as database:

@@ -15,6 +15,9 @@ from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import OWNERS, Caller
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from hsm_pool.cloud.resource_manager.providers.identity_blocks import system_identity_id
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.resource_ids import ResourceId
 
 T = TypeVar("T")
 BASELINE_PATH: Final = ["_mhsm", "baseline"]
@@ -71,7 +74,7 @@ class Resets:
         return handle()
 
     def change_baseline(self, request: Request, caller: Caller) -> Response:
-        """Save the current documents as the baseline (POST), or empty the baseline (DELETE)."""
+        """Save all documents or some resources as the baseline (POST), or empty the baseline (DELETE)."""
         if not caller.is_owner:
             raise ApiError(403, "AuthorizationFailed", f"The caller must be {' or '.join(OWNERS)}.")
         if self._pool is None:
@@ -81,9 +84,17 @@ class Resets:
             raise ApiError(
                 405, "MethodNotAllowed", "The method must be POST or DELETE.", {"Allow": "DELETE, POST"}
             )
-        if request.body and request.json():
-            raise ApiError(400, "BadRequest", "The request body must be empty.")
-        self._documents.set_baseline(empty=request.method == "DELETE")
+        body = JsonFields(request.json() if request.body else {})
+        if not body.value:
+            self._documents.set_baseline(empty=request.method == "DELETE")
+        elif request.method == "POST" and "resources" in body and set(body.value) <= {"resources", "replace"}:
+            ids = [ResourceId.parse(text, "resources") for text in body.strings("resources") or ()]
+            keys = [one.key for resource in ids for one in (resource, system_identity_id(resource))]
+            self._documents.extend_baseline(keys, replace=bool(body.flag("replace")))
+        else:
+            raise ApiError(
+                400, "BadRequest", "The body must be empty, or have resources and optionally replace."
+            )
         return Response(200, {})
 
     def _catch_up(self) -> bool:

@@ -8,6 +8,7 @@ In this package, the ``document`` module parses YAML and JSON into a tree that r
 ``secret_files`` parses files that contain only secret names and values. Both use ``mistakes`` to explain
 typing mistakes. ``schema`` and ``object_schema`` validate the tree and convert it to the data classes in
 ``model``. ``applying`` and ``objects`` compare that data with a pool's contents and write the differences.
+``template_schema`` and ``deployments`` do the same for templates.
 """
 
 from __future__ import annotations
@@ -69,7 +70,8 @@ def apply(
 
     This function is idempotent. It does not change or delete anything that the seed does not declare.
 
-    The requests are sent as the pool's built-in clients, ``administrator`` and ``application``.
+    The requests are sent as the pool's built-in clients, ``administrator`` and ``application``. Templates
+    are deployed first, by the development client.
 
     Args:
         pool: A data directory, a Connection, or an object with a ``connection``, such as a Pool.
@@ -80,7 +82,9 @@ def apply(
         progress: Called with the number of objects processed so far and the total number of objects.
 
     Raises:
-        InvalidSeed: The seed is invalid or conflicts with the pool's contents. No object was written.
+        InvalidSeed: The seed is invalid or conflicts with the pool's contents. No object was written, other
+            than by the seed's templates.
+        OSError: The deployment of a template failed.
         MHSMError: The pool rejected a request. Applying the seed again continues where it stopped.
     """
     from hsm_pool.seed import applying  # slow: it imports grpc

@@ -22,10 +22,12 @@ from hsm_pool.errors import MHSMError, NotTestingPool
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR
 from hsm_pool.seed import objects
+from hsm_pool.seed.deployments import SeededDeployments
 from hsm_pool.seed.model import (
     Action,
     Applied,
     Baseline,
+    BaselineNames,
     Change,
     InvalidSeed,
     Object,
@@ -74,11 +76,13 @@ def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[in
     else:
         connection = target if isinstance(target, Connection) else target.connection
     principals = {principal.name: _id_of(principal, connection) for principal in seed.principals}
+    deployments = SeededDeployments(connection, seed.templates)
+    changes, seed = deployments.converge(seed)
     with Pool(connection, "administrator") as administrator, Pool(connection, "application") as application:
         vaults = {vault.name: vault for state in (False, True) for vault in administrator.list_vaults(state)}
         _check_vaults(seed, vaults, connection)
         # Existing vaults come first, because finding conflicts in them may need their default access.
-        changes = _vaults(administrator, (vault for vault in seed.vaults if vault.name in vaults), vaults)
+        changes += _vaults(administrator, (vault for vault in seed.vaults if vault.name in vaults), vaults)
         contents = _contents(application, seed, {"", *vaults})
         _check_objects(seed, contents)
         changes += _vaults(
@@ -90,13 +94,17 @@ def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[in
                 action = _role_assignment(administrator, assignment)
             name = f"{assignment.role_name} for {assignment.principal.name} at {assignment.scope}"
             changes.append(Change("role assignment", name, action))
+        if any(change.action != "unchanged" for change in changes):
+            deployments.save_fingerprints()
         # Other pools would audit a rejected test control, and older releases do not have the method.
         if baseline != "keep" and administrator.call(calls.partition_status()).testing:
             with suppress(NotTestingPool):
-                _set_baseline(administrator, seed, replace=baseline == "replace")
+                names = deployments.baseline_names(administrator)
+                _set_baseline(administrator, seed, names, replace=baseline == "replace")
+                deployments.save_baseline(replace=baseline == "replace")
     for name, principal_id in principals.items():
         principal_names.record(connection, name, principal_id)
-    return Applied(tuple(changes), principals)
+    return Applied(tuple(changes), principals, deployments.outputs)
 
 
 @contextmanager
@@ -282,23 +290,29 @@ def _role_assignment(pool: Pool, wanted: RoleAssignment) -> Action:
     return "updated" if outdated else "unchanged"
 
 
-def _set_baseline(pool: Pool, seed: Seed, *, replace: bool) -> None:
-    """Record the seed's vaults, objects and role assignments as the state that ``mhsm reset`` restores."""
-    vaults = [vault.name for vault in seed.vaults]
-    names = [objects.resource_name(item) for item in seed.objects]
-    grants = [
+def _set_baseline(pool: Pool, seed: Seed, deployed: BaselineNames, *, replace: bool) -> None:
+    """Record what the seed and its templates declare as the state that ``mhsm reset`` restores."""
+    vaults = list(dict.fromkeys([*(vault.name for vault in seed.vaults), *deployed.vaults]))
+    names = [*map(objects.resource_name, seed.objects), *deployed.objects]
+    grants = deployed.grants + [
         (_id_of(item.principal, pool.connection), item.role_definition_id, item.scope)
         for item in seed.role_assignments
     ]
     role = VAULT_ADMINISTRATOR.role_definition_id
-    for vault in pool.list_vaults():
-        if vault.name in vaults and not vault.uses_access_policies:
-            scope = roles.vault_scope(vault.name)
-            grants += ((who, role, scope) for who in default_administrators(pool.connection))
-    for start in range(0, max(1, len(names), len(grants)), ITEMS_MAX):
+    scopes = set(map(roles.vault_scope, vaults))
+    for who in default_administrators(pool.connection) if vaults else ():
+        found = pool.list_role_assignments("", who)
+        grants += (
+            (who, role, one.scope) for one in found if one.role_definition_id == role and one.scope in scopes
+        )
+    for start in range(0, max(1, len(names), len(grants), len(deployed.role_definitions)), ITEMS_MAX):
         chunk = slice(start, start + ITEMS_MAX)
         pool.call(
             testing_calls.set_baseline(
-                vaults[chunk], names[chunk], grants[chunk], replace=replace and not start
+                vaults[chunk],
+                names[chunk],
+                grants[chunk],
+                replace=replace and not start,
+                role_definitions=deployed.role_definitions[chunk],
             )
         )

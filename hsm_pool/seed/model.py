@@ -11,11 +11,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from hsm_pool.client.connection import Connection
 from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
 from security_domain.errors import UnreadableFile
+
+if TYPE_CHECKING:
+    from hsm_pool.cloud.deploying import Deployment
 
 Baseline = Literal["extend", "replace", "keep"]
 Action = Literal["created", "updated", "unchanged"]
@@ -124,6 +127,14 @@ class RoleAssignment:
 
 
 @dataclass(frozen=True, slots=True)
+class Template:
+    """A seed entry that deploys a template."""
+
+    where: str
+    deployment: Deployment
+
+
+@dataclass(frozen=True, slots=True)
 class Seed:
     """A validated seed: the vaults, objects and role assignments that a pool should have.
 
@@ -136,13 +147,24 @@ class Seed:
     role_assignments: tuple[RoleAssignment, ...]
     warnings: tuple[str, ...] = ()
     """Messages about secret values that may differ from what the user typed."""
+    templates: tuple[Template, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class BaselineNames:
+    """What a seed adds to the pool's baseline, in the forms that the SetBaseline call takes."""
+
+    vaults: list[str] = field(default_factory=list)
+    objects: list[str] = field(default_factory=list)
+    grants: list[tuple[str, str, str]] = field(default_factory=list)
+    role_definitions: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Says whether one vault, object or role assignment in a seed was created, updated or unchanged."""
+    """Says whether one entry of a seed was created, updated or unchanged."""
 
-    kind: Literal["vault", "secret", "key", "certificate", "role assignment"]
+    kind: Literal["vault", "secret", "key", "certificate", "role assignment", "deployment"]
     name: str
     action: Action
 
@@ -154,10 +176,12 @@ class Applied:
     changes: tuple[Change, ...]
     principals: Mapping[str, str]
     """The id of each principal that the seed declares, by name."""
+    outputs: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    """The output values of each deployment, by its name."""
 
     @property
     def changed(self) -> bool:
-        """Whether any vault, object or role assignment was created or updated."""
+        """Whether any entry was created or updated."""
         return any(change.action != "unchanged" for change in self.changes)
 
 

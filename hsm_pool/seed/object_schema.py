@@ -67,13 +67,13 @@ class Files:
     """Reads the files that a seed refers to. Relative paths are resolved against ``directory``."""
 
     def __init__(self, directory: Path) -> None:
-        self._directory = directory
+        self.directory = directory
         self._bytes_left = REFERENCED_BYTES_MAX
 
     def read(self, path: Node, bytes_max: int) -> bytes:
         """Return the content of a regular file."""
         try:
-            file = self._directory / path.text()
+            file = self.directory / path.text()
             if not stat.S_ISREG(os.stat(file).st_mode):  # noqa: PTH116 - opening a pipe would block
                 raise path.error("must be a regular file")
             with file.open("rb") as stream:

@@ -19,7 +19,17 @@ from hsm_pool.partition.core.access import conditions, roles
 from hsm_pool.partition.core.access.vault_access import PERMISSIONS, VAULT_ROLES
 from hsm_pool.seed import document, mistakes, object_schema, secret_files
 from hsm_pool.seed.document import Node
-from hsm_pool.seed.model import Certificate, InvalidSeed, Key, Object, Principal, RoleAssignment, Seed, Vault
+from hsm_pool.seed.model import (
+    Certificate,
+    InvalidSeed,
+    Key,
+    Object,
+    Principal,
+    RoleAssignment,
+    Seed,
+    Template,
+    Vault,
+)
 from hsm_pool.seed.object_schema import Files
 
 Source = str | os.PathLike[str] | Mapping[str, Any]
@@ -55,7 +65,7 @@ def load(source: Source) -> Seed:
 
 
 def _seed(root: Node, files: Files, source: str) -> Seed:
-    fields = root.fields(("vaults", "keys", "principals", "role_assignments"))
+    fields = root.fields(("vaults", "keys", "principals", "role_assignments", "deployments"))
     principals = _principals(fields["principals"]) if "principals" in fields else {}
     vaults: dict[str, Vault] = {}
     objects: list[Object] = []
@@ -75,12 +85,18 @@ def _seed(root: Node, files: Files, source: str) -> Seed:
         grant = new.principal.principal_id or new.principal.name, new.role_definition_id, new.scope.lower()
         if assignments.setdefault(grant, new) is not new:
             raise node.error("duplicate role assignment: the principal already has this role at this scope")
+    templates: tuple[Template, ...] = ()
+    if "deployments" in fields:
+        from hsm_pool.seed import template_schema  # most seeds do not need the template language
+
+        templates = template_schema.templates(fields["deployments"], files)
     return Seed(
         tuple(vaults.values()),
         tuple(objects),
         tuple(principals.values()),
         tuple(assignments.values()),
         mistakes.limit_warnings(root.warnings, source),
+        templates,
     )
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import http.client
 import os
+import posixpath
 import secrets
 import ssl
 import tempfile
@@ -21,7 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from hsm_pool.common import azure_hosts
-from hsm_pool.seed import SeedWarning
+from hsm_pool.seed import SeedWarning, template_schema
 
 try:
     from testcontainers.core.container import DockerContainer
@@ -48,7 +49,8 @@ class MhsmContainer(DockerContainer):
 
     Args:
         image: The image built from deploy/Dockerfile.
-        seed_file: Seed data to load before the container is ready.
+        seed_file: Seed data to load before the container is ready. Its templates are compiled on this
+            machine and copied too.
         startup_seconds: How long :meth:`start` waits for the pool.
         options: Arguments of ``DockerContainer``. ``env`` can set any MHSM_* variable except the ports.
     """
@@ -74,6 +76,8 @@ class MhsmContainer(DockerContainer):
         self.with_exposed_ports(_PROXY_PORT, _REST_PORT)
         if seed_file is not None:  # copied, not mounted, because the Docker engine may be on another machine
             self.with_copy_into_container(Path(seed_file).read_bytes(), _SEED_FILE)
+            for path, content in template_schema.compiled_files(Path(seed_file)).items():
+                self.with_copy_into_container(content, "/" + posixpath.normpath(f"/{path}").lstrip("/"))
             self.with_env("MHSM_SEED_FILE", _SEED_FILE)
 
     def start(self) -> Self:

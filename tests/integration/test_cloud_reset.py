@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import socket
 import uuid
 from collections.abc import Callable, Iterator
@@ -144,6 +145,25 @@ def test_a_reset_restores_the_baseline(administrator: Pool, issuer: Issuer) -> N
     assert issuer.names() == ["seeded"]
     administrator.reset()
     assert issuer.names() == []
+
+
+def test_resources_are_added_to_the_baseline_by_id(administrator: Pool, issuer: Issuer) -> None:
+    sites = "/subscription/resourcegroups/g/providers/microsoft.web/sites"
+    identity = "a/providers/microsoft.managedidentity/identities/default"
+
+    def saved(name: str, *, replace: bool) -> list[str]:
+        for key in ("a", identity, "a/slots/test", "b"):
+            issuer.documents.put(f"{sites}/{key}", "kind", {"name": key}, [key])
+        resource = f"/subscriptions/s/resourceGroups/G/providers/Microsoft.Web/sites/{name}"
+        issuer.baseline("POST", body=json.dumps({"resources": [resource], "replace": replace}).encode())
+        administrator.reset()
+        issuer.names()
+        return [found["name"] for found in issuer.documents.below(sites) if issuer.signs_in(found["name"])]
+
+    issuer.put("applies-earlier-resets")
+    assert saved("a", replace=False) == ["a", identity]
+    assert saved("b", replace=False) == ["a", identity, "b"]
+    assert saved("b", replace=True) == ["b"]
 
 
 @pytest.mark.parametrize(

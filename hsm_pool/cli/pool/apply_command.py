@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.exit_codes import Failure, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import align
@@ -45,7 +45,9 @@ def _load(file: Path) -> Seed:
     try:
         loaded = schema.load(file)
     except InvalidSeed as error:
-        fail(f"{error}; nothing was written", error.remedy or "mhsm help seed")
+        failure = Failure(f"{error}; nothing was written", error.remedy or "mhsm help seed")
+        failure.details = tuple(getattr(error, "__notes__", ()))
+        raise failure from None
     for message in loaded.warnings:
         echo(f"warning: {message}", err=True)
     return loaded
@@ -157,6 +159,7 @@ def apply(file: Path, check: bool, baseline: Baseline, summary: bool, data_dir: 
             "changed": applied.changed,
             "changes": [asdict(change) for change in applied.changes],
             "principals": dict(applied.principals),
+            **({"outputs": applied.outputs} if applied.outputs else {}),
         },
         as_json=as_json,
         text=[

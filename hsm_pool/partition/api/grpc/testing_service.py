@@ -68,7 +68,9 @@ class TestingService:
         grants = [
             (item.principal_id, item.role_definition_id, item.scope) for item in request.role_assignments
         ]
-        names = SeededNames(request.vaults, request.objects, grants, request.replace)
+        names = SeededNames(
+            request.vaults, request.objects, grants, request.replace, request.role_definitions
+        )
         self._services.resets.set_baseline(call, names, convert.empty_mutation(call, request, response))
         return response()
 

@@ -56,7 +56,7 @@ class TestingRoutes:
         )
 
     def _set_baseline(self, request: RestCall) -> Response:
-        fields = _fields(request, "vaults", "objects", "role_assignments", "replace")
+        fields = _fields(request, "vaults", "objects", "role_assignments", "role_definitions", "replace")
         grants = [
             (item.string("principal_id"), item.string("role_definition_id"), item.string("scope"))
             for item in fields.objects("role_assignments")
@@ -66,6 +66,7 @@ class TestingRoutes:
             fields.strings("objects") or (),
             grants,
             bool(fields.flag("replace")),
+            fields.strings("role_definitions") or (),
         )
         self._services.resets.set_baseline(request.call, names, request.mutation(lambda _: {}))
         return Response({})

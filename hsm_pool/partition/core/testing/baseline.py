@@ -1,7 +1,7 @@
 """Saves the baseline: the state to which a reset returns a testing pool.
 
 The baseline is divided into *parts*, which are saved and reset one by one. A part is a vault's settings, an
-object, a principal's role assignments, or a custom role of Azure RBAC that these use. Each saved part has one
+object, a principal's role assignments, or a custom role of Azure RBAC. Each saved part has one
 BaselineRecord, which holds exact copies of the part's stored records. Key material therefore stays encrypted,
 and a key has the same material and version id after every reset.
 """
@@ -70,6 +70,7 @@ def plan(
     vault_names: Iterable[str],
     object_ids: Iterable[ObjectId],
     assignments: Iterable[tuple[str, Grant]],
+    role_definition_ids: Iterable[str] = (),
     *,
     replace_all: bool,
 ) -> Iterator[Seeded]:
@@ -84,11 +85,13 @@ def plan(
     for principal_id, grant in assignments:
         grants.setdefault(principal_id, set()).add(grant)
     used = {role for granted in grants.values() for role, _ in granted}
-    custom = (role.role_definition_id for role in azure_roles.custom(state))
+    custom = [
+        role.role_definition_id for role in azure_roles.custom(state) if role.role_definition_id in used
+    ]
     wanted = [
         *(Seeded(vault_name(name)) for name in vault_names),
         *(Seeded(object_part(object_id)) for object_id in object_ids),
-        *(Seeded(role_definition_name(role)) for role in custom if role in used),
+        *(Seeded(role_definition_name(role)) for role in dict.fromkeys((*custom, *role_definition_ids))),
         *(
             Seeded(principal_name(principal_id), grants=frozenset(granted), only_these=replace_all)
             for principal_id, granted in grants.items()

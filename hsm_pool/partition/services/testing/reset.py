@@ -58,6 +58,8 @@ class SeededNames:
     """A (principal id, role definition id, scope) tuple for each role assignment."""
     replace: bool
     """Whether these names replace the existing baseline instead of being added to it."""
+    role_definitions: Sequence[str] = ()
+    """The ids of custom roles of Azure RBAC, which are saved even if no assignment uses them."""
 
 
 class Resets:
@@ -82,11 +84,14 @@ class Resets:
             )
             for who, role, scope in names.role_assignments
         ]
+        custom = [values.guid(role, "role_definitions") for role in names.role_definitions]
         serving = self._partition.serving()
         if mutations.stored_response(serving, call, call.access(), request) is not None:
             return
         state = _current_state(serving, call)
-        items = list(baseline.plan(state, vault_names, object_ids, assignments, replace_all=names.replace))
+        items = list(
+            baseline.plan(state, vault_names, object_ids, assignments, custom, replace_all=names.replace)
+        )
         batches = list(_batches(items, lambda item: baseline.changes_for(state, item)))
         baseline.check_restorable(state, items)
         with suppress(KeyChanged):

@@ -473,6 +473,7 @@ class SetBaselineRequest(_message.Message):
     ROLE_ASSIGNMENTS_FIELD_NUMBER: _builtins.int
     REPLACE_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    ROLE_DEFINITIONS_FIELD_NUMBER: _builtins.int
     replace: _builtins.bool
     """Whether to remove everything else from the baseline."""
     request_id: _builtins.str
@@ -489,6 +490,10 @@ class SetBaselineRequest(_message.Message):
     def role_assignments(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]:
         """Role assignments."""
 
+    @_builtins.property
+    def role_definitions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """GUIDs of Azure RBAC's custom roles. Those that role_assignments use need not be listed."""
+
     def __init__(
         self,
         *,
@@ -497,10 +502,11 @@ class SetBaselineRequest(_message.Message):
         role_assignments: _abc.Iterable[Global___Grant] | None = ...,
         replace: _builtins.bool = ...,
         request_id: _builtins.str = ...,
+        role_definitions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["objects", b"objects", "replace", b"replace", "request_id", b"request_id", "role_assignments", b"role_assignments", "vaults", b"vaults"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["objects", b"objects", "replace", b"replace", "request_id", b"request_id", "role_assignments", b"role_assignments", "role_definitions", b"role_definitions", "vaults", b"vaults"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
