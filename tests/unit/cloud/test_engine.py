@@ -49,10 +49,20 @@ def test_a_recorded_resource_is_created_read_listed_and_deleted(cloud):
     assert cloud.code("GET", SITE) == cloud.code("PATCH", SITE, {}) == "ResourceNotFound"
 
 
-def test_an_inline_subnet_gets_an_id(cloud):
+def test_a_subnet_is_both_inline_and_a_child_resource(cloud):
     network = f"{GROUP}/providers/Microsoft.Network/virtualNetworks/net"
-    created = cloud.call("PUT", network, {**PLACED, "properties": {"subnets": [{"name": "one"}]}})
-    assert created.value["properties"]["subnets"] == [{"name": "one", "id": f"{network}/subnets/one"}]
+    subnets, changed = f"{network}/subnets", {"properties": {"addressPrefix": "10.0.0.0/24"}}
+    assert cloud.code("PUT", f"{subnets}/a", {}) == "ParentResourceNotFound"
+    created = cloud.call("PUT", network, {**PLACED, "properties": {"subnets": [{"name": "b"}]}})
+    assert created.value["properties"]["subnets"] == [cloud.call("GET", f"{subnets}/B").value]
+    assert cloud.call("GET", f"{subnets}/b").value["id"] == f"{subnets}/b"
+    assert [cloud.code("PUT", f"{subnets}/{name}", changed) for name in "ab"] == [200, 200]
+    kept = cloud.call("PUT", network, PLACED).value["properties"]["subnets"]
+    assert [one["name"] for one in kept if "addressPrefix" in one["properties"]] == ["b", "a"]
+    assert [cloud.code("DELETE", f"{subnets}/b") for _ in range(2)] == [200, 204]
+    assert cloud.names(subnets) == ["a"]
+    cloud.call("PUT", network, {**PLACED, "properties": {"subnets": []}})
+    assert cloud.code("GET", f"{subnets}/a") == "ResourceNotFound"
 
 
 def test_a_recorded_password_is_not_returned_or_stored_in_plaintext(cloud, tmp_path):

@@ -16,6 +16,7 @@ from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
+from hsm_pool.cloud.resource_manager.providers import subnets
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.subscription import REGISTER
 from hsm_pool.cloud.resource_manager.stored import StoredResources
@@ -69,6 +70,7 @@ class RecordedTypes:
 
     def __init__(self, documents: DocumentStore, identities: IdentityBlocks, written: WrittenTypes) -> None:
         self._resources = StoredResources(documents, _record, None, render=_without_secrets)
+        self._subnets = subnets.Subnets(documents, _without_secrets).type()
         self._identities = identities
         self._written = written
 
@@ -87,6 +89,8 @@ class RecordedTypes:
         is_valid = target.subscription and _NAMESPACE.fullmatch(name.partition("/")[0])
         if not is_valid or (name.startswith(_SIMULATED_NAMESPACES) and name != SCRIPT_TYPE):
             raise ApiError(404, "InvalidResourceType", f"The resource type '{target.type}' is not simulated.")
+        if name == subnets.TYPE.lower():
+            return replace(self._subnets, put=partial(self._write, self._subnets.put))
         kind = self._identities.add_to(self._resources.type(target.type))
         return replace(kind, put=partial(self._write, kind.put), patch=partial(self._write, kind.patch))
 
@@ -98,14 +102,10 @@ class RecordedTypes:
         return replace(response, status=200) if response.is_success else response
 
 
-def _record(call: Call, body: JsonFields, _: Document | None) -> Document:
+def _record(call: Call, body: JsonFields, stored: Document | None) -> Document:
     properties = {**body.nested("properties").value, "provisioningState": "Succeeded"}
-    if call.id.type.lower() == "microsoft.network/virtualnetworks" and "subnets" in properties:
-        # Templates pass the id of an inline subnet to a private endpoint.
-        properties["subnets"] = [
-            {**subnet.value, "id": str(call.id.child("subnets", subnet.string("name")))}
-            for subnet in body.nested("properties").objects("subnets")
-        ]
+    if call.id.type.lower() == subnets.NETWORK_TYPE.lower():
+        properties["subnets"] = subnets.of_network(call.id, body.nested("properties"), stored)
     return {**body.value, "properties": properties}
 
 
