@@ -5,7 +5,7 @@
 set -euo pipefail
 work="$(mktemp -d)"
 trap 'rm -rf "$work"' EXIT
-export AZURE_CORE_OUTPUT=none AZURE_CORE_ONLY_SHOW_ERRORS=true AZURE_CORE_COLLECT_TELEMETRY=false
+export AZURE_CORE_OUTPUT=none AZURE_CORE_ONLY_SHOW_ERRORS=true
 name=contoso-rbac
 subscription="/subscriptions/$AZURE_SUBSCRIPTION_ID"
 group="$subscription/resourcegroups/$name"

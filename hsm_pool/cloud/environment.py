@@ -203,6 +203,7 @@ def _sign_in(
     az = own / f"az-{credential}-{gateway.subscription_id}"
     az_profile.prepare(az, gateway.tenant_id, gateway.subscription_id, client_id, secret)
     variables = {"AZURE_AUTHORITY_HOST": f"https://{azure_hosts.LOGIN}/", "AZURE_CONFIG_DIR": str(az)}
+    variables["AZURE_CORE_COLLECT_TELEMETRY"] = "false"  # also if a script sets its own AZURE_CONFIG_DIR
     for prefix in ("AZURE", "ARM"):
         variables[f"{prefix}_TENANT_ID"] = gateway.tenant_id
         variables[f"{prefix}_SUBSCRIPTION_ID"] = gateway.subscription_id

@@ -13,7 +13,7 @@ from hsm_pool.cloud.graph import federation, lists
 from hsm_pool.cloud.graph.lookups import USER, Lookups, not_found
 from hsm_pool.cloud.graph.objects import Objects
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.principals import OWNERS, Caller, Principals
+from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.common.json_fields import JsonFields
 
 _STORED: Final = {"applications": APPLICATION, "serviceprincipals": SERVICE_PRINCIPAL, "groups": GROUP}
@@ -44,7 +44,7 @@ class Graph:
             if response is None and method != "GET" and not caller.is_owner:
                 message = (
                     "Insufficient privileges to complete the operation. "
-                    f"Only {' and '.join(OWNERS)} may change the directory."
+                    "Only the development client and mhsm run --as administrator may change the directory."
                 )
                 raise ApiError(403, "Authorization_RequestDenied", message)
             if response is None and version in {"v1.0", "beta"}:

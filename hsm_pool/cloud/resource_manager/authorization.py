@@ -7,7 +7,7 @@ from functools import cached_property
 
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.principals import OWNERS, Caller
+from hsm_pool.cloud.principals import Caller
 from hsm_pool.common import action_patterns
 from hsm_pool.common.resource_ids import ResourceId, contains
 
@@ -48,7 +48,6 @@ class Permissions:
         """Return the error for an action that the caller may not perform."""
         message = (
             f"The client with object id '{self.caller.object_id}' does not have authorization to perform "
-            f"action '{action}' over scope '{scope}'. It needs a role at that scope or above it, "
-            f"unless it is {' or '.join(OWNERS)}."
+            f"action '{action}' over scope '{scope}'. It needs a role at that scope or above it."
         )
         return ApiError(403, code, message)
