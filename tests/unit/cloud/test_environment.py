@@ -60,3 +60,12 @@ def test_ansible_gets_the_chosen_method_and_no_inherited_identity(
         name: value for name, value in changes.applied_to(inherited).items() if name in REAL_ANSIBLE_SIGN_IN
     }
     assert seen == {"AZURE_TENANT": "pool", **expected}
+
+
+def test_az_sends_no_telemetry_from_any_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    issued = {"client_id": "client", "client_secret": "secret", "federated_token": "token"}
+    monkeypatch.setattr(environment, "principal_credentials", lambda *_: issued)
+    monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
+    gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
+    changes = environment.prepare(Mock(data_directory=str(tmp_path)), gateway, {}, "alice", "all")
+    assert changes.applied_to({})["AZURE_CORE_COLLECT_TELEMETRY"] == "false"
