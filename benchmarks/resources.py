@@ -13,7 +13,9 @@ from statistics import median
 from typing import Any
 
 from benchmarks import testing_pool
-from benchmarks.cloud_client import CloudClient
+from hsm_pool.client import development_client
+from hsm_pool.cloud.client import CloudClient
+from hsm_pool.cloud.deploying import QUERY
 from hsm_pool.testing.managed_hsm import ManagedHSM
 
 GROUPS = 40
@@ -24,13 +26,18 @@ _PLACED = {"location": "westeurope"}
 
 def measure(pool: ManagedHSM, rounds: int) -> dict[str, Any]:
     """Return the median milliseconds of each request with one group and with all groups, and their ratios."""
-    owner, caller = CloudClient(pool.directory), CloudClient(pool.directory, "--as", "contributor")
-    properties = {"tenantId": owner.variables["AZURE_TENANT_ID"], "sku": {"family": "A", "name": "standard"}}
+    owner, caller = (
+        CloudClient.of_principal(pool.connection, name) for name in ("development", "contributor")
+    )
+    properties = {"tenantId": owner.gateway.tenant_id, "sku": {"family": "A", "name": "standard"}}
     vault = {**_PLACED, "properties": {**properties, "enableRbacAuthorization": True}}
     group = _fill(owner, 0, vault)
-    grant = {"roleDefinitionId": _CONTRIBUTOR, "principalId": caller.variables["AZURE_CLIENT_ID"]}
+    grant = {
+        "roleDefinitionId": _CONTRIBUTOR,
+        "principalId": development_client.object_id(pool.connection.pool_id, "contributor"),
+    }
     assignment = f"{group}/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
-    owner.call("PUT", assignment, {"properties": grant})
+    owner.call("PUT", assignment + QUERY, {"properties": grant})
     site_id = f"{group}/providers/Microsoft.Web/sites/site0"
     vault_id = f"{group}/providers/Microsoft.KeyVault/vaults/vault-0-0"
     requests = {
@@ -44,9 +51,9 @@ def measure(pool: ManagedHSM, rounds: int) -> dict[str, Any]:
     def medians() -> dict[str, float]:
         samples: dict[str, list[float]] = {name: [] for name in requests}
         for _ in range(rounds):
-            for name, request in requests.items():
+            for name, (method, path, body) in requests.items():
                 began = time.perf_counter()
-                caller.call(*request)
+                caller.call(method, path + QUERY, body)
                 samples[name].append(1_000 * (time.perf_counter() - began))
         return {name: round(median(values), 2) for name, values in samples.items()}
 
@@ -66,15 +73,19 @@ def measure(pool: ManagedHSM, rounds: int) -> dict[str, Any]:
 
 
 def _fill(owner: CloudClient, number: int, vault: dict[str, Any]) -> str:
-    group: str = owner.call("PUT", f"{owner.subscription}/resourceGroups/group{number}", _PLACED)["id"]
+    group: str = owner.call("PUT", f"{owner.subscription}/resourceGroups/group{number}{QUERY}", _PLACED)["id"]
     providers = f"{group}/providers"
     for index in range(5):
-        owner.call("PUT", f"{providers}/Microsoft.KeyVault/vaults/vault-{number}-{index}", vault)
-        owner.call("PUT", f"{providers}/Microsoft.ManagedIdentity/userAssignedIdentities/app{index}", _PLACED)
+        owner.call("PUT", f"{providers}/Microsoft.KeyVault/vaults/vault-{number}-{index}{QUERY}", vault)
+        owner.call(
+            "PUT", f"{providers}/Microsoft.ManagedIdentity/userAssignedIdentities/app{index}{QUERY}", _PLACED
+        )
     for index in range(39):
-        owner.call("PUT", f"{providers}/Microsoft.Web/sites/site{index}", _PLACED)
+        owner.call("PUT", f"{providers}/Microsoft.Web/sites/site{index}{QUERY}", _PLACED)
     owner.call(
-        "PUT", f"{providers}/Microsoft.Authorization/locks/keep", {"properties": {"level": "CanNotDelete"}}
+        "PUT",
+        f"{providers}/Microsoft.Authorization/locks/keep{QUERY}",
+        {"properties": {"level": "CanNotDelete"}},
     )
     return group
 
