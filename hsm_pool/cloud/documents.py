@@ -42,6 +42,7 @@ PRAGMA user_version = {_FORMAT};
 COMMIT;
 """
 _READ_ONLY: Final[ContextVar[ApiError | None]] = ContextVar("read_only", default=None)
+_LAST_RESET: Final[ContextVar[str | None]] = ContextVar("last_reset", default=None)
 
 Document = dict[str, Any]
 
@@ -77,6 +78,8 @@ class DocumentStore:
                 yield
                 if database.total_changes != changes and (error := _READ_ONLY.get()):
                     raise error
+                if database.total_changes != changes and _LAST_RESET.get() not in {None, self.reset_id()}:
+                    raise ApiError(409, "Conflict", "The pool was reset during the request.")
 
     @contextmanager
     def read_only(self, error: ApiError) -> Iterator[None]:
@@ -86,6 +89,15 @@ class DocumentStore:
             yield
         finally:
             _READ_ONLY.reset(token)
+
+    @contextmanager
+    def until_reset(self, reset_id: str) -> Iterator[None]:
+        """Reject this thread's changes in the block once :meth:`reset_id` has another value."""
+        token = _LAST_RESET.set(reset_id)
+        try:
+            yield
+        finally:
+            _LAST_RESET.reset(token)
 
     def get(self, key: str) -> Document | None:
         """Return a document, or None if there is none."""

@@ -128,7 +128,6 @@ class Plan:
         """Return the plan of a nested deployment."""
         place = join(resource.place, "properties")
         source = part(resource.source, "properties", {}, resource.place)
-        self.budget.spend(len(source))
         fields = {name: item for name, item in source.items() if name.lower() != "template"}
         properties = self._runtime(resource, preview).value(fields, place)
         if any(isinstance(item, Unknown) for item in properties.values()):

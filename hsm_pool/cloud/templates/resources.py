@@ -19,7 +19,6 @@ from hsm_pool.common.resource_ids import ResourceId
 _EDGES_PER_STEP: Final = 4
 _CYCLE_NAMES_MAX: Final = 10
 _RESOURCE_STEPS: Final = 20
-_FIELDS_MAX: Final = 100
 
 
 @dataclass(eq=False, slots=True)
@@ -47,7 +46,7 @@ class Resource:
     @property
     def is_deployment(self) -> bool:
         """Whether it is a nested deployment."""
-        return self.type.lower() == scopes.DEPLOYMENT_TYPE.lower()
+        return self.id.type.lower() == scopes.DEPLOYMENT_TYPE.lower()
 
     def depend_on(self, other: Resource) -> Resource:
         """Add a dependency. Return the dependent: this resource, or its owner in the other's template."""
@@ -115,9 +114,7 @@ class Resources:
     def _expand(
         self, source: Any, place: str, evaluation: Evaluation, parent: Resource | None, symbol: str
     ) -> None:
-        self._budget.spend(_RESOURCE_STEPS)
-        if len(expect(source, "object", place)) > _FIELDS_MAX:
-            raise TemplateError(f"a resource must have at most {_FIELDS_MAX} fields", place)
+        self._charge(expect(source, "object", place))
         if loop := part(source, "copy", {}, place):
             at = join(place, "copy")
             name = evaluation.part(loop, "name", "", at)
@@ -126,11 +123,16 @@ class Resources:
             self._names[name.lower()].extend(found)
             self._serialize(found, loop, evaluation, at)
             if symbol:
+                self._budget.scan([symbol] * len(found))
                 self.symbols |= {f"{symbol}[{index}]": [one] for index, one in enumerate(found)}
         else:
             found = [self._add(source, place, evaluation, parent)]
         if symbol:
             self.symbols[symbol] = found
+
+    def _charge(self, source: Fields) -> None:
+        self._budget.spend(_RESOURCE_STEPS + len(source))
+        self._budget.lookup(source, "")
 
     def _serialize(self, resources: list[Resource], loop: Fields, evaluation: Evaluation, place: str) -> None:
         mode = evaluation.part(loop, "mode", "parallel", place).lower()
@@ -143,7 +145,7 @@ class Resources:
             resources[index].dependencies |= dict.fromkeys(resources[start - size : start])
 
     def _add(self, source: Fields, place: str, evaluation: Evaluation, parent: Resource | None) -> Resource:
-        self._budget.spend(_RESOURCE_STEPS + len(source))
+        self._charge(source)
         if len(self.all) >= limits.TEMPLATE_RESOURCES_MAX:
             raise TemplateError(f"a template must have at most {len(self.all)} resources", place)
         is_wanted = evaluation.part(source, "condition", True, place)
@@ -167,6 +169,7 @@ class Resources:
         )
         if parent and "." not in type_name.partition("/")[0]:
             type_name, name = f"{parent.type}/{type_name}", f"{parent.name}/{name}"
+            self._budget.scan([type_name, name])
         resource.type, resource.name, resource.api_version = type_name, name, version
         base = scopes.scope_path(self._scope, subscription, group)
         if scope:

@@ -18,6 +18,8 @@ from hsm_pool.cloud.templates.signatures import ArgumentError, Function
 from hsm_pool.cloud.templates.type_checks import Fields, Types, expect, join, part
 from hsm_pool.cloud.templates.values import field, is_secure
 
+_TEMPLATE_STEPS: Final = 100
+_ITERATION_STEPS: Final = 6
 _SECTION_SIZES: Final = {
     "parameters": limits.TEMPLATE_PARAMETERS_MAX,
     "variables": limits.TEMPLATE_VARIABLES_MAX,
@@ -77,12 +79,15 @@ class Evaluation:
 
     def iterations(self, loop: Fields, names: tuple[str, ...], place: str) -> Iterator[Evaluation]:
         """Yield an evaluation for each iteration of a loop, whose index ``copyIndex`` finds by the names."""
+        self.budget.lookup(loop, "")
+        self.budget.scan(list(names))
+        names = tuple(map(str.lower, names))
         count = replace(self, on_pending=None).part(loop, "count", -1, place)
         if not 0 <= count <= limits.TEMPLATE_RESOURCES_MAX:
             raise TemplateError(f"count must be between 0 and {limits.TEMPLATE_RESOURCES_MAX}", place)
         for index in range(count):
-            self.budget.spend(2)
-            indexes = (*((name.lower(), index) for name in names), *self.indexes)
+            self.budget.spend(_ITERATION_STEPS + len(self.indexes))
+            indexes = (*((name, index) for name in names), *self.indexes)
             function = Function(partial(_copy_index, indexes), "string|int? int?", scans=False)
             yield replace(self.having({"copyindex": function}), indexes=indexes)
 
@@ -148,7 +153,8 @@ class Template:
     ) -> None:
         self.source: Fields = expect(source, "object", place or "template")
         self.context, self.place, self._budget = context, place, budget
-        budget.spend(len(source) + len(arguments))
+        budget.spend(_TEMPLATE_STEPS)
+        budget.scan(source)
         for name in ("extensions", "imports"):
             if field(source, name):
                 raise TemplateError(
@@ -170,7 +176,6 @@ class Template:
     def section(self, name: str) -> Fields:
         """Return a top-level object, such as ``outputs``."""
         found: Fields = part(self.source, name, {}, self.place)
-        self._budget.spend(len(found))
         if len(found) > _SECTION_SIZES.get(name, len(found)):
             raise TemplateError(f"a template must have at most {_SECTION_SIZES[name]} {name}", self.place)
         return found
@@ -221,7 +226,6 @@ class Template:
         for key, item in self.section("variables").items():
             place = self._at("variables", key)
             if key.lower() == "copy" and isinstance(item, list):
-                self._budget.spend(len(item))
                 for name, loop, at in named_loops(item, place):
                     found[name.lower()] = partial(Evaluation.loop, loop=loop, name=name, place=at)
             else:
@@ -232,11 +236,10 @@ class Template:
         for index, group in enumerate(part(self.source, "functions", [], self.place)):
             place = f"{join(self.place, 'functions')}[{index}]"
             namespace = part(expect(group, "object", place), "namespace", "", place)
-            self._budget.spend()
             for name, member in part(group, "members", {}, place).items():
                 at = join(join(place, "members"), name)
                 declared = part(expect(member, "object", at), "parameters", [], at)
-                self._budget.scan([namespace, name, declared])
+                self._budget.scan(namespace)
                 run = partial(self._call, declared, part(member, "output", {}, at), at)
                 yield f"{namespace}.{name}".lower(), Function(run, "any*", derives=False, scans=False)
 

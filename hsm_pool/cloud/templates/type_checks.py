@@ -47,7 +47,8 @@ class Types:
         """Return a declaration merged with those that its ``$ref`` names, with lower-case field names."""
         merged: Fields = {}
         for _ in range(limits.TEMPLATE_JSON_DEPTH_MAX):
-            self._budget.spend(1 + len(expect(declaration, "object", place)) // 4)
+            self._budget.spend(2)
+            self._budget.lookup(expect(declaration, "object", place), "")
             merged = {name.lower(): item for name, item in declaration.items()} | merged
             if (pointer := merged.pop("$ref", None)) is None:
                 return merged
@@ -81,6 +82,7 @@ class Types:
 
     def _check(self, value: Any, declaration: Any, place: str) -> Any:
         rules = self.resolve(declaration, place)
+        self._budget.lookup(rules, "")
         declared = part(rules, "type", "", place).lower()
         if declared and declared not in _NAMES:
             raise TemplateError(f"the type must be one of {', '.join(_NAMES)}", place)
@@ -119,17 +121,18 @@ class Types:
         ]
 
     def _object(self, fields: Fields, rules: Fields, place: str) -> Any:
-        self._budget.spend(len(fields))
+        self._budget.lookup(fields, "")
         if discriminator := part(rules, "discriminator", {}, place):
+            self._budget.scan(discriminator)
             name = part(discriminator, "propertyName", "", place)
             tag = expect(field(fields, name), "string", join(place, name))
             mapping = part(discriminator, "mapping", {}, place)
-            self._budget.lookup(mapping, tag)
             if (variant := field(mapping, tag)) is None:
                 choices = ", ".join(mapping)[:_LISTED_CHARACTERS_MAX]
                 raise TemplateError(f"the value must be one of {choices}", join(place, name))
             return self._check(fields, variant, place)
         properties, others = part(rules, "properties", {}, place), rules.get("additionalproperties", True)
+        self._budget.lookup(properties, "")
         spellings, result = {name.lower(): name for name in fields}, dict(fields)
         for name, declaration in properties.items():
             given = spellings.pop(name.lower(), None)

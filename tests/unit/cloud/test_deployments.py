@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextvars
 import json
 import shutil
 import threading
@@ -334,6 +335,20 @@ def test_a_reset_ends_a_deployment_and_frees_its_name(cloud):
     assert values(cloud.properties(D)) == {"run": "second"}
 
 
+def test_a_write_that_a_reset_overtakes_stores_nothing(cloud, monkeypatch):
+    dispatch = cloud.manager.dispatch
+
+    def reset_first(call):
+        if call.id.name == "late":
+            contextvars.Context().run(cloud.documents.reset, "first")  # as another request would
+        return dispatch(call)
+
+    monkeypatch.setattr(cloud.manager, "dispatch", reset_first)
+    cloud.start(template(site("late")))
+    join_deployments()
+    assert cloud.documents.is_empty()
+
+
 @pytest.mark.parametrize("path", [D, f"{S}/{DEPLOYMENTS}/main"], ids=["group", "subscription"])
 def test_deleting_a_group_first_stops_its_deployments(cloud, path, monkeypatch):
     stopped, stop = threading.Event(), Run.stop
@@ -355,6 +370,7 @@ def test_an_interrupted_deployment_reads_as_failed_and_can_be_repeated(cloud, tm
     restarted = Deployer(shutil.copytree(tmp_path, tmp_path_factory.mktemp("restart"), dirs_exist_ok=True))
     found = restarted.properties(D)
     assert (found["provisioningState"], found["error"]["code"]) == ("Failed", "DeploymentInterrupted")
+    cloud.pool.open.set()
     assert restarted.deploy(template(MANY))["provisioningState"] == "Succeeded"
     restarted.documents.close()
 

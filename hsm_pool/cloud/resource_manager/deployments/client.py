@@ -173,8 +173,8 @@ class Client:
 
     def _send(self, call: Call) -> Response:
         def dispatch() -> Response:
-            self.run.check()
-            return call.engine.dispatch(call)
+            with self.run.request():
+                return call.engine.dispatch(call)
 
         return self._retry(partial(self._guard, call.request, dispatch))
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 import threading
 import time
 import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
@@ -51,6 +53,13 @@ class Run:
     def was_reset(self) -> bool:
         """Return whether the documents were reset after it started."""
         return self._documents.reset_id() != self._reset_id
+
+    @contextmanager
+    def request(self) -> Iterator[None]:
+        """Enclose a request. It does not start after a stop, and stores no document after a reset."""
+        self.check()
+        with self._documents.until_reset(self._reset_id):
+            yield
 
     def check(self, delay_seconds: float = 0) -> None:
         """Wait, and raise ``Stopped`` as soon as the deployment must not continue."""
