@@ -40,7 +40,7 @@ CREATE TABLE baseline_aliases AS SELECT * FROM aliases;
 CREATE TABLE last_reset AS SELECT '' AS id;
 PRAGMA user_version = {_FORMAT};
 COMMIT;
-"""
+"""  # noqa: S608 - only a constant is inserted
 _READ_ONLY: Final[ContextVar[ApiError | None]] = ContextVar("read_only", default=None)
 _LAST_RESET: Final[ContextVar[str | None]] = ContextVar("last_reset", default=None)
 

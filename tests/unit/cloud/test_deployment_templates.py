@@ -193,6 +193,16 @@ def test_children_extensions_and_property_loops(cloud):
     assert cloud.names(f"{SITES}/app1/providers/Microsoft.Authorization/locks") == ["new", "old"]
 
 
+def test_a_private_endpoint_has_the_lists_that_templates_read(cloud):
+    connection = {"name": "one", "properties": {"privateLinkServiceId": f"{SITES}/app"}}
+    properties = {"subnet": {"id": f"{SITES}/net"}, "privateLinkServiceConnections": [connection]}
+    endpoint = resource("Microsoft.Network/privateEndpoints", "e", location="local", properties=properties)
+    read = outputs(
+        "array", cards="[reference('e').networkInterfaces]", names="[reference('e').customDnsConfigs]"
+    )
+    assert values(cloud.deploy(template(endpoint, outputs=read))) == {"cards": [], "names": []}
+
+
 def test_references_order_the_resources(cloud):
     chain = [site(f"s{n}", {"n": f"[add(reference('s{n + 1}').n, 1)]"}) for n in range(5)]
     total = site(

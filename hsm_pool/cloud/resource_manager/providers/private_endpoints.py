@@ -124,7 +124,9 @@ def _endpoint(call: Call, body: JsonFields, stored: Document | None) -> Document
         raise ApiError(400, "CannotChangePrivateLinkConnectionOnPrivateEndpoint", message)
     name = connection.string("name") or call.id.name
     link = dict(connection.nested("properties").value)
-    properties = {**given.value, _AUTOMATIC: [], _MANUAL: []}
+    # Templates read these lists. They are empty because an endpoint has no address here.
+    computed: Document = {"networkInterfaces": [], "customDnsConfigs": []}
+    properties = {**computed, **given.value, _AUTOMATIC: [], _MANUAL: []}
     properties[kind] = [{"id": f"{call.id}/{kind}/{name}", "name": name, "properties": link}]
     _set_state(properties, "Failed" if _vault_of(dict(body.value)) else "Succeeded")
     return {**body.value, "location": location_of(body), "properties": properties}
