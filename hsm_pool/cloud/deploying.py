@@ -155,7 +155,8 @@ def _error_lines(error: Any, depth: int) -> Iterator[str]:
         return
     message, target = " ".join(str(error.get("message", "")).split()), error.get("target") or ""
     name = target.rpartition("/providers/")[2]
-    place = f" ({name})" if name and name not in message else ""
+    is_named = f"{name.rpartition('/')[2]}'" in message
+    place = f" ({name})" if name and not is_named else ""
     yield f"{'  ' * depth}{error.get('code', 'Error')}{place}: {message}".removesuffix(": ")
     for detail in error.get("details") or ():
         yield from _error_lines(detail, depth + 1)

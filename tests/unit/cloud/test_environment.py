@@ -69,3 +69,21 @@ def test_az_sends_no_telemetry_from_any_directory(tmp_path: Path, monkeypatch: p
     gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
     changes = environment.prepare(Mock(data_directory=str(tmp_path)), gateway, {}, "alice", "all")
     assert changes.applied_to({})["AZURE_CORE_COLLECT_TELEMETRY"] == "false"
+
+
+def test_az_uses_bicep_only_if_it_is_on_the_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    issued = {"client_id": "client", "client_secret": "secret", "federated_token": "token"}
+    monkeypatch.setattr(environment, "principal_credentials", lambda *_: issued)
+    monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
+    gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
+
+    def options(**inherited: str) -> list[str | None]:
+        inherited["PATH"] = str(tmp_path)
+        changes = environment.prepare(Mock(data_directory=str(tmp_path)), gateway, inherited, "alice")
+        variables = changes.applied_to(inherited)
+        return [variables.get(f"AZURE_BICEP_{name}") for name in ("USE_BINARY_FROM_PATH", "CHECK_VERSION")]
+
+    assert options() == [None, None]
+    (tmp_path / "bicep").touch(mode=0o700)
+    assert options() == ["true", "false"]
+    assert options(AZURE_BICEP_USE_BINARY_FROM_PATH="false") == ["false", "false"]

@@ -276,3 +276,12 @@ def test_only_successful_writes_of_recorded_types_are_reported(tmp_path, monkeyp
         cloud.call("PUT", APP.replace("sites", kind), HERE)
     assert written.since(0) == ["Microsoft.Web/A", "Microsoft.Web/c"]
     assert written.since(2**62) == []
+
+
+@pytest.mark.parametrize(("chosen", "expected"), [(ONE, ONE), (TWO, ""), ("SystemAssigned", None)])
+def test_an_app_reads_references_only_with_an_assigned_identity(cloud, chosen, expected):
+    identity = {"type": BOTH, "userAssignedIdentities": {ONE: {}}}
+    cloud.call(
+        "PUT", APP, {**HERE, "identity": identity, "properties": {"keyVaultReferenceIdentity": chosen}}
+    )
+    assert cloud.endpoint.credentials("app").get("reference_identity") == expected
