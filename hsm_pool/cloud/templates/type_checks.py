@@ -7,7 +7,7 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.cloud.templates.budget import TOO_DEEP, Budget
 from hsm_pool.cloud.templates.errors import TemplateError
-from hsm_pool.cloud.templates.values import field, identity, kind, mark
+from hsm_pool.cloud.templates.values import field, identity, kind, mark, redact
 
 Fields = dict[str, Any]
 _NAMES: Final = {
@@ -33,7 +33,8 @@ def part(fields: Fields, name: str, default: Any, place: str) -> Any:
 
 def join(place: str, name: str) -> str:
     """Return the place of a field."""
-    return f"{place}.{name[:100]}" if place else name[:100]
+    shown = redact(name)[:100]
+    return f"{place}.{shown}" if place else shown
 
 
 class Types:

@@ -294,6 +294,8 @@ def test_errors_do_not_quote_secure_values(cloud):
     ):
         source = template(site("app", **fields), parameters=SECURE)
         assert SECRET not in cloud.rejection(source, {"password": SECRET})
+    source = template(module("inner", template(), {PASSWORD: 1}), parameters=SECURE)
+    assert "parameters.***" in cloud.rejection(source, {"password": SECRET})
 
 
 def test_a_nested_deployment_reads_a_reference_after_its_dependencies(cloud):
