@@ -115,7 +115,7 @@ def test_app_settings_use_the_rights_and_network_of_the_run(machine):
     assert value == CLOSED
     assert warning.startswith("mhsm: SETTING keeps its Key Vault reference: ForbiddenByFirewall")
     value, warning = setting(machine, CLOSED, "--identity", "shop-web", "--network", "private")
-    assert (value, "ForbiddenByPolicy" in warning) == (CLOSED, True)
+    assert (value, "ForbiddenByRbac" in warning) == (CLOSED, True)
     assert setting(machine, CLOSED, "--network", "private") == (CLOSED, "")
 
 
