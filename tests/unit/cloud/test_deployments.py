@@ -215,11 +215,37 @@ def test_scripts_and_recorded_types_are_reported(cloud):
         ("PlaceholderKeys", "logs"),
     }
     assert cloud.pool.bodies["key"] == {"properties": {"value": "NotSimulated"}}
-    error = cloud.deploy(template(account, outputs=outputs(url="[reference('logs').primaryEndpoints]")))[
-        "error"
-    ]
+    error = cloud.deploy(template(account, outputs=outputs(url="[reference('logs').creationTime]")))["error"]
     assert error["code"] == "DeploymentOutputEvaluationFailed"
     assert "outputs.url.value" in error["message"] and "only recorded" in error["message"]
+
+
+def test_a_template_reads_the_common_computed_properties_of_recorded_types(cloud):
+    source = template(
+        site("Shop"),
+        site("own", {"DefaultHostName": "own.example"}),
+        resource("Microsoft.Web/sites/slots", "Shop/next", dependsOn=["Shop"]),
+        resource("Microsoft.Storage/storageAccounts", "logs"),
+        resource("Microsoft.Insights/components", "traces"),
+        outputs=outputs(
+            host="[reference('Shop').defaultHostName]",
+            own="[reference('own').defaultHostName]",
+            slot="[reference(resourceId('Microsoft.Web/sites/slots', 'Shop', 'next')).defaultHostName]",
+            blob="[reference('logs').primaryEndpoints.blob]",
+            connection="[reference('traces').ConnectionString]",
+        ),
+    )
+    found = values(cloud.deploy(source))
+    connection = found.pop("connection")
+    assert connection.startswith("InstrumentationKey=")
+    assert found == {
+        "host": "shop.azurewebsites.net",
+        "own": "own.example",
+        "slot": "shop-next.azurewebsites.net",
+        "blob": "https://logs.blob.core.windows.net/",
+    }
+    existing = "[reference(resourceId('Microsoft.Insights/components', 'traces'), '1').ConnectionString]"
+    assert values(cloud.deploy(template(outputs=outputs(again=existing)))) == {"again": connection}
 
 
 def test_what_if_predicts_changes(cloud):

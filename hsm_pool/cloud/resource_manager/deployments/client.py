@@ -12,6 +12,7 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.resource_manager.deployments import placeholders
 from hsm_pool.cloud.resource_manager.deployments.history import Run
 from hsm_pool.cloud.resource_manager.first_pool import Connections, FirstPool
 from hsm_pool.cloud.resource_manager.provider import Call
@@ -26,20 +27,6 @@ _POLL_SECONDS: Final = 0.25
 _RETRY_SECONDS_MAX: Final = 10
 _ALWAYS_REPLACED_LENGTH: Final = 4
 """A shorter secret is replaced in a message only where it is quoted."""
-_KEY: Final = "NotSimulated"
-"""Valid base64, so that clients accept it as a key."""
-_PLACEHOLDER_KEYS: Final = {
-    "keys": [{"keyName": name, "value": _KEY, "permissions": "FULL"} for name in ("key1", "key2")],
-    "passwords": [{"name": name, "value": _KEY} for name in ("password", "password2")],
-    "connectionStrings": [{"connectionString": _KEY}],
-    **dict.fromkeys(("key1", "key2", "username", "accountSasToken", "serviceSasToken"), _KEY),
-    **{
-        rank + name: _KEY
-        for rank in ("primary", "secondary")
-        for name in ("Key", "MasterKey", "SharedKey", "ConnectionString")
-    },
-}
-"""The result of every ``list*`` function for a recorded resource, with the fields of the common services."""
 
 
 class Client:
@@ -114,12 +101,12 @@ class Client:
             ) from None
         if self.is_recorded(target):
             self._warn_recorded(target)
-        return response.status, with_marks(resource, body)
+        return response.status, placeholders.completed(target, with_marks(resource, body))
 
     def read(self, target: ResourceId, api_version: str) -> Document:
         """Return a resource that a template refers to, but does not deploy."""
         if target.key not in self._read:
-            self._read[target.key] = self.get(target, api_version)
+            self._read[target.key] = placeholders.completed(target, self.get(target, api_version))
         return self._read[target.key]
 
     def act(self, target: ResourceId, action: str, api_version: str, body: Document | None) -> Any:
@@ -128,8 +115,10 @@ class Client:
             return self._send(self._call.to(target.child(action), "POST", reveal(body), api_version)).result()
         self._call.permissions.require(f"{target.type}/{action}/action", target)
         self.read(target, api_version)
-        self.warn("PlaceholderKeys", target, f"Its type is only recorded, so its keys are '{_KEY}'.")
-        return _PLACEHOLDER_KEYS
+        self.warn(
+            "PlaceholderKeys", target, f"Its type is only recorded, so its keys are '{placeholders.KEY}'."
+        )
+        return placeholders.KEYS
 
     def secret(self, vault_id: str, name: str, version: str, place: str) -> str:
         """Return the value of a Key Vault reference."""

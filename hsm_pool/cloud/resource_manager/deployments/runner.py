@@ -48,7 +48,7 @@ _STEPS_PER_TURN: Final = 200
 _LISTED_MAX: Final = 20
 """The most errors that a deployment's error lists, and the most dependencies that it lists for a resource."""
 _NAME_LENGTH_MAX: Final = 64
-_RECORDED_HINT: Final = " A resource that is only recorded has just the properties that its template sets."
+_RECORDED_HINT: Final = " A resource that is only recorded lacks most of the properties that Azure computes."
 _log = structlog.get_logger()
 
 
