@@ -175,7 +175,7 @@ class ResourceRoutes:
             role_based = documents.role_based(request, properties)
             return NewVault(
                 name,
-                properties.number("softDeleteRetentionInDays"),
+                vault_restrictions.retention_days(properties),
                 change.purge_protection or False,
                 role_based,
                 # Make the caller an administrator. In Azure, a role would have to be assigned first.

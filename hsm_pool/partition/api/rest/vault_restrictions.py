@@ -53,6 +53,18 @@ def check_tenants(given: JsonFields, tenant_id: str) -> None:
             raise policy.field_error("must be the vault's tenantId", "tenantId")
 
 
+def retention_days(given: JsonFields) -> int:
+    """Return the retention period of a new vault, or 0 for the default.
+
+    Raises:
+        InvalidField: The period is out of range.
+    """
+    days, least, most = given.number(_RETENTION), limits.RECOVERABLE_DAYS_MIN, limits.RECOVERABLE_DAYS_MAX
+    if days and not least <= days <= most:
+        raise given.field_error(f"must be {least} to {most}", _RETENTION)
+    return days
+
+
 def check_update(given: JsonFields, vault: VaultRecord) -> None:
     """Check the properties of a request that changes an existing vault.
 

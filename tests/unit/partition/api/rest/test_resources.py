@@ -11,7 +11,7 @@ import orjson
 import pytest
 
 from hsm_pool.common.router import Router
-from hsm_pool.errors import StoreUnavailable, VaultExists, VaultNotFound
+from hsm_pool.errors import InvalidField, StoreUnavailable, VaultExists, VaultNotFound
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest import errors
 from hsm_pool.partition.api.rest.call import RestCall
@@ -179,6 +179,12 @@ def test_put_without_an_access_model_keeps_the_current_one(
     assert resources.vault.policies == ()
     resources.ask("PUT", VAULT, {"properties": {"enableRbacAuthorization": not role_based}}, version=version)
     assert resources.vault.role_based != role_based
+
+
+@pytest.mark.parametrize("days", [6, 91])
+def test_an_invalid_retention_period_is_named_as_in_the_request(resources: Resources, days: int) -> None:
+    with pytest.raises(InvalidField, match=r"properties\.softDeleteRetentionInDays: must be 7 to 90"):
+        resources.ask("PUT", f"{VAULT}new", {"properties": {"softDeleteRetentionInDays": days}})
 
 
 def test_adding_a_permission_keeps_the_others_whatever_the_guid_case(resources: Resources) -> None:
