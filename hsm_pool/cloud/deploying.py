@@ -144,8 +144,8 @@ def _wait(
 
 def _finished(client: CloudClient, path: str) -> Iterator[tuple[str, str]]:
     with suppress(CloudError):  # reading operations needs a permission of its own
-        for operation in client.items(f"{path}/operations{QUERY}"):
-            properties = operation["properties"]
+        operations = [one["properties"] for one in client.items(f"{path}/operations{QUERY}")]
+        for properties in sorted(operations, key=lambda one: one.get("timestamp", "")):
             if properties.get("targetResource") and properties["provisioningState"] in _FINAL_STATES:
                 yield properties["targetResource"]["id"], properties["provisioningState"]
 

@@ -131,7 +131,7 @@ class SeededDeployments:
             self._client.call("POST", "/_mhsm/baseline", body)
 
     def _resource_ids(self) -> list[str]:
-        return [one for _, state in self._done for one in deploying.resource_ids(state)]
+        return [one for _, state in self._done for one in _written_ids(state)]
 
     def _is_current(self, deployment: Deployment, state: Document) -> bool:
         with suppress(FileNotFoundError):
@@ -143,7 +143,7 @@ class SeededDeployments:
         if not key_file.is_file():
             self._directory.mkdir(mode=0o700, exist_ok=True)
             write_atomically(key_file, secrets.token_bytes())
-        resources = [self._get(ResourceId.parse(one).url_path) for one in deploying.resource_ids(state)]
+        resources = [self._get(ResourceId.parse(one).url_path) for one in _written_ids(state)]
         content = [deployment.file.template, deployment.file.parameters, state, resources]
         return hmac.digest(key_file.read_bytes(), json.dumps(content, sort_keys=True).encode(), "sha256")
 
@@ -158,6 +158,15 @@ class SeededDeployments:
             if error.status != HTTPStatus.NOT_FOUND:
                 raise
             return {}
+
+
+def _written_ids(state: Document) -> list[str]:
+    """Return the resources that a deployment wrote. An access policy is read as part of its vault."""
+    return [
+        str(found.parent) if found.type.lower() == f"{_VAULT_TYPE}/accessPolicies".lower() else one
+        for one in deploying.resource_ids(state)
+        for found in [ResourceId.parse(one)]
+    ]
 
 
 def _has_firewall(vault: Document) -> bool:
