@@ -194,6 +194,13 @@ class NotTestingPool(StateError):
     reason = "NOT_TESTING_POOL"
 
 
+class VaultReadOnly(StateError):
+    """A test has failed the vault over, so it allows only reads, cryptography and backups."""
+
+    code = "UNAVAILABLE"
+    reason = "VAULT_READ_ONLY"
+
+
 class KeySoftDeleted(StateError):
     """The key is soft-deleted, so it must be recovered before it can be used. It can also be purged."""
 

@@ -729,6 +729,18 @@ class AsyncMethods:
         """
         return await self._run(testing_calls.add_fault(**fields))
 
+    async def fail_over_vault(self, name: str, request_id: str | None = None) -> testing_pb2.Fault:
+        """Make a vault of a testing pool read-only, as after a regional failover, and return that fault."""
+        return await self._run(testing_calls.add_fault(failover=True, vault=name, request_id=request_id))
+
+    async def fail_back_vault(self, name: str) -> bool:
+        """Make a vault writable again, and return whether it was failed over."""
+        for fault in await self.list_faults():
+            if fault.failover and fault.vault == name.lower():
+                await self.clear_faults(fault.id)
+                return True
+        return False
+
     async def list_faults(self) -> list[testing_pb2.Fault]:
         """Return a testing pool's faults, oldest first, with the number of requests that each affected."""
         return await self._run(testing_calls.list_faults())

@@ -703,6 +703,18 @@ class Methods:
         """
         return self._run(testing_calls.add_fault(**fields))
 
+    def fail_over_vault(self, name: str, request_id: str | None = None) -> testing_pb2.Fault:
+        """Make a vault of a testing pool read-only, as after a regional failover, and return that fault."""
+        return self._run(testing_calls.add_fault(failover=True, vault=name, request_id=request_id))
+
+    def fail_back_vault(self, name: str) -> bool:
+        """Make a vault writable again, and return whether it was failed over."""
+        for fault in self.list_faults():
+            if fault.failover and fault.vault == name.lower():
+                self.clear_faults(fault.id)
+                return True
+        return False
+
     def list_faults(self) -> list[testing_pb2.Fault]:
         """Return a testing pool's faults, oldest first, with the number of requests that each affected."""
         return self._run(testing_calls.list_faults())

@@ -38,6 +38,7 @@ class FaultFields(TypedDict, total=False):
     seed: int
     operations: str | Sequence[str]
     vault: str
+    failover: bool
     request_id: str | None
 
 
@@ -98,6 +99,7 @@ def add_fault(
     seed: int = 0,
     operations: str | Sequence[str] = (),
     vault: str = "",
+    failover: bool = False,
     request_id: str | None = None,
 ) -> Call[testing_pb2.Fault]:
     """Build an AddFault call. The fields are those of ``mhsm.testing.v1.Fault``."""
@@ -114,6 +116,7 @@ def add_fault(
         seed=seed,
         operations=[operations] if isinstance(operations, str) else operations,
         vault=vault,
+        failover=failover,
     )
     request = message(testing_pb2.AddFaultRequest, fault=fault, request_id=request_id_or_new(request_id))
     return _call("AddFault", request, "mutation", lambda response: response.fault)

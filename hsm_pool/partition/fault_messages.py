@@ -22,6 +22,7 @@ def encode_fault(fault: Fault) -> testing_pb2.Fault:
         vault=fault.vault,
         matched=fault.matched,
         injected=fault.injected,
+        failover=fault.failover,
     )
 
 
@@ -44,6 +45,7 @@ def decode_fault(message: testing_pb2.Fault) -> Fault:
         vault=message.vault,
         matched=message.matched,
         injected=message.injected,
+        failover=message.failover,
     )
 
 

@@ -49,6 +49,14 @@ class Faults:
         """
         self._pool.add_fault(**fault)
 
+    def fail_over(self, vault: str) -> None:
+        """Make the vault with this name read-only, as after a regional failover."""
+        self._pool.fail_over_vault(vault)
+
+    def fail_back(self, vault: str) -> None:
+        """Make the vault with this name writable again. :meth:`clear` does so too."""
+        self._pool.fail_back_vault(vault)
+
     def injected(self) -> int:
         """Return how many requests the faults have affected since the last :meth:`clear`."""
         return sum(fault.injected for fault in self._pool.list_faults())

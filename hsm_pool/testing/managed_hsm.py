@@ -16,7 +16,7 @@ from hsm_pool.client import azure_environment, development_client, tokens
 from hsm_pool.client.command_failures import ETCD_UNUSABLE, reason_in
 from hsm_pool.client.connection import Connection, RestConnection, load_connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.errors import PurgeProtected, VaultNotFound
+from hsm_pool.errors import PurgeProtected, VaultNotFound, VaultReadOnly
 from hsm_pool.seed import default_administrators
 from hsm_pool.testing.vaults import KeyVault
 
@@ -143,7 +143,11 @@ class ManagedHSM:
     def remove_vault(self, vault: KeyVault) -> None:
         """Delete and purge a vault, if it still exists. A vault with purge protection is only deleted."""
         with suppress(VaultNotFound):
-            self.administrator.delete_vault(vault.name)
+            try:
+                self.administrator.delete_vault(vault.name)
+            except VaultReadOnly:
+                self.administrator.fail_back_vault(vault.name)
+                self.administrator.delete_vault(vault.name)
         with suppress(VaultNotFound, PurgeProtected):
             self.administrator.purge_deleted_vault(vault.name)
 

@@ -119,6 +119,7 @@ def describe_effect(fault: testing_pb2.Fault) -> str:
         fault.status and f"status {fault.status}",
         fault.retry_after_seconds and f"Retry-After {fault.retry_after_seconds}",
         fault.connection_reset and f"connection reset {_RESETS[fault.connection_reset]} the commit",
+        fault.failover and "failover (read-only)",
     )
     return ", ".join(str(part) for part in parts if part)
 
@@ -132,6 +133,8 @@ def _is_missing(pool: Pool, vault: str) -> bool:
 
 
 def _row(fault: testing_pb2.Fault) -> list[str]:
+    if fault.failover:
+        return [str(fault.id), describe_effect(fault), "-", fault.vault, "-", "-"]
     return [
         str(fault.id),
         describe_effect(fault),
@@ -156,4 +159,5 @@ def _document(fault: testing_pb2.Fault) -> dict[str, Any]:
         "vault": fault.vault or None,
         "matched": fault.matched,
         "injected": fault.injected,
+        "failover": fault.failover,
     }

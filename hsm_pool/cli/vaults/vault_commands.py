@@ -209,6 +209,34 @@ def recover(name: str, request_id: str, **common: Any) -> None:
     _report(found, common, f"recovered {found.name}", f"mhsm vault show {found.name}")
 
 
+@vault_group.command("failover")
+@click.argument("name")
+@request_id_option
+@as_administrator
+def failover(name: str, request_id: str, **common: Any) -> None:
+    """Make a vault read-only, as in a regional failover. Requires a testing pool."""
+    with connect(common) as pool:
+        name = pool.fail_over_vault(name, request_id).vault
+    report(
+        {"name": name, "failed_over": True},
+        as_json=common["as_json"],
+        text=f"failed over {name}: it is read-only",
+        next_steps=f"mhsm vault failback {name}",
+    )
+
+
+@vault_group.command("failback")
+@click.argument("name")
+@as_administrator
+def failback(name: str, **common: Any) -> None:
+    """Make a failed-over vault writable again."""
+    with connect(common) as pool:
+        was_failed_over = pool.fail_back_vault(name)
+        name = pool.get_vault(name).name
+    text = f"failed back {name}" if was_failed_over else f"{name} is not failed over"
+    report({"name": name, "failed_over": False}, as_json=common["as_json"], text=text)
+
+
 @vault_group.command("purge")
 @click.argument("name")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")

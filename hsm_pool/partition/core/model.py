@@ -293,6 +293,7 @@ class Fault:
     vault: str = ""
     matched: int = 0
     injected: int = 0
+    failover: bool = False
 
     @property
     def active(self) -> bool:
@@ -306,6 +307,7 @@ class Fault:
             f"latency={self.latency_ms}ms" if self.latency_ms else "",
             f"status={self.status}" if self.status else "",
             f"reset={self.connection_reset.name.lower()}" if self.connection_reset else "",
+            "failover" if self.failover else "",
         )
         return ",".join(filter(None, parts))
 

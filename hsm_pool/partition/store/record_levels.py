@@ -22,5 +22,6 @@ TEST_CONTROLS: Final = 4
 PAYMENT: Final = 4
 EXTENDED_CONDITIONS: Final = 5
 """Below this level, an assignment whose condition has IgnoreCase, sets, NOT and the like grants nothing."""
+VAULT_FAILOVER: Final = 6
 RESOURCE_MANAGER: Final = 6
 """From this level on, a partition enforces the roles at Resource Manager scopes, and can delay them."""

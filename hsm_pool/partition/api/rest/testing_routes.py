@@ -30,6 +30,7 @@ _FAULT_FIELDS: Final = (
     "seed",
     "operations",
     "vault",
+    "failover",
 )
 _FAULT_ID: Final = re.compile(r"[0-9]{1,18}")
 
@@ -110,6 +111,7 @@ class TestingRoutes:
             seed=fields.number("seed"),
             operations=tuple(fields.strings("operations") or ()),
             vault=fields.string("vault"),
+            failover=bool(fields.flag("failover")),
         )
         mutation = request.mutation(lambda reply: _faults(reply)[0])
         return Response(self._services.faults.add(request.call, fault, mutation), 201)
@@ -164,4 +166,5 @@ def _fault(fault: Fault) -> dict[str, Any]:
         "vault": fault.vault or None,
         "matched": fault.matched,
         "injected": fault.injected,
+        "failover": fault.failover,
     }

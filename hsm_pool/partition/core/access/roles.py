@@ -42,6 +42,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import key_names
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import View
+from hsm_pool.partition.core.testing import failover
 
 T = TypeVar("T")
 V = TypeVar("V", bound=View)
@@ -292,6 +293,8 @@ class Access:
     """The real time of the request, which decides whether a delayed role assignment applies."""
     private_network: bool = False
     """Whether the caller can use a vault's private endpoints."""
+    primary_only: tuple[str, str] | None = None
+    """The vault and the operation's audit name, if a vault rejects the operation while it is failed over."""
 
 
 class DeniedByAccessPolicy(PermissionDenied):
@@ -304,10 +307,17 @@ def check(view: View, access: Access) -> None:
     Raises:
         PermissionDenied: No assignment or access policy allows it, or the vault's network rules deny it.
         RestoreState: A restore is in progress, so the roles may be incomplete.
+        VaultReadOnly: The request is authorized, but the vault is failed over.
     """
     if access.management:
         _check_management(view, access, access.management)
-        return
+    else:
+        _check_data_action(view, access)
+    if access.primary_only:
+        failover.check(view, *access.primary_only)
+
+
+def _check_data_action(view: View, access: Access) -> None:
     vault = vault_of_scope(access.scope)
     if not _allowed(view, access.principals, (access.action,), access.scope, vault, access=access):
         denied = PermissionDenied(

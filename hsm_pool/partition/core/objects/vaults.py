@@ -41,6 +41,7 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects import rotation
 from hsm_pool.partition.core.state import Changes, Overlay, View, pool_record
+from hsm_pool.partition.core.testing import failover
 
 VaultCommand = (
     CreateVault | UpdateVault | DeleteVault | RecoverDeletedVault | PurgeDeletedVault | AdvanceVaultPurge
@@ -198,6 +199,7 @@ def _create(command: CreateVault, view: View) -> tuple[VaultReply, Changes]:
 
 def _update(command: UpdateVault, view: View) -> tuple[VaultReply, Changes]:
     found = vault(view, command.name)
+    failover.check(view, found.name, "VaultPatch")  # deleting a private endpoint needs no role in the vault
     given = {
         name: value
         for name in UpdateVault.__slots__

@@ -13,7 +13,9 @@ from hsm_pool import limits
 from hsm_pool.errors import LimitExceeded
 from hsm_pool.partition.core.commands import AddFault, ClearFaults, DrawFault, FaultsReply
 from hsm_pool.partition.core.model import FAULTS, Fault, FaultsRecord
+from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.state import Changes, View
+from hsm_pool.partition.core.testing import failover
 
 FaultCommand = AddFault | ClearFaults | DrawFault
 
@@ -27,7 +29,7 @@ def stored(view: View) -> FaultsRecord:
 def matches(fault: Fault, command: DrawFault) -> bool:
     """Return whether an injected fault is active and its operation and vault filters match a request."""
     selected = command.operation in fault.operations if fault.operations else command.on_objects
-    return fault.active and selected and fault.vault in {"", command.vault}
+    return fault.active and not fault.failover and selected and fault.vault in {"", command.vault}
 
 
 def apply(command: FaultCommand, view: View) -> tuple[FaultsReply, Changes]:
@@ -37,10 +39,15 @@ def apply(command: FaultCommand, view: View) -> tuple[FaultsReply, Changes]:
 
     Raises:
         LimitExceeded: A fault cannot be added, because the pool has the maximum number of active faults.
+        VaultNotFound: The vault to fail over does not exist.
     """
     record = stored(view)
     match command:
         case AddFault():
+            if command.fault.failover:
+                vault = vaults.vault(view, command.fault.vault)
+                if existing := failover.find(view, vault.name):
+                    return FaultsReply((existing,)), {}
             return _add(command.fault, record)
         case ClearFaults():
             removed = tuple(fault for fault in record.faults if command.fault_id in {None, fault.fault_id})

@@ -33,6 +33,7 @@ from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.objects.rotation import DueAction, PurgeDue
 from hsm_pool.partition.core.state import State, View, pool_record
+from hsm_pool.partition.core.testing import failover
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.pki import certificate_creation
@@ -176,6 +177,8 @@ class DueWork(PeriodicJob):
         return real_time_ms + self._clock_offset_ms
 
     def _is_skipped(self, action: DueAction) -> bool:
+        if failover.find(self._replica.snapshot.state, action.object_id.vault):
+            return True
         return (
             not isinstance(action, PurgeDue) and (action.object_id, action.newest.version_id) in self._skipped
         )

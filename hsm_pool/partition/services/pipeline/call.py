@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from hsm_pool.errors import Unauthenticated
 from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.core.access.azure_rbac import Management
 from hsm_pool.partition.core.access.roles import (
     ACTION_OF_OPERATION,
@@ -76,17 +77,35 @@ class Call:
 
     def _access(self, action: Action, scope: str) -> Access:
         principals, time_ms = self.caller.principals, wall_time_ms()
+        vault, primary_only = self.vault or self.record.vault, None
+        if self.management:  # only the vault that the caller is authorized for, so that no other is revealed
+            vault = resource_scopes.vault_in(self.management.resource)
+        if vault and self.rule.method in operations.PRIMARY_ONLY:
+            primary_only = vault, self.rule.audit_name
         if self.management:
             return Access(
-                principals, operations.to_manage(action), management=self.management, time_ms=time_ms
+                principals,
+                operations.to_manage(action),
+                management=self.management,
+                time_ms=time_ms,
+                primary_only=primary_only,
             )
         if not self.vault:
-            return Access(principals, action, scope, time_ms=time_ms)
+            return Access(principals, action, scope, time_ms=time_ms, primary_only=primary_only)
         action = operations.in_vault(self.rule.method, action)
         scope = vault_scope(self.vault) if scope == WHOLE_POOL else scope
         listing = "/List" in self.rule.method
         address, private = self.record.address, self.identity.private_network
-        return Access(principals, action, scope, address, listing, time_ms=time_ms, private_network=private)
+        return Access(
+            principals,
+            action,
+            scope,
+            address,
+            listing,
+            time_ms=time_ms,
+            private_network=private,
+            primary_only=primary_only,
+        )
 
     def requester(self) -> Requester:
         """Return a ``Requester``, which holds this call's required permission and its audit record.

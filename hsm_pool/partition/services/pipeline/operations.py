@@ -403,6 +403,30 @@ _ROWS: tuple[Rule, ...] = (
 OPERATIONS: Final = {rule.method: rule for rule in _ROWS}
 """The rule for every method, by full method name."""
 
+_VAULT_PACKAGES: Final = ("keys", "crypto", "secrets", "certificates", "vaults", "resources")
+_DURING_FAILOVER: Final = frozenset(
+    {
+        *("GetKey", "ListKeys", "ListKeyVersions", "BackupKey"),
+        *("GetSecret", "ListSecrets", "ListSecretVersions", "BackupSecret"),
+        *("GetCertificate", "ListCertificates", "ListCertificateVersions", "BackupCertificate"),
+        *("Encrypt", "Decrypt", "WrapKey", "UnwrapKey", "Sign", "Verify"),
+        # Other forms of the same operations.
+        *("EncryptWithIv", "DecryptWithIv", "StreamOperations", "StreamCalls"),
+        *("SecureWrapKey", "SecureUnwrapKey"),
+        *("GetKeyResource", "ListKeyResources", "GetSecretResource", "ListSecretResources"),
+        *("GetDeploymentSecret", "GetVault", "ListVaults"),
+    }
+)
+"""Source: https://learn.microsoft.com/azure/reliability/reliability-key-vault"""
+PRIMARY_ONLY: Final = frozenset(
+    method
+    for method, rule in OPERATIONS.items()
+    if rule.actions
+    and method.split(".")[1] in _VAULT_PACKAGES
+    and method.rpartition("/")[2] not in _DURING_FAILOVER
+)
+"""The methods that a vault rejects while it is failed over. Role assignments are not part of a vault."""
+
 
 _IN_VAULTS: Final[Mapping[DataAction, Action]] = {
     _A.KEYS_READ: _V.KEYS_READ,

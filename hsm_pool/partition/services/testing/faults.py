@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from hsm_pool import limits
-from hsm_pool.errors import InvalidField
+from hsm_pool.errors import InvalidField, VersionsDiffer
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.commands import AddFault, ClearFaults
 from hsm_pool.partition.core.model import Fault
@@ -16,6 +16,7 @@ from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.testing import fault_targets
 from hsm_pool.partition.services.vaults.vaults import checked_name
+from hsm_pool.partition.store import record_levels
 
 A = TypeVar("A")
 _STATUSES: Final = (429, 500, 502, 503, 504)
@@ -35,8 +36,14 @@ class Faults:
         Raises:
             InvalidField: The fault is invalid.
             LimitExceeded: There are too many active faults.
+            VaultNotFound: The vault to fail over does not exist.
+            VersionsDiffer: A partition runs a version that would ignore a failover.
         """
-        fault = checked(fault)
+        fault, serving = checked(fault), self._partition.serving()
+        if fault.failover and serving.replica.record_level() < record_levels.VAULT_FAILOVER:
+            raise VersionsDiffer(
+                "a partition runs a version that does not support vault failover: upgrade it first"
+            )
         described = {
             "effect": fault.effect,
             "count": fault.count,
@@ -45,7 +52,7 @@ class Faults:
             "vault": fault.vault,
         }
         call.record.details = {name: value for name, value in described.items() if value}
-        return mutations.commit(self._partition.serving(), call, call.access(), AddFault(fault), request)
+        return mutations.commit(serving, call, call.access(), AddFault(fault), request)
 
     def all(self, call: Call) -> tuple[Fault, ...]:
         """Return all configured faults, oldest first.
@@ -79,6 +86,12 @@ def checked(fault: Fault) -> Fault:
             raise InvalidField(f"{field} must be between {lowest} and {highest}, got {value}", field=field)
     statuses = ", ".join(map(str, _STATUSES))
     for field, violated, message in (
+        ("vault", fault.failover and not fault.vault, "failover requires a vault"),
+        (
+            "failover",
+            fault.failover and fault != Fault(vault=fault.vault, failover=True),
+            "a failover must have no other field than vault",
+        ),
         ("status", fault.status not in {0, *_STATUSES}, f"status must be one of {statuses}"),
         ("status", not fault.effect, "a fault must have a status, a latency or a connection reset"),
         (

@@ -162,6 +162,8 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     """The pool was not created with --testing, so it has no test controls."""
     REASON_FAULT_INJECTED: _Reason.ValueType  # 91
     """A test injected a 502, 503 or 504 status, or a connection reset. Nothing was done."""
+    REASON_VAULT_READ_ONLY: _Reason.ValueType  # 92
+    """A test has failed the vault over, so it allows only reads, cryptography and backups."""
 
 class Reason(_Reason, metaclass=_ReasonEnumTypeWrapper):
     """Why a call failed. ErrorInfo.reason is the name without the REASON_ prefix."""
@@ -304,4 +306,6 @@ REASON_NOT_TESTING_POOL: Reason.ValueType  # 90
 """The pool was not created with --testing, so it has no test controls."""
 REASON_FAULT_INJECTED: Reason.ValueType  # 91
 """A test injected a 502, 503 or 504 status, or a connection reset. Nothing was done."""
+REASON_VAULT_READ_ONLY: Reason.ValueType  # 92
+"""A test has failed the vault over, so it allows only reads, cryptography and backups."""
 Global___Reason: _TypeAlias = Reason  # noqa: Y015

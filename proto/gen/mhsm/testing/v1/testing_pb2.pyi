@@ -212,7 +212,9 @@ Global___SetRoleDelayResponse: _TypeAlias = SetRoleDelayResponse  # noqa: Y015
 
 @_typing.final
 class Fault(_message.Message):
-    """An injected fault. It must have a status, a latency or a connection reset. Pools also store this message."""
+    """An injected fault. It must have a status, a latency, a connection reset or a failover. Pools also store
+    this message.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -228,6 +230,7 @@ class Fault(_message.Message):
     VAULT_FIELD_NUMBER: _builtins.int
     MATCHED_FIELD_NUMBER: _builtins.int
     INJECTED_FIELD_NUMBER: _builtins.int
+    FAILOVER_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """Output only. Identifies the fault in the audit log; from 1."""
     status: _builtins.int
@@ -250,6 +253,10 @@ class Fault(_message.Message):
     """Output only. How many requests have matched while the fault was active."""
     injected: _builtins.int
     """Output only. How many of them got the fault."""
+    failover: _builtins.bool
+    """Whether the vault is read-only, as after a regional failover, until this fault is cleared. The vault must
+    exist, and no other field may be set. Rejected requests are not counted.
+    """
     @_builtins.property
     def operations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Operations that match, by their names in the audit log or of their gRPC methods. If empty, all
@@ -271,10 +278,11 @@ class Fault(_message.Message):
         vault: _builtins.str = ...,
         matched: _builtins.int = ...,
         injected: _builtins.int = ...,
+        failover: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_count", b"_count", "_rate", b"_rate", "count", b"count", "rate", b"rate"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_count", b"_count", "_rate", b"_rate", "connection_reset", b"connection_reset", "count", b"count", "id", b"id", "injected", b"injected", "latency_ms", b"latency_ms", "matched", b"matched", "operations", b"operations", "rate", b"rate", "retry_after_seconds", b"retry_after_seconds", "seed", b"seed", "status", b"status", "vault", b"vault"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_count", b"_count", "_rate", b"_rate", "connection_reset", b"connection_reset", "count", b"count", "failover", b"failover", "id", b"id", "injected", b"injected", "latency_ms", b"latency_ms", "matched", b"matched", "operations", b"operations", "rate", b"rate", "retry_after_seconds", b"retry_after_seconds", "seed", b"seed", "status", b"status", "vault", b"vault"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__count: _TypeAlias = _typing.Literal["count"]  # noqa: Y015
     _WhichOneofArgType__count: _TypeAlias = _typing.Literal["_count", b"_count"]  # noqa: Y015
