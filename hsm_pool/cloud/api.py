@@ -30,10 +30,15 @@ from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.cloud.private_sign_in import PrivateSignIn
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.deployments.routes import carries_template
+from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from hsm_pool.cloud.resource_manager.key_client import KeyClient
+from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
+from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
+from hsm_pool.cloud.resource_manager.root_keys import RootKeys
 from hsm_pool.cloud.resource_manager.service import resource_manager
 from hsm_pool.cloud.settings import CA_CERTIFICATE
 from hsm_pool.common import azure_hosts
@@ -116,15 +121,25 @@ class CloudApi:
                 ).value
             ),
         )
+        cloud_ca_file = str(directory.parent / CA_CERTIFICATE)
+        key_client = KeyClient(principals, first_pool, store, read_routes, cloud_ca_file, testing)
+        encrypted = EncryptedResources(
+            self._documents,
+            RootKeys(self._documents, key_client),
+            IdentityBlocks(principals.tenant_id, self._documents),
+            self._written,
+        )
+        self._storage_accounts = StorageAccounts(encrypted)
         self._resource_manager = resource_manager(
             principals.tenant_id,
             store,
             self._documents,
             hsms,
             first_pool,
-            str(directory.parent / CA_CERTIFICATE),
+            cloud_ca_file,
             self._written,
             self._resets.serve,
+            encrypted=encrypted,
         )
 
     def handle(self, request: Request, *, tls: bool = True, administrator: bool = False) -> Response:

@@ -23,6 +23,7 @@ from hsm_pool.client import development_client
 from hsm_pool.cloud.directory import Directory, Principal
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.guids import GUID
+from hsm_pool.common.settings import TRUSTED_SERVICE_CLAIM
 
 OWNERS: Final = (development_client.NAME, "administrator")
 """The principals that may perform every management action without a role assignment."""
@@ -124,11 +125,14 @@ class Principals:
             "federated_token": self._sign(claims, limits.FEDERATED_TOKEN_SECONDS).value,
         }
 
-    def access_token(self, principal: Principal, audience: str, tenant: str = "") -> AccessToken:
+    def access_token(
+        self, principal: Principal, audience: str, tenant: str = "", *, trusted_service: bool = False
+    ) -> AccessToken:
         """Return a token with the claims that Entra ID gives a service principal.
 
         If ``tenant``, the tenant of the sign-in URL, is a GUID, it becomes the ``tid`` claim. Terraform takes
         its own tenant ID from that claim. The issuer is always the pool's tenant.
+        ``trusted_service`` lets the token pass firewalls, so such a token must never be given to a caller.
         """
         claims: dict[str, Any] = {
             "iss": azure_hosts.token_issuer(self.tenant_id),
@@ -143,6 +147,8 @@ class Principals:
         }
         if principal.resource_id:
             claims["xms_mirid"] = principal.resource_id
+        if trusted_service:
+            claims[TRUSTED_SERVICE_CLAIM] = True
         return self._sign(claims, limits.DEVELOPMENT_TOKEN_SECONDS)
 
     def of_secret(self, secret: str) -> Principal | None:

@@ -6,6 +6,8 @@ provider                The interface between the engine and a resource type.
 authorization, lists    The conventions for RBAC, and for filters and paging.
 locks                   Management locks: the resource type and its enforcement.
 fields, stored          Helpers for providers: common fields, and resources that are plain documents.
+encrypted               The helper for types that have a customer-managed key.
+root_keys, key_client   Wraps such a resource's root key, through requests to a vault or Managed HSM.
 providers/              One module for each resource type or family of types.
 deployments/            Template deployments, which are clients of the engine.
 service                 Assembles the engine and its providers.

@@ -140,7 +140,8 @@ def send(request: Request, connection: http.client.HTTPConnection, *, keep_open:
         ApiError: The pool does not respond.
     """
     headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
-    headers["host"] = azure_hosts.RESOURCE_MANAGER
+    host = request.headers.get("host", "")
+    headers["host"] = host if azure_hosts.data_plane_domain(host) else azure_hosts.RESOURCE_MANAGER
     method = "GET" if request.method == "HEAD" else request.method
     is_reusable = False
     try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager.deployments.routes import Deployments, Guard
+from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources
 from hsm_pool.cloud.resource_manager.engine import Engine
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Provider
@@ -16,6 +17,7 @@ from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.providers.private_endpoints import PrivateEndpoints
 from hsm_pool.cloud.resource_manager.providers.recorded import RecordedTypes, WrittenTypes
 from hsm_pool.cloud.resource_manager.providers.roles import Roles
+from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
 from hsm_pool.cloud.resource_manager.providers.subscription import Subscription
 from hsm_pool.cloud.resource_manager.providers.vaults import Vaults
 from hsm_pool.cloud.resource_manager.state import Store
@@ -30,6 +32,8 @@ def resource_manager(
     cloud_ca_file: str = "",
     written: WrittenTypes | None = None,
     guard: Guard = lambda _, handle: handle(),
+    *,
+    encrypted: EncryptedResources,
 ) -> Engine:
     """Return the engine with all providers."""
     blocks = IdentityBlocks(tenant_id, documents)
@@ -46,6 +50,7 @@ def resource_manager(
         Vaults(first_pool),
         Roles(first_pool),
         PrivateEndpoints(documents, first_pool),
+        StorageAccounts(encrypted),
     ]
     return Engine(
         providers, RecordedTypes(documents, blocks, written or WrittenTypes()).type_of, documents, first_pool

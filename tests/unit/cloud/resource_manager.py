@@ -10,8 +10,13 @@ from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import OWNERS, Caller
 from hsm_pool.cloud.resource_manager import state
+from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool as PoolClient
+from hsm_pool.cloud.resource_manager.key_client import KeyClient
+from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
+from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
+from hsm_pool.cloud.resource_manager.root_keys import RootKeys
 from hsm_pool.cloud.resource_manager.service import resource_manager
 from hsm_pool.cloud.routes import FirstPool, HsmRoute, Routes
 from hsm_pool.common.resource_ids import ResourceId
@@ -65,14 +70,24 @@ class OneVault(PoolClient):
 
 
 class Cloud:
-    def __init__(self, directory, pool=None, written=None):
+    def __init__(self, directory, pool=None, written=None, principals=None):
         self.now = 1_800_000_000
         self.store, self.pool = state.Store(directory / state.FILE), pool or OneVault()
         self.documents = DocumentStore(directory / "documents.db", bytes(32))
         self.routes = Routes(1, FirstPool("first", 2), 2, hsms={"first": HsmRoute("active", 2)})
         first = state.ManagedHsm("first", "", "mhsm", "local", 0, (), 90, purge_protection=False)
         hsms = ManagedHsms(self.store, lambda: self.routes, TENANT, first, lambda: self.now)
-        self.manager = resource_manager(TENANT, self.store, self.documents, hsms, self.pool, written=written)
+        signer = principals(self.documents) if principals else None
+        self.keys = KeyClient(signer, self.pool, self.store, lambda: self.routes, "", testing=bool(signer))
+        self.encrypted = EncryptedResources(
+            self.documents,
+            RootKeys(self.documents, self.keys),
+            IdentityBlocks(TENANT, self.documents),
+            written or WrittenTypes(),
+        )
+        self.manager = resource_manager(
+            TENANT, self.store, self.documents, hsms, self.pool, written=written, encrypted=self.encrypted
+        )
 
     def call(self, method, path, body=None, caller="development"):
         target = path + ("&" if "?" in path else "?") + "api-version=2023-07-01"

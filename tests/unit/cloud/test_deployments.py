@@ -203,10 +203,8 @@ def test_a_deployment_has_only_its_callers_rights(cloud):
 
 def test_scripts_and_recorded_types_are_reported(cloud):
     script = resource("Microsoft.Resources/deploymentScripts", "job", properties={"scriptContent": "exit 1"})
-    account = resource("Microsoft.Storage/storageAccounts", "logs")
-    key = secret(
-        "key", "[listKeys(resourceId('Microsoft.Storage/storageAccounts', 'logs'), '1').keys[0].value]"
-    )
+    account = resource("Microsoft.Batch/batchAccounts", "logs")
+    key = secret("key", "[listKeys(resourceId('Microsoft.Batch/batchAccounts', 'logs'), '1').keys[0].value]")
     warnings = cloud.deploy(template(key, script, account))["diagnostics"]
     assert {(one["code"], one["target"].rpartition("/")[2]) for one in warnings} == {
         ("DeploymentScriptNotRun", "job"),

@@ -15,7 +15,12 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager.deployments.history import Run
 from hsm_pool.cloud.resource_manager.first_pool import Connections, FirstPool
 from hsm_pool.cloud.resource_manager.provider import Call
-from hsm_pool.cloud.resource_manager.providers.recorded import SCRIPT_TYPE
+from hsm_pool.cloud.resource_manager.providers import storage_accounts
+from hsm_pool.cloud.resource_manager.providers.recorded import (
+    NO_EFFECT_HEADER,
+    PARTLY_RECORDED_TYPES,
+    SCRIPT_TYPE,
+)
 from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.cloud.templates.values import REDACTED, is_secure, mark_like, redact, reveal
 from hsm_pool.common.resource_ids import ResourceId
@@ -114,6 +119,10 @@ class Client:
             ) from None
         if self.is_recorded(target):
             self._warn_recorded(target)
+        if fields := response.headers.get(NO_EFFECT_HEADER):
+            self.warn(
+                "FieldOnlyRecorded", target, f"These fields are recorded, but have no effect: {fields}."
+            )
         return response.status, with_marks(resource, body)
 
     def read(self, target: ResourceId, api_version: str) -> Document:
@@ -124,7 +133,9 @@ class Client:
 
     def act(self, target: ResourceId, action: str, api_version: str, body: Document | None) -> Any:
         """Return the result of a ``list*`` function."""
-        if not self.is_recorded(target):
+        is_partial = target.type.lower() in PARTLY_RECORDED_TYPES
+        has_keys = target.type.lower() == storage_accounts.TYPE.lower() and action.lower() == "listkeys"
+        if has_keys or not (is_partial or self.is_recorded(target)):
             return self._send(self._call.to(target.child(action), "POST", reveal(body), api_version)).result()
         self._call.permissions.require(f"{target.type}/{action}/action", target)
         self.read(target, api_version)
@@ -145,7 +156,7 @@ class Client:
 
     def _storable(self, target: ResourceId, body: Document) -> Document:
         """Remove the secrets from fields that have no effect, and that every reader of the resource sees."""
-        is_recorded = self.is_recorded(target)
+        is_recorded = self.is_recorded(target) or target.type.lower() in PARTLY_RECORDED_TYPES
         hidden = {
             name: _hidden(item)
             for name, item in body.items()

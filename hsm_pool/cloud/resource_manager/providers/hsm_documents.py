@@ -10,12 +10,11 @@ import re
 import uuid
 from collections.abc import Mapping
 from dataclasses import replace
-from datetime import UTC, datetime
 from ipaddress import IPv4Address, ip_network
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
+from hsm_pool.cloud.resource_manager.fields import location_of, tags_of, timestamp
 from hsm_pool.cloud.resource_manager.state import ManagedHsm
 from hsm_pool.cloud.routes import HsmRoute, Status
 from hsm_pool.common import azure_hosts
@@ -158,6 +157,12 @@ def _admits_loopback(properties: JsonFields) -> bool:
     return access != "disabled" and (action != "deny" or any(_LOOPBACK in item for item in networks))
 
 
+def admits_trusted_services(hsm: ManagedHsm) -> bool:
+    """Return whether the network rules admit a trusted service, which they can even without public access."""
+    bypass = hsm.written.get("networkAcls", {}).get("bypass") or _DEFAULT_NETWORK_RULES["bypass"]
+    return hsm.public or str(bypass).lower() == "azureservices"
+
+
 def resource_id(hsm: ManagedHsm, subscription: str) -> str:
     """Return a Managed HSM's resource id. ``subscription`` is the subscription's resource id."""
     return f"{subscription}/resourceGroups/{hsm.group}/providers/{TYPE}/{hsm.name}"
@@ -177,7 +182,7 @@ def document(hsm: ManagedHsm, route: HsmRoute, subscription: str, tenant_id: str
         "tags": hsm.tags,
         "sku": {"family": "B", "name": "Standard_B1", **written.get("sku", {})},
         **({"identity": written["identity"]} if "identity" in written else {}),
-        "systemData": {"createdAt": _timestamp(hsm.created_at)},
+        "systemData": {"createdAt": timestamp(hsm.created_at)},
         "properties": {
             "tenantId": written.get("tenantId", tenant_id),
             "hsmUri": f"https://{hsm.name.lower()}.{azure_hosts.HSM_DOMAIN}/",
@@ -209,13 +214,9 @@ def deleted_document(hsm: ManagedHsm, subscription: str) -> dict[str, Any]:
         "properties": {
             "mhsmId": resource_id(hsm, subscription),
             "location": hsm.location,
-            "deletionDate": _timestamp(hsm.deleted_at),
-            "scheduledPurgeDate": _timestamp(hsm.purge_at),
+            "deletionDate": timestamp(hsm.deleted_at),
+            "scheduledPurgeDate": timestamp(hsm.purge_at),
             "purgeProtectionEnabled": hsm.purge_protection,
             "tags": hsm.tags,
         },
     }
-
-
-def _timestamp(seconds: int) -> str:
-    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -44,10 +44,10 @@ class HsmKeys:
         call.permissions.require(f"{call.id.type}/{verb}", call.id)
         hsm = call.id.root or call.id
         host = f"{hsm.name.lower()}.{azure_hosts.HSM_DOMAIN}"
-        return first_pool.send(call.request, _LoopbackConnection(host, self._hsms.port(hsm), self._ca_file))
+        return first_pool.send(call.request, LoopbackConnection(host, self._hsms.port(hsm), self._ca_file))
 
 
-class _LoopbackConnection(http.client.HTTPConnection):
+class LoopbackConnection(http.client.HTTPConnection):
     """A TLS connection to a local port, whose server must have a certificate for ``host``."""
 
     def __init__(self, host: str, port: int, ca_file: str) -> None:

@@ -40,6 +40,15 @@ _RESTRICTING_TYPES: Final = (
     "microsoft.network/networksecurityperimeters",
     "microsoft.resources/deploymentstacks",
 )
+PARTLY_RECORDED_TYPES: Final = (
+    "microsoft.storage/storageaccounts",
+    "microsoft.sql/servers",
+    "microsoft.sql/servers/databases",
+    "microsoft.compute/diskencryptionsets",
+)
+"""The types whose provider simulates encryption, and records the other fields."""
+NO_EFFECT_HEADER: Final = "x-mhsm-no-effect"
+"""Lists the fields of such a resource that would restrict access in Azure, but are only recorded."""
 _SECRET_FIELDS: Final = ("password", "secret", "connectionstring", "accesskey", "accountkey")
 
 
@@ -69,8 +78,8 @@ class RecordedTypes:
     """The handlers for every type that has no provider."""
 
     def __init__(self, documents: DocumentStore, identities: IdentityBlocks, written: WrittenTypes) -> None:
-        self._resources = StoredResources(documents, _record, None, render=_without_secrets)
-        self._subnets = subnets.Subnets(documents, _without_secrets).type()
+        self._resources = StoredResources(documents, _record, None, render=without_secrets)
+        self._subnets = subnets.Subnets(documents, without_secrets).type()
         self._identities = identities
         self._written = written
 
@@ -109,14 +118,14 @@ def _record(call: Call, body: JsonFields, stored: Document | None) -> Document:
     return {**body.value, "properties": properties}
 
 
-def _without_secrets(value: Any) -> Any:
+def without_secrets(value: Any) -> Any:
     """Remove the string fields that Azure accepts but never returns, such as passwords."""
     if isinstance(value, list):
-        return [_without_secrets(item) for item in value]
+        return [without_secrets(item) for item in value]
     if not isinstance(value, dict):
         return value
     return {
-        name: item if name == "tags" else _without_secrets(item)
+        name: item if name == "tags" else without_secrets(item)
         for name, item in value.items()
         if not (isinstance(item, str) and name.lower().endswith(_SECRET_FIELDS))
     }

@@ -1,0 +1,172 @@
+"""Sends key requests to a vault or Managed HSM as a trusted service that uses a resource's managed identity."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import partial
+from http import HTTPStatus
+from typing import Final
+
+from hsm_pool.cloud.documents import Document
+from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.principals import Principals
+from hsm_pool.cloud.resource_manager import first_pool
+from hsm_pool.cloud.resource_manager.providers import hsm_documents
+from hsm_pool.cloud.resource_manager.providers.hsm_keys import LoopbackConnection
+from hsm_pool.cloud.resource_manager.state import Store
+from hsm_pool.cloud.routes import Routes
+from hsm_pool.common import azure_hosts
+from hsm_pool.errors import InvalidField
+
+_KEY_URL: Final = re.compile(
+    r"https://([a-z0-9-]{1,63}\.(?:vault|managedhsm)\.azure\.net)(?::443)?"
+    r"/keys/([a-z0-9-]{1,127})(?:/([a-z0-9]{0,64}))?",
+    re.IGNORECASE | re.ASCII,
+)
+_API_VERSION: Final = "7.4"
+_CLOCK_READER: Final = "resource-manager-clock"
+"""The principal that reads the clock, which needs no role."""
+
+
+class Cause(StrEnum):
+    """Why a resource cannot use a key."""
+
+    IDENTITY = "identity"
+    VAULT = "vault"
+    """The vault or Managed HSM does not exist."""
+    DENIED = "denied"
+    """Roles, access policies or network rules deny the request."""
+    KEY = "key"
+    """The key is missing, disabled or outside its validity period."""
+    UNSUITABLE = "unsuitable"
+    PURGEABLE = "purgeable"
+
+
+class KeyProblem(Exception):
+    """A key definitely cannot be used. An unavailable pool raises ApiError instead."""
+
+    def __init__(self, cause: Cause, message: str) -> None:
+        super().__init__(message)
+        self.cause = cause
+
+
+@dataclass(frozen=True, slots=True)
+class KeyUrl:
+    """A key identifier. An empty version means the latest one."""
+
+    host: str
+    name: str
+    version: str = ""
+
+    @classmethod
+    def parse(cls, text: str, field: str = "") -> KeyUrl:
+        """Parse a key identifier.
+
+        Raises:
+            InvalidField: It does not name a key on a host that the pool simulates.
+        """
+        if found := _KEY_URL.fullmatch(text):
+            return cls(found[1].lower(), found[2], found[3] or "")
+        hosts = f"NAME.{azure_hosts.VAULT_DOMAIN} or NAME.{azure_hosts.HSM_DOMAIN}"
+        raise InvalidField(
+            f"{field} must name a key as https://HOST/keys/KEY[/VERSION], at {hosts}", field=field
+        )
+
+    def __str__(self) -> str:
+        return f"https://{self.host}/keys/{self.name}/{self.version}".rstrip("/")
+
+
+@dataclass(frozen=True, slots=True)
+class KeyClient:
+    """Connects only to the pool's own ports on the loopback address. Thread-safe.
+
+    Attributes:
+        ca_file: The certificate of the CA that signs the pools' certificates for Azure's host names.
+        testing: Whether the first pool's clock can be advanced.
+    """
+
+    principals: Principals
+    pool: first_pool.FirstPool
+    store: Store
+    read_routes: Callable[[], Routes]
+    ca_file: str
+    testing: bool
+
+    def now_ms(self) -> int:
+        """Return the time on the first pool's clock.
+
+        Raises:
+            ApiError: The pool is unavailable.
+        """
+        real_ms = time.time_ns() // 1_000_000
+        if not self.testing:
+            return real_ms
+        reader = self.principals.named(_CLOCK_READER)
+        token = self.principals.access_token(reader, f"https://{azure_hosts.RESOURCE_MANAGER}/")
+        request = Request("GET", "/_mhsm/reset", {"authorization": f"Bearer {token.value}"})
+        return real_ms + int(self.pool.forward(request).result().get("clock_offset_ms", 0))
+
+    def call(self, principal_id: str, host: str, target: str, body: Document | None = None) -> Document:
+        """Send a GET request, or a POST request with a body, and return the response's body.
+
+        Raises:
+            KeyProblem: The request is rejected.
+            ApiError: The pool is unavailable or throttles the request.
+        """
+        principal = self.principals.directory.by_object_id(principal_id)
+        if principal is None:
+            raise KeyProblem(Cause.IDENTITY, "The resource does not have the managed identity for the key.")
+        audience = f"https://{azure_hosts.data_plane_domain(host)}"
+        token = self.principals.access_token(principal, audience, trusted_service=True)
+        request = Request(
+            "POST" if body else "GET",
+            f"{target}{'&' if '?' in target else '?'}api-version={_API_VERSION}",
+            {"authorization": f"Bearer {token.value}", "content-type": "application/json", "host": host},
+            json.dumps(body).encode() if body else b"",
+        )
+        response = self._sender(host)(request)
+        if response.is_success:
+            return response.result()
+        error = (response.value or {}).get("error", {})
+        message = f"{host}: {error.get('message', '')}"
+        if cause := _cause(response, error.get("innererror", {}).get("code", "")):
+            raise KeyProblem(cause, message)
+        raise _unavailable(message)
+
+    def _sender(self, host: str) -> Callable[[Request], Response]:
+        if azure_hosts.data_plane_domain(host) == azure_hosts.VAULT_DOMAIN:
+            return self.pool.forward
+        name, routes = host.partition(".")[0], self.read_routes()
+        hsm, first = self.store.read().hsms.get(name), routes.first_pool
+        if name == first.name.lower() or (hsm is None and first.has_any_name):
+            return self.pool.forward
+        if hsm is None or hsm.deleted_at:
+            raise KeyProblem(Cause.VAULT, f"The Managed HSM {name} does not exist.")
+        # The gateway enforces a Managed HSM's network rules, and these requests do not pass through it.
+        if not hsm_documents.admits_trusted_services(hsm):
+            raise KeyProblem(Cause.DENIED, f"The network rules of {host} do not admit trusted services.")
+        route = routes.hsms.get(name)
+        if route is None or not route.port or route.instance_id != hsm.instance_id:
+            raise _unavailable(f"The Managed HSM {name} is not running.")
+        return partial(first_pool.send, connection=LoopbackConnection(host, route.port, self.ca_file))
+
+
+def _cause(response: Response, inner_code: str) -> Cause | None:
+    match response.status:
+        case HTTPStatus.NOT_FOUND:
+            return Cause.KEY if response.error_code == "KeyNotFound" else Cause.VAULT
+        case HTTPStatus.FORBIDDEN:
+            is_denial = response.error_code == "AccessDenied" or inner_code.startswith("ForbiddenBy")
+            return Cause.DENIED if is_denial else Cause.KEY
+        case HTTPStatus.BAD_REQUEST if response.error_code != "NotActivated":
+            return Cause.UNSUITABLE
+    return None
+
+
+def _unavailable(message: str) -> ApiError:
+    return ApiError(503, "ServiceUnavailable", f"The key cannot be checked. {message}", {"Retry-After": "1"})
