@@ -74,6 +74,19 @@ def test_the_clock_and_faults_do_not_outlast_a_test(key_vault, mhsm_clock, mhsm_
         secrets.get_secret("a")
 
 
+def test_a_failed_over_vault_is_read_only(mhsm_faults, key_vault):
+    """The vault is still failed over when its fixture removes it."""
+    secrets = SecretClient(key_vault.url, key_vault.credential, retry_total=0)
+    mhsm_faults.fail_over(key_vault.name)
+    with pytest.raises(HttpResponseError, match="read-only state") as rejected:
+        secrets.set_secret("a", "b")
+    assert (rejected.value.status_code, rejected.value.error.code) == (503, "ServiceUnavailable")
+    mhsm_faults.fail_back(key_vault.name)
+    secrets.set_secret("a", "b")
+    mhsm_faults.fail_over(key_vault.name)
+    assert secrets.get_secret("a").value == "b"
+
+
 def test_each_call_is_listed_once(key_vault, managed_hsm, mhsm_calls):
     SecretClient(key_vault.url, key_vault.credential).set_secret("a", "b")
     with managed_hsm.client(partition=1) as client:  # a hedged read would be listed twice
