@@ -147,6 +147,24 @@ DUE_KEYS_PER_PASS: Final = 1_000
 DUE_ACTIONS_PER_PASS: Final = 16
 """Keys that one pass of the scheduler purges or rotates."""
 
+NEAR_EXPIRY_DAYS: Final = 30
+"""How long before its expiry a version is near expiry, unless a key's rotation policy sets the time."""
+
+EVENTS_MAX: Final = 10_000
+"""The number of events of watched vaults that a pool keeps at least. It is part of the stored format."""
+
+VAULT_WATCHERS_MAX: Final = 500
+"""Maximum number of event subscriptions and other watchers of one vault."""
+
+EVENTS_PER_RESPONSE_MAX: Final = 500
+"""Maximum number of events in one response of the event feed."""
+
+EVENT_WAIT_SECONDS_MAX: Final = 25
+"""The longest time that a request may wait for an event."""
+
+EVENT_POLLS_MAX: Final = 4
+"""Maximum number of requests that wait for events in one partition: of clients, and again of Event Grid."""
+
 OFFICERS_MIN: Final = 3
 """Minimum officers of a security domain (Azure Managed HSM)."""
 
@@ -693,6 +711,30 @@ GATEWAY_REPORTED_HOSTS_MAX: Final = 1000
 GATEWAY_ALLOWED_HOSTS_MAX: Final = 100
 """Maximum number of ``--allow-host`` patterns."""
 
+BLOB_LOOKUP_SECONDS: Final = 10.0
+"""How long the gateway waits to learn whether a storage account is simulated."""
+
+BLOB_CONNECTIONS_MAX: Final = 256
+"""Maximum number of open connections to the blob endpoints. Further ones are closed."""
+
+BLOB_IDLE_SECONDS: Final = 60.0
+"""How long a blob endpoint waits for more data from a client or from Azurite."""
+
+BLOB_REQUEST_SECONDS: Final = 600.0
+"""Time limit for receiving one request at a blob endpoint, including its body."""
+
+AZURITE_PROCESSES_MAX: Final = 4
+"""Maximum number of Azurite processes, one for each storage account. The least recently used one stops."""
+
+AZURITE_START_SECONDS: Final = 60.0
+"""How long Azurite may take to start."""
+
+AZURITE_STOP_SECONDS: Final = 2.0
+"""How long Azurite may take to save its index and exit before it is killed."""
+
+AZURITE_INSTALL_SECONDS: Final = 900.0
+"""Time limit of npm in ``mhsm setup --azurite``."""
+
 ISOLATION_NAMES_MAX: Final = 65_000
 """Maximum number of different host names that resolve during one ``mhsm run --isolate``."""
 
@@ -725,6 +767,21 @@ RESOURCE_MANAGER_SECONDS: Final = 45.0
 
 CLOUD_DOCUMENTS_MAX: Final = 20_000
 """The number of stored resources and directory objects, other than groups, vaults and Managed HSMs."""
+
+EVENT_SUBSCRIPTIONS_MAX: Final = 100
+"""Maximum number of Event Grid subscriptions that deliver vault events to webhooks."""
+
+WEBHOOK_QUEUE_EVENTS_MAX: Final = 1_000
+"""Maximum number of events that wait for one subscription's webhook. Beyond this, the oldest is dropped."""
+
+WEBHOOK_SECONDS: Final = 30.0
+"""How long a webhook may take to respond (Event Grid)."""
+
+WEBHOOK_RESPONSE_BYTES_MAX: Final = 64 * 1024
+"""How much of a webhook's response is read."""
+
+WEBHOOK_ATTEMPTS_SHOWN: Final = 20
+"""How many of a subscription's latest delivery attempts are retained."""
 
 RESOURCE_PAGE_SIZE_MAX: Final = 1_000
 """The number of items in one page of a Resource Manager list."""

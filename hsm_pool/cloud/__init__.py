@@ -16,6 +16,7 @@ credentials, assertions     Passwords and certificates; assertions of certificat
 directory                   The stored applications, service principals, groups and memberships.
 graph/                      Reads and changes the directory, like Microsoft Graph.
 resource_manager/           Resources, roles and deployments, like Azure Resource Manager.
+blobs/                      The blob endpoints of storage accounts, in front of Azurite.
 templates/                  The language of ARM templates. It performs no I/O.
 documents                   The encrypted store of resources and directory objects.
 resets                      Follows the resets of a testing pool.

@@ -21,6 +21,8 @@ from joserfc.jwk import ECKey
 from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.cloud import documents, resets, routes
+from hsm_pool.cloud.blobs import lookup
+from hsm_pool.cloud.blobs.endpoints import BlobEndpoints
 from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph.api import Graph
@@ -129,7 +131,14 @@ class CloudApi:
             IdentityBlocks(principals.tenant_id, self._documents),
             self._written,
         )
-        self._storage_accounts = StorageAccounts(encrypted)
+        self.blobs = BlobEndpoints(
+            directory,
+            StorageAccounts(encrypted),
+            self._documents,
+            self._resets,
+            principals=principals,
+            first_pool=first_pool,
+        )
         self._resource_manager = resource_manager(
             principals.tenant_id,
             store,
@@ -145,12 +154,15 @@ class CloudApi:
     def handle(self, request: Request, *, tls: bool = True, administrator: bool = False) -> Response:
         """Return the response to a request.
 
-        If ``tls`` is false, serve only the managed identity endpoint. ``administrator`` means that the path
-        is one of ``RUN_PATHS``, and that the caller's certificate has been verified.
+        If ``tls`` is false, serve only the managed identity endpoint and the lookup of blob endpoints.
+        ``administrator`` means that the path is one of ``RUN_PATHS``, and that the caller's certificate has
+        been verified.
         """
         try:
             if administrator:
                 return self._resets.sign_in(partial(self._serve_run, request))
+            if not tls and request.target.startswith(lookup.PATH):
+                return self.blobs.locate(request.target.removeprefix(lookup.PATH))
             if not tls:
                 return self._resets.sign_in(partial(self._identities.token, request))
             return self._dispatch(request)

@@ -19,6 +19,7 @@ from hsm_pool.client.azure_environment import write_authorities
 from hsm_pool.client.connection import Connection, GatewayConnection
 from hsm_pool.client.tokens import identity_credentials, principal_credentials
 from hsm_pool.cloud import az_profile
+from hsm_pool.cloud.settings import authority_files
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.guids import GUID
@@ -144,7 +145,7 @@ def _proxy_and_trust(
     directory: Path, connection: Connection, gateway: GatewayConnection, inherited: Mapping[str, str]
 ) -> dict[str, str]:
     bundle, trust_store = directory / "ca-bundle.crt", directory / "truststore.p12"
-    write_authorities(bundle, Path(connection.client_ca_file), Path(gateway.ca_file))
+    write_authorities(bundle, Path(connection.client_ca_file), *authority_files(gateway.ca_file))
     if not trust_store.is_file() or trust_store.stat().st_mtime_ns <= bundle.stat().st_mtime_ns:
         write_atomically(trust_store, java_trust_store(bundle.read_bytes()), 0o644)
     proxy = urlsplit(gateway.proxy_url)

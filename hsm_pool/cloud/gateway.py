@@ -23,6 +23,7 @@ import resource
 import signal
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -33,6 +34,7 @@ import uvloop
 
 from hsm_pool import limits
 from hsm_pool.cloud import private_network, routes
+from hsm_pool.cloud.blobs import lookup
 from hsm_pool.cloud.settings import LOOPBACK
 from hsm_pool.common import azure_hosts, logs
 
@@ -135,8 +137,33 @@ class Gateway:
 
         ``early`` holds any bytes that the client sent after the request. They are forwarded to the host.
         """
+        if lookup.account_name(azure_hosts.normalize(host)) and len(self._tunnels) < self._tunnels_max:
+            client.pause_reading()
+            self._tunnels[client] = asyncio.create_task(self._open_storage(client, host, port, early))
+        else:
+            self._route(client, host, port, early, lambda: None)
+
+    async def _open_storage(self, client: asyncio.Transport, host: str, port: int, early: bytes) -> None:
+        found = asyncio.get_running_loop().run_in_executor(
+            None, lambda: lookup.target(self._read_routes(), azure_hosts.normalize(host), port)
+        )
+        with suppress(routes.Rejected, OSError):  # found.result raises it again
+            await found
+        del self._tunnels[client]
+        self._route(client, host, port, early, found.result)
+
+    def _route(
+        self,
+        client: asyncio.Transport,
+        host: str,
+        port: int,
+        early: bytes,
+        storage_target: Callable[[], tuple[str, int] | None],
+    ) -> None:
         try:
-            target = self._read_routes().target(host, port, self._also_allowed, exposed=self.exposed)
+            target = storage_target() or self._read_routes().target(
+                host, port, self._also_allowed, exposed=self.exposed
+            )
             if azure_hosts.normalize(host) == azure_hosts.LOGIN:
                 early = self._sign_in_preamble(client) + early
         except routes.Rejected as error:

@@ -26,7 +26,7 @@ ERROR_PREFIX: Final = "mhsm gateway: "
 """The start of the body of each error response from the gateway."""
 MANAGED_IDENTITY_PATH: Final = "/msi/token"
 _HTTPS_PORT: Final = 443
-_AZ_UPDATE_HOST: Final = "azcliprod.blob.core.windows.net"
+AZ_UPDATE_HOST: Final = "azcliprod.blob.core.windows.net"
 _LOOPBACK: Final = "127.0.0.1"
 _OTHER_AZURE_DOMAINS: Final = {
     azure_hosts.VAULT_DOMAIN: ("vault.usgovcloudapi.net", "vault.azure.cn", "vault.microsoftazure.de"),
@@ -105,6 +105,12 @@ class Routes:
     allowed_hosts: tuple[str, ...] = ()
     hsms: Mapping[str, HsmRoute] = field(default_factory=dict)
     """The Managed HSMs by lowercase name, including the first pool."""
+    webhook_hosts: Sequence[str] = ()
+    """Patterns of the hosts that may receive events."""
+    loopback_webhooks: bool = False
+    """Whether loopback may receive events although no pattern names it."""
+    pool_ports: Sequence[int] = ()
+    """Every port of the first pool and of the Managed HSMs that it runs. No webhook may use one."""
 
     def target(
         self, host: str, port: int, also_allowed: tuple[str, ...] = (), *, exposed: bool = False
@@ -159,7 +165,7 @@ def is_allowed(host: str, port: int, patterns: Sequence[str]) -> bool:
 
 def reason_not_allowed(host: str, *, exposed: bool = False) -> str:
     """Return the message for a normalized host name that is neither simulated nor allowed."""
-    if host == _AZ_UPDATE_HOST:
+    if host == AZ_UPDATE_HOST:
         return "the host is blocked; the Azure CLI uses it only to check for updates, and works without it"
     for simulated, domains in _OTHER_AZURE_DOMAINS.items():
         for domain in domains:
@@ -186,7 +192,8 @@ def read(file: Path) -> Routes:
         OSError: The file cannot be read, for example because the pool is not running.
     """
     stored = json.loads(file.read_bytes())
-    stored["allowed_hosts"] = tuple(stored["allowed_hosts"])
+    for name in ("allowed_hosts", "webhook_hosts", "pool_ports"):
+        stored[name] = tuple(stored.get(name, ()))
     stored["first_pool"] = FirstPool(**stored["first_pool"])
     stored["hsms"] = {name: HsmRoute(**route) for name, route in stored["hsms"].items()}
     return Routes(**stored)

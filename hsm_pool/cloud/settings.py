@@ -18,6 +18,13 @@ CA_CERTIFICATE: Final = "pki/cloud-ca.crt"
 """The path, in the first pool's data directory, of the CA that signs certificates for Azure's host names."""
 API_CERTIFICATE: Final = "cloud.pem"
 """The token issuer's file with the certificate and key for sign-in, Resource Manager and Graph."""
+BLOB_DOMAIN: Final = "blob.core.windows.net"
+BLOB_CA_CERTIFICATE: Final = "pki/storage-ca.crt"
+"""The CA of the blob endpoints. It is separate because users have copied the other CA, whose name
+constraints exclude them.
+"""
+BLOB_CERTIFICATE: Final = "storage.pem"
+"""The token issuer's file with the certificate and key for the blob endpoints."""
 DEFAULT_NAME: Final = "mhsm"
 LOOPBACK: Final = "127.0.0.1"
 ALL_ADDRESSES: Final = "0.0.0.0"  # noqa: S104
@@ -47,6 +54,8 @@ class CloudSettings:
     """Whether this pool was created through another pool's Resource Manager, whose supervisor runs it."""
     listen: str = LOOPBACK
     """The address of the REST port and the gateway. Both are always served on loopback too."""
+    webhook_hosts: tuple[str, ...] = ()
+    """Patterns of the hosts that may receive events. Without any, loopback may, unless ``is_exposed``."""
 
     def __post_init__(self) -> None:
         if self.name and not is_hsm_name(self.name):
@@ -56,6 +65,7 @@ class CloudSettings:
         if not 0 <= self.managed_hsms_max <= limits.MANAGED_HSMS_MAX:
             raise ValueError(f"'managed_hsms_max' must be between 0 and {limits.MANAGED_HSMS_MAX}")
         check_host_patterns(self.allowed_hosts)
+        check_host_patterns(self.webhook_hosts)
         check_listen_address(self.listen)
 
     @property
@@ -106,6 +116,12 @@ def check_host_patterns(patterns: tuple[str, ...]) -> None:
         raise ValueError(f"at most {limits.GATEWAY_ALLOWED_HOSTS_MAX} hosts can be allowed")
     if not all(map(_HOST_PATTERN.fullmatch, patterns)):
         raise ValueError("an allowed host must be HOST or HOST:PORT, such as *.example.com, without a scheme")
+
+
+def authority_files(ca_file: str) -> list[Path]:
+    """Return the CAs of all Azure host names. A pool that an older version runs has only ``ca_file``."""
+    storage = Path(ca_file).with_name(Path(BLOB_CA_CERTIFICATE).name)
+    return [Path(ca_file), storage] if storage.is_file() else [Path(ca_file)]
 
 
 def hosted_directory(first_pool: Path, name: str) -> Path:

@@ -465,6 +465,8 @@ def main() -> int:
     server.shutdown()
     thread.join()
     server.server_close()
+    if cloud:
+        cloud.blobs.close()
     return 0
 
 

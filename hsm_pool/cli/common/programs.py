@@ -8,7 +8,14 @@ from typing import Final
 
 from hsm_pool.cli.common.exit_codes import Failure, fail
 
-_PACKAGES: Final = {"setpriv": "util-linux", "env": "coreutils", "rm": "coreutils", "openssl": "openssl"}
+_PACKAGES: Final = {
+    "setpriv": "util-linux",
+    "env": "coreutils",
+    "rm": "coreutils",
+    "openssl": "openssl",
+    "node": "nodejs",
+    "npm": "npm",
+}
 """The Debian package of each program."""
 _PROBE_SECONDS: Final = 30.0
 _REASON: Final = "PROGRAM_MISSING"

@@ -1,13 +1,15 @@
-"""mhsm setup: install etcd, the pool's only dependency outside Python."""
+"""mhsm setup: install the pool's dependencies outside Python: etcd, and optionally Azurite."""
 
 from __future__ import annotations
 
 import shlex
+import subprocess
 import sys
 from pathlib import Path
 
 import click
 
+from hsm_pool.cli.common import programs
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.options import EXISTING_FILE, json_option
 from hsm_pool.cli.common.output import report
@@ -26,8 +28,14 @@ from hsm_pool.node.etcd import etcd_archive, etcd_binary, etcd_package
     help="Published checksum of the --package file. It is not needed if mhsm already knows that "
     "file's checksum.",
 )
+@click.option(
+    "--azurite",
+    is_flag=True,
+    help="Install Azurite instead of etcd, with npm (365 MB). It serves the blobs of simulated storage "
+    "accounts.",
+)
 @json_option
-def setup(package: Path | None, sha256: str | None, as_json: bool) -> None:
+def setup(package: Path | None, sha256: str | None, azurite: bool, as_json: bool) -> None:
     """Install etcd, which a pool needs. This does not need root, and is safe to run again.
 
     If a usable etcd is on the PATH, it is used. Otherwise an etcd package is downloaded with apt or, if apt
@@ -37,6 +45,11 @@ def setup(package: Path | None, sha256: str | None, as_json: bool) -> None:
     """
     if sha256 is not None and package is None:
         raise click.UsageError("--sha256 can be used only with --package")
+    if azurite:
+        if package:
+            raise click.UsageError("--azurite cannot be used with --package")
+        _set_up_azurite(as_json=as_json)
+        return
     if package:
         binary, fetched = str(etcd_binary.user_binary()), _unpack(package, sha256)
     else:
@@ -56,6 +69,26 @@ def setup(package: Path | None, sha256: str | None, as_json: bool) -> None:
         next_steps="mhsm run --temporary -- COMMAND\nto keep a pool running instead: mhsm up --activate"
         if etcd_binary.find_etcd(None) == binary
         else f"mhsm up --etcd {shlex.quote(binary)}",
+    )
+
+
+def _set_up_azurite(*, as_json: bool) -> None:
+    from hsm_pool.cloud.blobs import azurite
+
+    programs.require("node")
+    found = program = azurite.find()
+    if program is None:
+        programs.require("npm")
+        echo(f"mhsm: installing Azurite {azurite.VERSION} in {azurite.user_directory()}", err=True)
+        try:
+            program = azurite.install()
+        except subprocess.SubprocessError:
+            fail(f"npm could not install azurite@{azurite.VERSION}", "mhsm setup --azurite")
+    report(
+        {"azurite": str(program), "fetched": not found},
+        as_json=as_json,
+        text=f"{'found' if found else 'fetched'} {program}",
+        next_steps="mhsm help customer-managed-keys",
     )
 
 

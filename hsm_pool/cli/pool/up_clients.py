@@ -122,11 +122,12 @@ def export_authorities(directory: Path, target: Path) -> None:
     """
     from hsm_pool.client.azure_environment import write_authorities
     from hsm_pool.cloud.environment import java_trust_store
+    from hsm_pool.cloud.settings import authority_files
 
     connection = load_connection(directory)
     own = [Path(connection.client_ca_file)]
     if connection.gateway:
-        own.append(Path(connection.gateway.ca_file))
+        own += authority_files(connection.gateway.ca_file)
     alone, bundle, trust_store = (
         target / f"mhsm-{name}" for name in ("ca.crt", "ca-bundle.crt", "truststore.p12")
     )

@@ -14,6 +14,7 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.cloud import routes
+from hsm_pool.cloud.blobs import lookup
 from hsm_pool.cloud.settings import LOOPBACK
 from hsm_pool.common import azure_hosts
 
@@ -74,13 +75,19 @@ class Destinations:
             return LOOPBACK
         if host not in self._addresses:
             is_allowed = any(fnmatchcase(host, pattern.partition(":")[0]) for pattern in self._allowed)
-            if not is_allowed and not azure_hosts.is_simulated(host):
+            if not (is_allowed or azure_hosts.is_simulated(host) or self._is_storage_account(host)):
                 raise routes.Rejected(routes.reason_not_allowed(host))
             if len(self._addresses) >= limits.ISOLATION_NAMES_MAX:
                 raise routes.Rejected(f"a command can resolve at most {limits.ISOLATION_NAMES_MAX} names")
             address = str(_FIRST_ADDRESS + len(self._addresses))
             self._addresses[host], self._hosts[address] = address, host
         return self._addresses[host]
+
+    def _is_storage_account(self, host: str) -> bool:
+        try:
+            return bool(lookup.account_name(host) and lookup.target(self._read_routes(), host))
+        except OSError:
+            raise routes.Rejected("the pool is not running") from None
 
     def host_at(self, address: str) -> str:
         """Return the host that an address inside the namespace stands for."""
@@ -96,6 +103,11 @@ class Destinations:
         host = self.host_at(address)
         if azure_hosts.is_simulated(host):
             return [self._read_routes().target(host, port)]
+        if lookup.account_name(host):
+            if storage := lookup.target(self._read_routes(), host, port):
+                return [storage]
+            if not any(fnmatchcase(host, pattern.partition(":")[0]) for pattern in self._allowed):
+                raise routes.Rejected("the storage account was deleted")
         if host == "localhost":
             if port in self.pool_ports:
                 return [(LOOPBACK, port)]

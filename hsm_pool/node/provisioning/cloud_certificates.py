@@ -1,4 +1,4 @@
-"""Creates TLS server certificates for Azure's host names, and the local CA that signs them.
+"""Creates TLS server certificates for Azure's host names, and the local CAs that sign them.
 
 The simulator presents these certificates to clients that connect to it under an Azure host name.
 """
@@ -8,29 +8,30 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
 
-from hsm_pool.cloud.settings import API_CERTIFICATE, CA_CERTIFICATE
+from hsm_pool.cloud.settings import (
+    API_CERTIFICATE,
+    BLOB_CA_CERTIFICATE,
+    BLOB_CERTIFICATE,
+    BLOB_DOMAIN,
+    CA_CERTIFICATE,
+)
 from hsm_pool.common import azure_hosts, cloud_identity
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.identity.issuer_files import SIGNING_KEY, load_or_create_key, tenant_id_of
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
-_CA_KEY: Final = "pki/cloud-ca.key"
-
 
 def issue_for_first_pool(directory: Path, hsm_name: str) -> None:
-    """Issue new TLS server certificates for Azure's host names, first creating their CA if it is missing.
+    """Issue new TLS server certificates for Azure's host names, first creating their CAs if they are missing.
 
     ``directory`` is the data directory of the pool that ``mhsm up`` starts. That pool must not be running.
     """
-    if not ((directory / CA_CERTIFICATE).is_file() and (directory / _CA_KEY).is_file()):
-        new = Authority(f"pool {tenant_id_of(directory)[:8]} local cloud", domains=azure_hosts.DOMAINS)
-        (directory / CA_CERTIFICATE).unlink(missing_ok=True)  # a crash must not leave a mismatched pair
-        write_atomically(directory / _CA_KEY, new.key_pem)
-        write_atomically(directory / CA_CERTIFICATE, new.certificate_pem, 0o644)
-    authority = Authority.read(directory / CA_CERTIFICATE)
+    storage = _authority(directory, BLOB_CA_CERTIFICATE, "local storage", [BLOB_DOMAIN])
+    certificate = storage.issue_for_hosts([f"*.{BLOB_DOMAIN}"], SHORT_VALIDITY)
+    write_atomically(directory / "token-issuer" / BLOB_CERTIFICATE, certificate)
+    authority = _authority(directory, CA_CERTIFICATE, "local cloud", azure_hosts.DOMAINS)
     certificate = authority.issue_for_hosts(azure_hosts.API_HOSTS, SHORT_VALIDITY)
     write_atomically(directory / "token-issuer" / API_CERTIFICATE, certificate)
     wildcards = [f"*.{domain}" for domain in azure_hosts.DATA_PLANE_DOMAINS]
@@ -43,6 +44,17 @@ def issue_for_hosted_pool(first_pool: Path, directory: Path, hsm_name: str) -> N
     The certificates are valid only for the Azure host name of that Managed HSM. The pool must not be running.
     """
     _issue_for_partitions(first_pool, directory, hsm_name, [f"{hsm_name.lower()}.{azure_hosts.HSM_DOMAIN}"])
+
+
+def _authority(directory: Path, path: str, purpose: str, domains: Sequence[str]) -> Authority:
+    certificate = directory / path
+    key = certificate.with_suffix(".key")
+    if not (certificate.is_file() and key.is_file()):
+        new = Authority(f"pool {tenant_id_of(directory)[:8]} {purpose}", domains=domains)
+        certificate.unlink(missing_ok=True)  # a crash must not leave a mismatched pair
+        write_atomically(key, new.key_pem)
+        write_atomically(certificate, new.certificate_pem, 0o644)
+    return Authority.read(certificate)
 
 
 def _issue_for_partitions(first_pool: Path, directory: Path, hsm_name: str, hosts: Sequence[str]) -> None:

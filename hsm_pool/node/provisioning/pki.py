@@ -1,8 +1,8 @@
 """A pool's certificate authorities (one per kind of mTLS connection) and the certificates they issue.
 
 Each certificate identifies its holder by exactly one SPIFFE-style URI. Most CA private keys are discarded
-after provisioning. Two are kept, because they belong to the customer: the key of the CA for client
-connections, and the key of the CA for Azure's host names.
+after provisioning. Those that belong to the customer are kept: the key of the CA for client connections, and
+the keys of the CAs for Azure's host names.
 """
 
 from __future__ import annotations

@@ -47,7 +47,7 @@ def is_running(process_id: int) -> bool:
 
 def minimal_environment() -> dict[str, str]:
     """Return the minimal set of environment variables that a child process needs."""
-    inherited = ("PATH", "HOME", "LANG", "PYTHONPATH", "GOMAXPROCS", "GOGC")
+    inherited = ("PATH", "HOME", "XDG_DATA_HOME", "LANG", "PYTHONPATH", "GOMAXPROCS", "GOGC")
     defaults = {
         # Otherwise glibc retains freed memory separately for each of a partition's many threads.
         "MALLOC_ARENA_MAX": "2",

@@ -19,6 +19,7 @@ from hsm_pool.partition.core.state import View
 _AUTHORIZATION: Final = "Microsoft.Authorization"
 _KEY_VAULT: Final = "Microsoft.KeyVault"
 _IDENTITIES: Final = "Microsoft.ManagedIdentity/userAssignedIdentities"
+_CONTAINERS: Final = "Microsoft.Storage/storageAccounts/blobServices/containers"
 _PURGE_VAULT: Final = f"{_KEY_VAULT}/locations/deletedVaults/purge/action"
 _BASICS: Final = (
     f"{_AUTHORIZATION}/*/read",
@@ -50,6 +51,14 @@ def _data_role(role: VaultRole) -> RoleDefinitionRecord:
     return RoleDefinitionRecord(
         role.role_definition_id, role.role_name, role.description, (), (), permissions
     )
+
+
+def _blob_role(guid: str, level: str, description: str, *verbs: str) -> RoleDefinitionRecord:
+    permissions = AzurePermissions(
+        tuple(f"{_CONTAINERS}/{verb}" for verb in verbs),
+        data_actions=tuple(f"{_CONTAINERS}/blobs/{verb}" for verb in verbs),
+    )
+    return RoleDefinitionRecord(guid, f"Storage Blob Data {level}", description, (), (), permissions)
 
 
 DATA_ACCESS_ADMINISTRATOR: Final = _role(
@@ -138,6 +147,14 @@ MANAGEMENT_ROLES: Final = (
         "Reads user-assigned identities and assigns them to resources.",
         (*_BASICS, f"{_IDENTITIES}/*/read", f"{_IDENTITIES}/*/assign/action"),
     ),
+    _blob_role("b7e6dc6d-f1e8-4753-8033-0f276bb0955b", "Owner", "Has full access to blobs.", "*"),
+    _blob_role(
+        "ba92f5b4-2d11-453d-a403-e96b0029c9fe",
+        "Contributor",
+        "Reads, writes and deletes containers and blobs.",
+        *("read", "write", "delete"),
+    ),
+    _blob_role("2a2b9908-6ea1-4ae2-8e65-a410df84e7d1", "Reader", "Reads containers and blobs.", "read"),
 )
 BUILT_IN: Final[Mapping[str, RoleDefinitionRecord]] = {
     role.role_definition_id: role for role in (*map(_data_role, VAULT_ROLES.values()), *MANAGEMENT_ROLES)

@@ -1,0 +1,11 @@
+"""Serves ``https://NAME.blob.core.windows.net`` of simulated storage accounts, in the token issuer's process.
+
+==============  =====================================================================================
+lookup          Tells the gateway whether a host belongs to a simulated account, and on which port.
+endpoints       Responds to that lookup, and reads the accounts from Resource Manager.
+server          Terminates TLS, and streams admitted requests to Azurite.
+access          Authenticates and authorizes a request, and applies the customer-managed key's state.
+operations      Classifies a request: the action that it needs, and whether it needs the key.
+azurite         Finds and installs Microsoft's emulator, and runs one process of it for each account.
+==============  =====================================================================================
+"""

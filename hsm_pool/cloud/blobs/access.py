@@ -1,0 +1,181 @@
+"""Decides whether a request to a blob endpoint is forwarded to Azurite.
+
+Azurite verifies account keys and shared access signatures. It cannot verify tokens, so this module does, and
+then signs the request with the account's key.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import json
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Protocol
+from urllib.parse import parse_qsl
+
+from hsm_pool.cloud.blobs import lookup, operations
+from hsm_pool.cloud.documents import Document
+from hsm_pool.cloud.messages import ApiError, Request
+from hsm_pool.cloud.principals import Caller, Principals
+from hsm_pool.cloud.settings import BLOB_DOMAIN
+from hsm_pool.common import action_patterns, azure_hosts
+from hsm_pool.common.resource_ids import contains
+
+_AUDIENCE: Final = "https://storage.azure.com"
+_SIGNED_HEADERS: Final = (
+    *("content-encoding", "content-language", "content-length", "content-md5", "content-type", "date"),
+    *("if-modified-since", "if-match", "if-none-match", "if-unmodified-since", "range"),
+)
+_NO_BODY: Final = ("content-length", "0")
+_COLLATION: Final = str.maketrans("_-", "\x01\x02")
+"""Azurite sorts header names with these characters before digits and letters."""
+_KEY_MESSAGES: Final = {
+    "KeyVaultEncryptionKeyNotFound": "The key vault key is not found to unwrap the encryption key.",
+    "KeyVaultVaultNotFound": "The key vault is not found for encryption.",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Account:
+    """What the blob endpoint needs to know about a storage account."""
+
+    name: str
+    scope: str
+    """The key of its resource id."""
+    data_id: str
+    """Names the directory of its blobs. It changes when the account is created again or the pool is reset."""
+    keys: Sequence[str] = field(repr=False)
+    allows_shared_key: bool = True
+
+
+class Accounts(Protocol):
+    """The simulated storage accounts."""
+
+    def find(self, name: str) -> Account | None:
+        """Return an account, or None if it does not exist."""
+
+    def data_ids(self) -> set[str]:
+        """Return the data ids of all accounts."""
+
+    def key_error(self, name: str) -> str | None:
+        """Return Azure's error code if the account's customer-managed key is unavailable."""
+
+
+class Access:
+    """Admits requests. Thread-safe.
+
+    Args:
+        accounts: The storage accounts.
+        principals: Verifies tokens.
+        grants: Returns the scope and the action patterns of each of a caller's roles.
+    """
+
+    def __init__(
+        self, accounts: Accounts, principals: Principals, grants: Callable[[Caller], list[Document]]
+    ) -> None:
+        self.accounts = accounts
+        self._principals = principals
+        self._grants = grants
+
+    def admit(self, request: Request) -> tuple[Account, dict[str, str]]:
+        """Return the request's account, and the headers to replace before it is forwarded.
+
+        Raises:
+            ApiError: The request is rejected.
+        """
+        name = lookup.account_name(azure_hosts.normalize(request.headers.get("host", "")))
+        account = self.accounts.find(name) if name else None
+        if account is None:
+            raise ApiError(404, "ResourceNotFound", "The storage account does not exist.")
+        _check_supported(request, account)
+        scheme, _, credential = request.headers.get("authorization", "").partition(" ")
+        replaced = {}
+        if scheme.lower() == "bearer":
+            self._authorize(request, account, credential.strip())
+            replaced["authorization"] = _shared_key(request, account)
+        elif not scheme and "sig" not in request.query:
+            raise self._challenge("NoAuthenticationInformation", "Anonymous access is not simulated.")
+        elif not account.allows_shared_key:
+            message = "Key based authentication is not permitted on this storage account."
+            raise ApiError(403, "KeyBasedAuthenticationNotPermitted", message)
+        if operations.needs_key(request) and (code := self.accounts.key_error(name)):
+            raise ApiError(403, code, _KEY_MESSAGES.get(code, "The account's encryption key is unavailable."))
+        return account, replaced
+
+    def _authorize(self, request: Request, account: Account, token: str) -> None:
+        caller = self._principals.caller(token)
+        if caller is None:
+            raise self._challenge("InvalidAuthenticationInfo", "The token is invalid or has expired.")
+        claims = json.loads(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
+        if claims["aud"].rstrip("/") not in {_AUDIENCE, f"https://{account.name}.{BLOB_DOMAIN}"}:
+            raise self._challenge("InvalidAuthenticationInfo", f"The token's audience must be {_AUDIENCE}.")
+        if request.query.get("comp") in {"batch", "userdelegationkey"}:
+            message = "Batches with a token and user delegation keys are not simulated. Use an account key."
+            raise ApiError(400, "UnsupportedQueryParameter", message)
+        if caller.is_owner:
+            return
+        needed = [(operations.action(request), request.target)]
+        if source := request.headers.get("x-ms-copy-source"):
+            needed.append((operations.READ_BLOB, source.partition(BLOB_DOMAIN)[2]))
+        grants = self._grants(caller)
+        for action, target in needed:
+            container = operations.container_and_blob(target)[0].lower()
+            scope = f"{account.scope}/blobservices/default/containers/{container}"
+            if not any(contains(grant["scope"], scope) and _allows(grant, action) for grant in grants):
+                message = f"This request is not authorized to perform this operation. It needs {action}."
+                raise ApiError(403, "AuthorizationPermissionMismatch", message)
+
+    def _challenge(self, code: str, message: str) -> ApiError:
+        authority = f"https://{azure_hosts.LOGIN}/{self._principals.tenant_id}/oauth2/authorize"
+        challenge = f"Bearer authorization_uri={authority} resource_id={_AUDIENCE}"
+        return ApiError(401, code, message, {"WWW-Authenticate": challenge})
+
+
+def _allows(grant: Mapping[str, Sequence[str]], action: str) -> bool:
+    if operations.is_data_action(action):
+        return action_patterns.allows(grant["dataActions"], grant["notDataActions"], action)
+    return action_patterns.allows(grant["actions"], grant["notActions"], action)
+
+
+def _check_supported(request: Request, account: Account) -> None:
+    """Reject the requests with which Azurite would bypass the checks of this module."""
+    names = [name for name, _ in _parameters(request)]
+    path = request.target.partition("?")[0]
+    if not path.startswith("/") or "#" in request.target or "\\" in path or len(set(names)) < len(names):
+        raise ApiError(400, "InvalidUri", "The URL must be a path, and must not repeat a parameter.")
+    if "x-ms-blob-public-access" in request.headers:
+        raise ApiError(409, "PublicAccessNotPermitted", "Public access to containers is not simulated.")
+    if "x-http-method" in request.headers:
+        raise ApiError(400, "UnsupportedHeader", "The header X-HTTP-Method is not supported.")
+    source = request.headers.get("x-ms-copy-source")
+    is_local = source and source.startswith(f"https://{account.name}.{BLOB_DOMAIN}/")
+    if source is not None and not (is_local and not _is_signed(source) and not _is_signed(request.target)):
+        message = "A copy must stay within the storage account, and must not use a shared access signature."
+        raise ApiError(400, "CannotVerifyCopySource", message)
+
+
+def _is_signed(url: str) -> bool:
+    return "sig" in Request("GET", url).query
+
+
+def _parameters(request: Request) -> list[tuple[str, str]]:
+    pairs = parse_qsl(request.target.partition("?")[2], keep_blank_values=True)
+    return sorted((name.lower(), value) for name, value in pairs)
+
+
+def _shared_key(request: Request, account: Account) -> str:
+    """Return the Authorization header of Azure Storage's Shared Key scheme."""
+    headers = {name: value for name, value in request.headers.items() if (name, value) != _NO_BODY}
+    own = sorted(
+        (name for name in headers if name.startswith("x-ms-")), key=lambda n: n.translate(_COLLATION)
+    )
+    lines = [
+        request.method,
+        *(headers.get(name, "") for name in _SIGNED_HEADERS),
+        *(f"{name}:{headers[name].strip()}" for name in own),
+        f"/{account.name}{request.target.partition('?')[0]}",
+        *(f"{name}:{value}" for name, value in _parameters(request)),
+    ]
+    signature = hmac.digest(base64.b64decode(account.keys[0]), "\n".join(lines).encode(), "sha256")
+    return f"SharedKey {account.name}:{base64.b64encode(signature).decode()}"

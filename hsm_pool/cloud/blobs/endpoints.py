@@ -1,0 +1,92 @@
+"""Connects the blob server to Resource Manager's storage accounts, and starts it when it is first needed."""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from functools import partial
+from pathlib import Path
+
+from hsm_pool.cloud.blobs.access import Access, Account
+from hsm_pool.cloud.blobs.server import BlobServer
+from hsm_pool.cloud.documents import Document, DocumentStore
+from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.principals import Caller, Principals
+from hsm_pool.cloud.resets import Resets
+from hsm_pool.cloud.resource_manager.encrypted import folded
+from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from hsm_pool.cloud.resource_manager.providers.storage_accounts import TYPE, StorageAccounts
+from hsm_pool.common import azure_hosts
+from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY
+
+
+class BlobEndpoints:
+    """The blob endpoints of all storage accounts. Thread-safe. ``directory`` is the token issuer's."""
+
+    def __init__(
+        self,
+        directory: Path,
+        accounts: StorageAccounts,
+        documents: DocumentStore,
+        resets: Resets,
+        *,
+        principals: Principals,
+        first_pool: FirstPool,
+    ) -> None:
+        self._directory = directory
+        self._accounts = accounts
+        self._documents = documents
+        self._resets = resets
+        self._principals = principals
+        self._first_pool = first_pool
+        self._lock = threading.Lock()
+        self._server: BlobServer | None = None
+
+    def locate(self, name: str) -> Response:
+        """Respond to the request of :mod:`lookup`."""
+        if self.find(name) is None:
+            raise ApiError(404, "ResourceNotFound", "The storage account does not exist.")
+        with self._lock:
+            if self._server is None:
+                self._server = BlobServer(self._directory, Access(self, self._principals, self._grants))
+            return Response(200, {"port": self._server.port})
+
+    def close(self) -> None:
+        """Stop the server, if it was started."""
+        with self._lock:
+            if self._server:
+                self._server.close()
+
+    def find(self, name: str) -> Account | None:
+        """Return an account, or None if it does not exist."""
+        return self._resets.sign_in(partial(self._find, name))
+
+    def data_ids(self) -> set[str]:
+        """Return the data ids of all accounts."""
+        found = (self._find(stored["name"]) for stored in self._documents.below(SUBSCRIPTION_KEY, TYPE))
+        return {account.data_id for account in found if account}
+
+    def key_error(self, name: str) -> str | None:
+        """Return Azure's error code if the account's customer-managed key is unavailable."""
+        account = self._accounts.account(name)
+        return self._accounts.key_error(account) if account else None
+
+    def _find(self, name: str) -> Account | None:
+        account = self._accounts.account(name)
+        if account is None:
+            return None
+        data_id = hashlib.sha256(f"{account.instance_id}/{self._documents.reset_id()}".encode()).hexdigest()
+        properties = folded(JsonFields({"properties": account.properties}), "properties").value
+        allows_shared_key = str(properties.get("allowsharedkeyaccess")).lower() != "false"
+        return Account(name, account.id.key, data_id[:32], account.keys, allows_shared_key)
+
+    def _grants(self, caller: Caller) -> list[Document]:
+        """Ask with a new token, because the pool would report the audience of the caller's own."""
+        principals = self._principals
+        named = principals.named(caller.name) if caller.is_named else None
+        principal = named or principals.directory.by_object_id(caller.object_id)
+        if principal is None:
+            return []
+        token = principals.access_token(principal, f"https://{azure_hosts.RESOURCE_MANAGER}/").value
+        return self._first_pool.grants(Request("GET", "", {"authorization": f"Bearer {token}"}))

@@ -1,0 +1,50 @@
+"""Asks the token issuer whether a host is the blob endpoint of a simulated storage account.
+
+Real accounts share the domain, and an account must be reachable as soon as it is created, so the routing
+table cannot answer this.
+"""
+
+from __future__ import annotations
+
+import re
+import socket
+from typing import Final
+
+from hsm_pool import limits
+from hsm_pool.cloud import routes
+from hsm_pool.cloud.settings import BLOB_DOMAIN, LOOPBACK
+
+PATH: Final = "/blob-endpoints/"
+"""Followed by an account's name. The response to GET is ``{"port": PORT}``, or a 404."""
+_NAME: Final = re.compile(r"[a-z0-9]{3,24}")
+_PORT: Final = re.compile(rb'\r\n\r\n\{"port": ([0-9]{1,5})\}')
+_RESPONSE_BYTES_MAX: Final = 4096
+_HTTPS_PORT: Final = 443
+
+
+def account_name(host: str) -> str:
+    """Return the storage account that a normalized host name could belong to, or ""."""
+    name, _, domain = host.partition(".")
+    return name if domain == BLOB_DOMAIN and _NAME.fullmatch(name) and host != routes.AZ_UPDATE_HOST else ""
+
+
+def target(table: routes.Routes, host: str, port: int = _HTTPS_PORT) -> tuple[str, int] | None:
+    """Return the address that serves a normalized host name, or None if it is not a simulated account's.
+
+    Raises:
+        routes.Rejected: The account is simulated, but the port is not served.
+        OSError: The token issuer does not respond.
+    """
+    if not (name := account_name(host)):
+        return None
+    with socket.create_connection((LOOPBACK, table.api_port), limits.BLOB_LOOKUP_SECONDS) as issuer:
+        issuer.sendall(f"GET {PATH}{name} HTTP/1.1\r\nHost: {LOOPBACK}\r\nConnection: close\r\n\r\n".encode())
+        with issuer.makefile("rb") as stream:
+            response = stream.read(_RESPONSE_BYTES_MAX)
+    if found := _PORT.search(response):
+        if port != _HTTPS_PORT:
+            raise routes.Rejected(f"Azure's host names are served on port {_HTTPS_PORT} only")
+        return LOOPBACK, int(found[1])
+    if not response.startswith(b"HTTP/1.1 4"):  # a failure must not send a simulated account's data to Azure
+        raise ConnectionError(0, "the pool cannot look up storage accounts")
+    return None

@@ -1,0 +1,171 @@
+"""Terminates TLS for the blob endpoints, and streams each admitted request to the account's Azurite."""
+
+from __future__ import annotations
+
+import html
+import http.client
+import socket
+import ssl
+import threading
+import uuid
+from collections.abc import Iterable
+from contextlib import closing, suppress
+from pathlib import Path
+from socketserver import ThreadingTCPServer
+from typing import Any, Final
+
+from hsm_pool import limits
+from hsm_pool.cloud.blobs.access import Access
+from hsm_pool.cloud.blobs.azurite import Emulators
+from hsm_pool.cloud.messages import ApiError, Request
+from hsm_pool.cloud.settings import BLOB_CA_CERTIFICATE, BLOB_CERTIFICATE, BLOB_DOMAIN, LOOPBACK
+from hsm_pool.common.http_requests import RequestHandler
+
+_DIRECTORY: Final = "blobs"
+_CHUNK_BYTES: Final = 256 * 1024
+_LENGTH_DIGITS_MAX: Final = 18
+_HOP_BY_HOP: Final = {"connection", "expect", "host", "keep-alive", "te", "transfer-encoding", "upgrade"}
+
+
+class BlobServer(ThreadingTCPServer):
+    """Listens on a free loopback port, and serves from its own threads until :meth:`close`.
+
+    Args:
+        directory: The token issuer's directory.
+        access: Decides which requests are forwarded.
+    """
+
+    daemon_threads = True
+    request_queue_size = limits.BLOB_CONNECTIONS_MAX
+
+    def __init__(self, directory: Path, access: Access) -> None:
+        self.access = access
+        self.emulators = Emulators(
+            directory / _DIRECTORY, directory / BLOB_CERTIFICATE, access.accounts.data_ids
+        )
+        self.azurite_context = ssl.create_default_context(cafile=directory.parent / BLOB_CA_CERTIFICATE)
+        self._context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        self._context.load_cert_chain(directory / BLOB_CERTIFICATE)
+        self._slots = threading.BoundedSemaphore(limits.BLOB_CONNECTIONS_MAX)
+        super().__init__((LOOPBACK, 0), _Handler)
+        self.port: int = self.server_address[1]
+        # Without a polling interval, so that an idle pool sleeps.
+        threading.Thread(target=self.serve_forever, args=(None,), name="blobs", daemon=True).start()
+
+    def verify_request(self, *_: Any) -> bool:  # type: ignore[override]
+        """Return whether there is room for another connection."""
+        return self._slots.acquire(blocking=False)
+
+    def finish_request(self, request: Any, client_address: Any) -> None:
+        """Serve one connection."""
+        try:
+            request.settimeout(limits.BLOB_IDLE_SECONDS)
+            with suppress(OSError), self._context.wrap_socket(request, server_side=True) as connection:
+                _Handler(connection, client_address, self)
+        finally:
+            self._slots.release()
+
+    def close(self) -> None:
+        """Stop listening, and stop the Azurite processes."""
+        self.socket.shutdown(socket.SHUT_RDWR)  # wakes the listening thread
+        self.shutdown()
+        self.server_close()
+        self.emulators.close()
+
+
+class _Handler(RequestHandler):
+    server: BlobServer
+    keep_alive = True
+    disable_nagle_algorithm = True
+    request_seconds = limits.BLOB_REQUEST_SECONDS
+
+    def _relay(self) -> None:
+        self._unread, self._responding = 0, False
+        try:
+            request = self._request()
+            account, headers = self.server.access.admit(request)
+            with self.server.emulators.port(account.data_id, account.name, account.keys) as port:
+                self._forward(account.name, port, headers)
+        except ApiError as error:
+            # A client that is still sending would see a reset instead of the error.
+            for _ in self._body():
+                pass
+            self._send_error(error.response.status, error.code, str(error), error.response.headers.items())
+        except (OSError, ValueError, http.client.HTTPException):
+            self.close_connection = True
+            if not self._responding:
+                self._send_error(500, "InternalError", "The request could not be forwarded to Azurite.")
+        self._reader.deadline = None
+
+    do_GET = do_HEAD = do_POST = do_PUT = do_PATCH = do_DELETE = do_OPTIONS = _relay  # noqa: N815
+
+    def _request(self) -> Request:
+        """Return the request without its body."""
+        headers = {name.lower(): ",".join(self.headers.get_all(name, ())) for name in self.headers}
+        length = headers.get("content-length", "0")
+        if "transfer-encoding" in headers or not length.isdecimal() or len(length) > _LENGTH_DIGITS_MAX:
+            self.close_connection = True
+            raise ApiError(411, "MissingContentLengthHeader", "The request must have one Content-Length.")
+        self._unread = int(length)
+        return Request(self.command, self.path, headers)
+
+    def _body(self) -> Iterable[bytes]:
+        while self._unread:
+            if not (data := self.rfile.read(min(self._unread, _CHUNK_BYTES))):
+                raise ConnectionError
+            self._unread -= len(data)
+            yield data
+
+    def _forward(self, name: str, port: int, replaced: dict[str, str]) -> None:
+        with closing(http.client.HTTPConnection(LOOPBACK, port, limits.BLOB_IDLE_SECONDS)) as azurite:
+            azurite.connect()
+            host = f"{name}.{BLOB_DOMAIN}"
+            azurite.sock = self.server.azurite_context.wrap_socket(azurite.sock, server_hostname=host)
+            azurite.putrequest(self.command, self.path, skip_host=True, skip_accept_encoding=True)
+            # Azurite connects to the source of a copy if that has the request's host, so the two must differ.
+            azurite.putheader("Host", f"{name}.blob.localhost")
+            for header, value in self.headers.items():  # metadata names keep their case
+                if header.lower() not in _HOP_BY_HOP and header.lower() not in replaced:
+                    azurite.putheader(header, value)
+            for header, value in replaced.items():
+                azurite.putheader(header, value)
+            azurite.endheaders()
+            for data in self._body():
+                with suppress(OSError):  # Azurite may have sent an error without reading the body
+                    azurite.send(data)
+            with azurite.getresponse() as response:
+                self._send_head(response)
+                self._send_body(response)
+
+    def _send_head(self, response: http.client.HTTPResponse) -> None:
+        self._responding = True
+        self.send_response_only(response.status, response.reason)
+        for header, value in response.getheaders():
+            if header.lower() not in _HOP_BY_HOP:
+                self.send_header(header, value)
+        if response.length is None:
+            self.send_header("Transfer-Encoding", "chunked")
+        self.end_headers()
+
+    def _send_body(self, response: http.client.HTTPResponse) -> None:
+        chunked = response.length is None
+        while data := response.read(_CHUNK_BYTES):
+            self.wfile.write(b"%x\r\n%b\r\n" % (len(data), data) if chunked else data)
+        if chunked:
+            self.wfile.write(b"0\r\n\r\n")
+        elif response.length:
+            raise ConnectionError
+
+    def _send_error(
+        self, status: int, code: str, message: str, headers: Iterable[tuple[str, str]] = ()
+    ) -> None:
+        body = (
+            '<?xml version="1.0" encoding="utf-8"?>'
+            f"<Error><Code>{code}</Code><Message>{html.escape(message, quote=False)}</Message></Error>"
+        )
+        own = {
+            "Content-Type": "application/xml",
+            "x-ms-error-code": code,
+            "x-ms-request-id": str(uuid.uuid4()),
+        }
+        self.respond(status, body.encode(), [*own.items(), *headers])

@@ -1,0 +1,341 @@
+"""The blob endpoints: the gateway, the front end and Azurite, with accounts that the test controls."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import http.client
+import json
+import os
+import shutil
+import signal
+import ssl
+import threading
+from contextlib import ExitStack, closing
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from http.server import HTTPServer
+from pathlib import Path
+
+import pytest
+from azure.core.credentials import AccessToken
+from azure.core.exceptions import HttpResponseError
+from azure.storage.blob import BlobServiceClient, generate_container_sas
+
+from hsm_pool import limits
+from hsm_pool.cloud import routes
+from hsm_pool.cloud.blobs import azurite, lookup
+from hsm_pool.cloud.blobs.access import Access, Account
+from hsm_pool.cloud.blobs.server import BlobServer
+from hsm_pool.cloud.gateway import Gateway
+from hsm_pool.cloud.isolation.destinations import Destinations
+from hsm_pool.cloud.messages import ApiError, Request
+from hsm_pool.cloud.settings import BLOB_CA_CERTIFICATE, BLOB_CERTIFICATE, BLOB_DOMAIN
+from hsm_pool.common.http_requests import RequestHandler
+from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
+from hsm_pool.partition.api.rest.resource_role_definitions import permission_fields
+from hsm_pool.partition.core.access.azure_roles import BUILT_IN
+from tests.support.running_pool import until
+from tests.unit.cloud.tenant import Tenant
+
+HOST = f"shop.{BLOB_DOMAIN}"
+SCOPE = "/subscription/resourcegroups/g/providers/microsoft.storage/storageaccounts/shop"
+REVOKED = "KeyVaultEncryptionKeyNotFound"
+EMULATOR_ACCOUNT = "devstoreaccount1"
+
+
+def new_key():
+    return base64.b64encode(os.urandom(64)).decode()
+
+
+class Storage:
+    """The accounts, their key's state and the callers' roles."""
+
+    def __init__(self, directory):
+        self.directory, self.error, self.roles = directory, None, []
+        self.accounts = {"shop": Account("shop", SCOPE, "first", (new_key(), new_key()))}
+        self.principals = Tenant(directory).principals
+        self.access = Access(self, self.principals, lambda _: self.roles)
+
+    def find(self, name):
+        return self.accounts.get(name)
+
+    def data_ids(self):
+        return {account.data_id for account in self.accounts.values()}
+
+    def key_error(self, _name):
+        return self.error
+
+    def change(self, **fields):
+        self.accounts["shop"] = replace(self.accounts["shop"], **fields)
+
+    def token(self, name="development", audience="https://storage.azure.com"):
+        return self.principals.access_token(self.principals.named(name), audience).value
+
+    def get_token(self, *_scopes, **_options):
+        return AccessToken(self.token(), 2**32)
+
+    def code(self, method, target, headers=()):
+        headers = {"host": HOST, "authorization": "SharedKey shop:x", **dict(headers)}
+        try:
+            self.access.admit(Request(method, target, {k: v for k, v in headers.items() if v is not None}))
+        except ApiError as error:
+            return error.code
+        return None
+
+    def client(self, credential=None, name="shop"):
+        return BlobServiceClient(
+            f"https://{name}.{BLOB_DOMAIN}",
+            credential or self.accounts[name].keys[0],
+            proxies={"https": self.proxy},
+            use_env_settings=False,
+            connection_verify=str(self.directory / BLOB_CA_CERTIFICATE),
+            retry_total=0,
+        )
+
+
+@pytest.fixture
+def storage(tmp_path):
+    return Storage(tmp_path)
+
+
+@pytest.fixture
+def served(storage, tmp_path):
+    authority = Authority("storage", domains=[BLOB_DOMAIN])
+    for name in ("pki", "issuer"):
+        (tmp_path / name).mkdir()
+    (tmp_path / BLOB_CA_CERTIFICATE).write_bytes(authority.certificate_pem)
+    certificate = authority.issue_for_hosts([f"*.{BLOB_DOMAIN}"], SHORT_VALIDITY)
+    (tmp_path / "issuer" / BLOB_CERTIFICATE).write_bytes(certificate)
+
+    class Lookup(RequestHandler):
+        def allowed_methods(self):
+            return ("GET",)
+
+        def serve(self, _body):
+            name = self.path.removeprefix(lookup.PATH)
+            if storage.find(name):
+                self.respond(200, json.dumps({"port": storage.server.port}).encode(), ())
+            else:
+                self.respond(500 if name == "broken" else 404, b"", ())
+
+    with ExitStack() as stack:
+        storage.server = stack.enter_context(closing(BlobServer(tmp_path / "issuer", storage.access)))
+        issuer = stack.enter_context(HTTPServer(("127.0.0.1", 0), Lookup))
+        threading.Thread(target=issuer.serve_forever, args=(0.01,)).start()
+        stack.callback(issuer.shutdown)
+        storage.routes = routes.Routes(issuer.server_port, routes.FirstPool("contoso", 2), 3)
+        loop = stack.enter_context(closing(asyncio.new_event_loop()))
+        gateway = loop.run_until_complete(
+            loop.create_server(Gateway(lambda: storage.routes).protocol, "127.0.0.1", 0)
+        )
+        stack.callback(gateway.close)
+        storage.proxy = f"http://127.0.0.1:{gateway.sockets[0].getsockname()[1]}"
+        thread = threading.Thread(target=loop.run_forever)
+        thread.start()
+        stack.callback(thread.join)
+        stack.callback(loop.call_soon_threadsafe, loop.stop)
+        yield storage
+
+
+def failure(call, *arguments, **options):
+    with pytest.raises(HttpResponseError) as raised:
+        call(*arguments, **options)
+    return raised.value.status_code, raised.value.error_code
+
+
+def processes(storage):
+    return {key: one.process for key, one in storage.server.emulators._running.items()}
+
+
+@pytest.mark.parametrize(
+    ("method", "target", "blocked"),
+    [
+        *((method, "/c/b", True) for method in ("GET", "HEAD", "PUT")),
+        *(
+            ("PUT", f"/c/b?comp={comp}", True)
+            for comp in ("block", "page", "appendblock", "metadata", "tier")
+        ),
+        ("GET", "/c%2Fb", True),
+        ("GET", "/c/b?comp=metadata", True),
+        ("GET", "/c/b?comp=unknown", True),
+        ("GET", "/c?restype=container&comp=list&include=snapshots%2Cmetadata", True),
+        ("GET", "/c?restype=container&comp=list", False),
+        ("GET", "/?comp=list&include=metadata", False),
+        ("PUT", "/c?restype=container", False),
+        ("PUT", "/c/b?comp=lease", False),
+        ("DELETE", "/c/b", False),
+    ],
+)
+def test_revocation_blocks_the_operations_that_need_the_key(storage, method, target, blocked):
+    assert storage.code(method, target) is None
+    storage.error = REVOKED
+    assert storage.code(method, target) == (REVOKED if blocked else None)
+
+
+@pytest.mark.parametrize(
+    ("target", "headers", "code"),
+    [
+        ("/c/b", {"host": f"other.{BLOB_DOMAIN}"}, "ResourceNotFound"),
+        ("/c/b", {"authorization": None}, "NoAuthenticationInformation"),
+        ("/c/b", {"authorization": "Bearer a.b.c"}, "InvalidAuthenticationInfo"),
+        ("/c/b?comp=lease&COMP=block", {}, "InvalidUri"),
+        ("/c/b", {"x-http-method": "GET"}, "UnsupportedHeader"),
+        ("/c?restype=container", {"x-ms-blob-public-access": "blob"}, "PublicAccessNotPermitted"),
+        ("/c/b", {"x-ms-copy-source": f"https://{HOST}/c/a"}, None),
+        ("/c/b", {"x-ms-copy-source": f"https://{HOST}/c/a?sig=x"}, "CannotVerifyCopySource"),
+        ("/c/b?sig=x", {"x-ms-copy-source": f"https://{HOST}/c/a"}, "CannotVerifyCopySource"),
+        ("/c/b", {"x-ms-copy-source": f"https://{HOST}.example.test/c/a"}, "CannotVerifyCopySource"),
+    ],
+)
+def test_requests_that_would_bypass_a_check_are_rejected(storage, target, headers, code):
+    assert storage.code("PUT", target, headers) == code
+
+
+def test_an_account_can_require_tokens(storage):
+    storage.change(allows_shared_key=False)
+    assert storage.code("GET", "/c/b") == "KeyBasedAuthenticationNotPermitted"
+    assert storage.code("GET", "/c/b?sig=x", {"authorization": None}) == "KeyBasedAuthenticationNotPermitted"
+    assert storage.code("GET", "/c/b", {"authorization": f"Bearer {storage.token()}"}) is None
+    other = storage.token(audience="https://vault.azure.net")
+    assert storage.code("GET", "/c/b", {"authorization": f"Bearer {other}"}) == "InvalidAuthenticationInfo"
+
+
+@pytest.mark.parametrize(
+    ("role", "scope", "allowed"),
+    [
+        ("Owner", SCOPE, {"create"}),
+        ("Storage Blob Data Reader", SCOPE, {"read", "list"}),
+        ("Storage Blob Data Contributor", SCOPE, {"read", "list", "write", "delete", "create", "copy"}),
+        (
+            "Storage Blob Data Owner",
+            f"{SCOPE}/blobservices/default/containers/c",
+            {"read", "list", "write", "delete"},
+        ),
+        ("Storage Blob Data Owner", f"{SCOPE}2", set()),
+    ],
+)
+def test_a_token_needs_a_blob_role(storage, role, scope, allowed):
+    (record,) = (one for one in BUILT_IN.values() if one.role_name == role)
+    storage.roles = [{"scope": scope, **permission_fields(record.azure)}]
+    token = {"authorization": f"Bearer {storage.token('alice')}"}
+    requests = {
+        "read": ("GET", "/c/b", token),
+        "list": ("GET", "/c?restype=container&comp=list", token),
+        "write": ("PUT", "/c/b", token),
+        "delete": ("DELETE", "/c/b", token),
+        "create": ("PUT", "/d?restype=container", token),
+        "copy": ("PUT", "/c/b", {**token, "x-ms-copy-source": f"https://{HOST}/d/a"}),
+    }
+    assert {name for name, request in requests.items() if storage.code(*request) is None} == allowed
+
+
+def test_only_simulated_accounts_are_routed_to_the_pool(served):
+    def connect(host, port=443):
+        with closing(http.client.HTTPConnection(served.proxy.removeprefix("http://"), timeout=30)) as proxy:
+            proxy.request("CONNECT", f"{host}:{port}")
+            with proxy.getresponse() as response:
+                return response.status if response.status == 200 else response.read().decode()
+
+    assert connect(HOST.upper()) == 200
+    assert "port 443 only" in connect(HOST, 80)
+    assert f"add --allow-host real.{BLOB_DOMAIN}" in connect(f"real.{BLOB_DOMAIN}")
+    assert "check for updates" in connect(routes.AZ_UPDATE_HOST)
+    assert "not running" in connect(f"broken.{BLOB_DOMAIN}")
+
+
+def test_an_isolated_program_resolves_simulated_accounts(served):
+    closed, allowing = (Destinations(lambda: served.routes, allowed) for allowed in ((), ("*",)))
+    real = f"real.{BLOB_DOMAIN}"
+    for destinations in (closed, allowing):
+        assert destinations.targets(destinations.resolve(HOST), 443) == [("127.0.0.1", served.server.port)]
+    assert allowing.targets(allowing.resolve(real), 443) == [(real, 443)]
+    with pytest.raises(routes.Rejected, match="--allow-host"):
+        closed.resolve(real)
+    with pytest.raises(ConnectionError):
+        allowing.targets(allowing.resolve(f"broken.{BLOB_DOMAIN}"), 443)
+
+
+def test_without_azurite_the_error_says_how_to_get_it(served, monkeypatch):
+    monkeypatch.setattr(azurite, "find", lambda: None)
+    monkeypatch.setattr(shutil, "which", lambda name: name)
+    with pytest.raises(HttpResponseError, match="run mhsm setup --azurite"):
+        served.client().get_blob_client("files", "b").upload_blob(bytes(2_000_000))
+
+
+@pytest.mark.full
+@pytest.mark.needs("azurite")
+def test_keys_tokens_and_signatures_reach_the_same_blobs(served):
+    data, keys = os.urandom(5_000_000), served.accounts["shop"].keys
+    files = served.client(served).create_container("files")
+    blob = files.upload_blob("a b/ü+", data, metadata={"Key_1": "x", "key1": "y"})
+    files.get_blob_client("copy").start_copy_from_url(blob.url)
+    expiry = datetime.now(UTC) + timedelta(hours=1)
+    signature = generate_container_sas(
+        "shop", "files", keys[0], permission="r", expiry=expiry, protocol="https"
+    )
+    for credential in (*keys, signature):
+        read = served.client(credential).get_blob_client("files", "copy").download_blob()
+        assert (read.readall(), read.properties.metadata) == (data, {"Key_1": "x", "key1": "y"})
+    assert failure(served.client(new_key()).get_blob_client("files", "b").upload_blob, data)[0] == 403
+    assert failure(served.client(signature).get_blob_client("files", "b").upload_blob, b"")[0] == 403
+    assert failure(files.upload_blob, "copy", data) == (409, "BlobAlreadyExists")
+
+    served.error = REVOKED
+    for call in (
+        blob.download_blob,
+        blob.get_blob_properties,
+        lambda: blob.upload_blob(data, overwrite=True),
+    ):
+        assert failure(call) == (403, REVOKED)
+    files.delete_blob("copy")
+    assert list(files.list_blob_names(name_starts_with="a b")) == ["a b/ü+"]
+    served.error = None
+    assert blob.download_blob().readall() == data
+
+
+@pytest.mark.full
+@pytest.mark.needs("azurite")
+def test_azurite_has_no_default_account_and_does_not_expose_its_keys(served):
+    served.client().create_container("files")
+    (running,) = served.server.emulators._running.values()
+    context = ssl.create_default_context(cafile=served.directory / BLOB_CA_CERTIFICATE)
+    context.check_hostname = False
+    with closing(http.client.HTTPSConnection("127.0.0.1", running.port, context=context)) as direct:
+        for account, status in ((EMULATOR_ACCOUNT, 404), ("shop", 403)):
+            direct.request(
+                "GET", f"/{account}?comp=list", headers={"Authorization": f"SharedKey {account}:x"}
+            )
+            response = direct.getresponse()
+            assert (response.status, bool(response.read())) == (status, True)
+    exposed = b"".join(
+        Path(f"/proc/{running.process.pid}/{name}").read_bytes() for name in ("cmdline", "environ")
+    )
+    assert b"--disableTelemetry" in exposed
+    assert served.accounts["shop"].keys[0].encode() not in exposed
+
+
+@pytest.mark.full
+@pytest.mark.needs("azurite")
+def test_blobs_last_as_long_as_their_account(served, monkeypatch):
+    monkeypatch.setattr(limits, "AZURITE_PROCESSES_MAX", 1)
+    monkeypatch.setattr(limits, "AZURITE_STOP_SECONDS", 60)
+    old = served.client().create_container("files").upload_blob("b", b"kept")
+    served.accounts["other"] = Account("other", f"{SCOPE}2", "other", (new_key(),))
+    until(lambda: not served.server.emulators._running["first"].requests, 30, "the end of the request")
+    assert not list(served.client(name="other").list_containers())
+    assert set(processes(served)) == {"other"}
+    del served.accounts["other"]
+
+    assert old.download_blob().readall() == b"kept"
+    served.change(keys=(new_key(),))
+    assert failure(old.download_blob)[0] == 403
+    assert served.client().get_blob_client("files", "b").download_blob().readall() == b"kept"
+
+    served.change(data_id="second")
+    assert not list(served.client().list_containers())
+    assert [one.name for one in (served.directory / "issuer/blobs").iterdir()] == ["second"]
+    process = processes(served)["second"]
+    process.send_signal(signal.SIGKILL)
+    process.wait(30)
+    served.client().create_container("files")
