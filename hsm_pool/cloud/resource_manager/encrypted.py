@@ -80,7 +80,7 @@ class EncryptedResources:
     def state(self, resource: ResourceId, encryption: Encryption) -> RootKey | None:
         """Check a resource's customer-managed key. Return None if it has none."""
         choice = self._choice(resource, encryption)
-        return choice and self.root_keys.check(resource, encryption.service, choice)
+        return self.root_keys.check(resource, encryption.service, choice) if choice else None
 
     def revalidate(self, resource: ResourceId, encryption: Encryption) -> None:
         """Set up a resource's key again, or raise ApiError."""
@@ -165,7 +165,7 @@ def folded(fields: JsonFields, name: str) -> JsonFields:
 
 
 def record(body: JsonFields, private: Document | None = None, **properties: object) -> Document:
-    """Return the document for a body. ``properties`` replace its own, in any letter case; None removes one."""
+    """Return the document for a body. ``properties`` replace its own in any case; None removes one."""
     properties["provisioningState"] = "Succeeded"
     replaced = set(map(str.lower, properties))
     given = {

@@ -1,4 +1,4 @@
-"""Sends key requests to a vault or Managed HSM as a trusted service that uses a resource's managed identity."""
+"""Sends key requests to a vault or Managed HSM as a trusted service, with a resource's identity."""
 
 from __future__ import annotations
 

@@ -76,7 +76,7 @@ class RootKey:
 
 
 class RootKeys:
-    """Thread-safe. Except for :meth:`save`, the methods send requests, so they must not run in a transaction."""
+    """Thread-safe. The other methods send requests, so only :meth:`save` may run in a transaction."""
 
     def __init__(self, documents: DocumentStore, client: KeyClient) -> None:
         self._documents = documents

@@ -9,6 +9,7 @@ from hsm_pool.cloud.resource_manager.engine import Engine
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Provider
 from hsm_pool.cloud.resource_manager.providers import hsm_documents
+from hsm_pool.cloud.resource_manager.providers.disk_encryption_sets import DiskEncryptionSets
 from hsm_pool.cloud.resource_manager.providers.groups import Groups
 from hsm_pool.cloud.resource_manager.providers.hsm_keys import HsmKeys
 from hsm_pool.cloud.resource_manager.providers.identities import Identities
@@ -17,6 +18,7 @@ from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.providers.private_endpoints import PrivateEndpoints
 from hsm_pool.cloud.resource_manager.providers.recorded import RecordedTypes, WrittenTypes
 from hsm_pool.cloud.resource_manager.providers.roles import Roles
+from hsm_pool.cloud.resource_manager.providers.sql_servers import SqlServers
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
 from hsm_pool.cloud.resource_manager.providers.subscription import Subscription
 from hsm_pool.cloud.resource_manager.providers.vaults import Vaults
@@ -51,6 +53,8 @@ def resource_manager(
         Roles(first_pool),
         PrivateEndpoints(documents, first_pool),
         StorageAccounts(encrypted),
+        SqlServers(encrypted),
+        DiskEncryptionSets(encrypted),
     ]
     return Engine(
         providers, RecordedTypes(documents, blocks, written or WrittenTypes()).type_of, documents, first_pool

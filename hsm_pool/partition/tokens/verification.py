@@ -19,7 +19,12 @@ from joserfc.jws import JWSRegistry
 
 from hsm_pool import limits
 from hsm_pool.common.guids import GUID
-from hsm_pool.common.settings import PRIVATE_NETWORK_CLAIM, REQUESTED_RESOURCE_CLAIM, TokenSettings
+from hsm_pool.common.settings import (
+    PRIVATE_NETWORK_CLAIM,
+    REQUESTED_RESOURCE_CLAIM,
+    TRUSTED_SERVICE_CLAIM,
+    TokenSettings,
+)
 from hsm_pool.errors import Unauthenticated
 from hsm_pool.partition.tokens import audiences, group_overage
 from hsm_pool.partition.tokens.audiences import Service
@@ -47,6 +52,8 @@ class Bearer(NamedTuple):
     """The resource that the client requested from a development issuer. It does not affect access."""
     private_network: bool = False
     """Whether the token was issued to a program on the private network."""
+    trusted_service: bool = False
+    """Whether the token was issued to a simulated Azure service."""
 
 
 class TokenVerifier:
@@ -115,6 +122,7 @@ class TokenVerifier:
             group_overage.is_indicated(claims),
             requested if isinstance(requested, str) else "",
             claims.get(PRIVATE_NETWORK_CLAIM) is True,
+            claims.get(TRUSTED_SERVICE_CLAIM) is True,
         )
         if self._keys.age() == (fetched_at, True):  # otherwise the keys changed during verification
             if len(self._cache) >= _CACHED_MAX:

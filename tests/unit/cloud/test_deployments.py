@@ -353,6 +353,7 @@ def test_an_interrupted_deployment_reads_as_failed_and_can_be_repeated(cloud, tm
     restarted = Deployer(shutil.copytree(tmp_path, tmp_path_factory.mktemp("restart"), dirs_exist_ok=True))
     found = restarted.properties(D)
     assert (found["provisioningState"], found["error"]["code"]) == ("Failed", "DeploymentInterrupted")
+    cloud.pool.open.set()  # deploy waits for the threads of all deployments
     assert restarted.deploy(template(MANY))["provisioningState"] == "Succeeded"
     restarted.documents.close()
 

@@ -55,6 +55,7 @@ class LoopbackConnection(http.client.HTTPConnection):
         self._ca_file = ca_file
 
     def connect(self) -> None:
+        """Connect to the loopback address, without resolving the host name."""
         context = ssl.create_default_context(cafile=self._ca_file)
         self.sock = socket.create_connection(("127.0.0.1", self.port), limits.RESOURCE_MANAGER_SECONDS)
         self.sock = context.wrap_socket(self.sock, server_hostname=self.host)

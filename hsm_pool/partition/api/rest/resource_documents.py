@@ -14,7 +14,7 @@ from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import management_actions
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.audit.record import timestamp
-from hsm_pool.partition.core.access import private_endpoints
+from hsm_pool.partition.core.access import private_endpoints, trusted_services
 from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
 from hsm_pool.partition.core.model import AccessPolicy, VaultRecord
 from hsm_pool.partition.core.objects import vaults
@@ -152,8 +152,7 @@ def reason_to_deny_deployments(vault: VaultRecord) -> str:
     stored = json.loads(vault.resource or "{}").get("properties", {})
     if str(stored.get("enabledForTemplateDeployment")).lower() != "true":
         return "enabledForTemplateDeployment must be true"
-    bypass = JsonFields(stored).nested("networkAcls").value.get("bypass") or "AzureServices"
-    if vault.addresses is not None and _spelled(bypass) != "AzureServices":
+    if vault.addresses is not None and not trusted_services.are_admitted(vault):
         return "networkAcls.bypass must be AzureServices"
     return ""
 

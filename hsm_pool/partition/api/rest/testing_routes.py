@@ -79,7 +79,8 @@ class TestingRoutes:
         return Response({"remaining_objects": remaining}, 202 if remaining else 200)
 
     def _latest_reset(self, request: RestCall) -> Response:
-        return Response({"reset_id": self._services.resets.latest_id(request.call)})
+        reset_id, offset_ms = self._services.resets.latest(request.call)
+        return Response({"reset_id": reset_id, "clock_offset_ms": offset_ms})
 
     def _get_clock(self, request: RestCall) -> Response:
         return Response(_clock(self._services.clock.read(request.call)))

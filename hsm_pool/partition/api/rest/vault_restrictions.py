@@ -11,6 +11,7 @@ from typing import Final
 from hsm_pool import limits
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import resource_documents as documents
+from hsm_pool.partition.core.access import trusted_services
 from hsm_pool.partition.core.access.vault_access import allowed_by
 from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.services.vaults.vaults import checked_networks, checked_policies, effective_policies
@@ -87,6 +88,9 @@ def check_recovery(given: JsonFields, vault: VaultRecord) -> None:
     dropped = {
         "publicNetworkAccess" if closed else "networkAcls": networks is not None
         and (vault.addresses is None or not set(vault.addresses) <= set(networks)),
+        "networkAcls.bypass": networks is not None
+        and given.nested("networkAcls").string("bypass").lower() == "none"
+        and trusted_services.are_admitted(vault),
         "enablePurgeProtection": given.flag("enablePurgeProtection") and not vault.purge_protection,
         "enableRbacAuthorization": given.flag("enableRbacAuthorization") and not vault.role_based,
         "accessPolicies": policies and narrower,

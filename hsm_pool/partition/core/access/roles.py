@@ -25,6 +25,7 @@ from hsm_pool.partition.core.access import (
     private_endpoints,
     resource_scopes,
     role_delay,
+    trusted_services,
     vault_access,
 )
 from hsm_pool.partition.core.access.host_access import HOST_ROLES, HostAction
@@ -293,6 +294,8 @@ class Access:
     """The real time of the request, which decides whether a delayed role assignment applies."""
     private_network: bool = False
     """Whether the caller can use a vault's private endpoints."""
+    trusted_service: bool = False
+    """Whether the caller is a simulated Azure service that uses its customer-managed key."""
     primary_only: tuple[str, str] | None = None
     """The vault and the operation's audit name, if a vault rejects the operation while it is failed over."""
 
@@ -490,7 +493,7 @@ def _meets(view: View, access: Access, condition: str) -> bool:
 
 
 def _check_network(view: View, vault: str, access: Access) -> None:
-    """Check a client address against a vault's network rules, which a private endpoint bypasses.
+    """Check a client address against a vault's network rules, which private endpoints and services can pass.
 
     Raises:
         PermissionDenied: The address is not in an allowed network.
@@ -498,6 +501,8 @@ def _check_network(view: View, vault: str, access: Access) -> None:
     record = view.get(vault_name(vault))
     if isinstance(record, VaultRecord) and record.addresses is not None:
         if access.private_network and private_endpoints.connections(record):
+            return
+        if access.trusted_service and trusted_services.are_admitted(record):
             return
         address = access.address
         client = ip_address(address)

@@ -32,6 +32,8 @@ class Caller:
     """
     private_network: bool = False
     """Whether the caller's token was issued to a program on the private network."""
+    trusted_service: bool = False
+    """Whether the caller's token was issued to a simulated Azure service."""
 
 
 def identify(uris: list[str], pool_id: str) -> Caller:

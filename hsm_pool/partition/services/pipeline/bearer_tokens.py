@@ -77,4 +77,5 @@ def _caller(bearer: Bearer) -> Caller:
         groups_omitted=bearer.groups_omitted,
         audience=bearer.audience,
         private_network=bearer.private_network,
+        trusted_service=bearer.trusted_service,
     )

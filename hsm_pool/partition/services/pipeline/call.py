@@ -63,9 +63,10 @@ class Call:
         return self.identity
 
     @property
-    def origin(self) -> tuple[str, bool] | None:
+    def origin(self) -> tuple[str, bool, bool] | None:
         """What a vault's network rules decide on. The cache key of an authorization must include it."""
-        return (self.record.address, self.identity.private_network) if self.vault else None
+        caller = self.identity
+        return (self.record.address, caller.private_network, caller.trusted_service) if self.vault else None
 
     def access(self, scope: str = WHOLE_POOL) -> Access:
         """Return the RBAC permission that this call needs at ``scope``.
@@ -104,6 +105,7 @@ class Call:
             listing,
             time_ms=time_ms,
             private_network=private,
+            trusted_service=self.identity.trusted_service,
             primary_only=primary_only,
         )
 

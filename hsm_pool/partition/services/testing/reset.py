@@ -145,9 +145,11 @@ class Resets:
             _finish_purges(serving, call.deadline)
         return 0
 
-    def latest_id(self, call: Call) -> str:
-        """Return the random id of the latest completed reset, or "" if there was none."""
-        return self._partition.serving().replica.read(faults.stored, call.deadline).value.reset_id
+    def latest(self, call: Call) -> tuple[str, int]:
+        """Return the random id of the latest completed reset or "", and the clock's offset."""
+        replica = self._partition.serving().replica
+        reset_id = replica.read(faults.stored, call.deadline).value.reset_id
+        return reset_id, replica.clock_offset_ms
 
 
 def _current_state(serving: Serving, call: Call) -> State:

@@ -1,0 +1,345 @@
+"""Customer-managed keys: Resource Manager's engine in front of an in-process testing pool."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import uuid
+from dataclasses import replace
+
+import pytest
+from joserfc import jwt
+
+from hsm_pool.cloud.directory import Directory
+from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.principals import Principals
+from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from hsm_pool.cloud.resource_manager.key_client import Cause, KeyProblem
+from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
+from hsm_pool.errors import InvalidField
+from hsm_pool.identity.issuer import SIGNING_KEY, load_or_create_key
+from tests.support.rest_client import RestClient, token_of
+from tests.unit.cloud.resource_manager import Cloud, S
+
+pytestmark = pytest.mark.usefixtures("no_hedging")
+
+ENCRYPTION_USER = "e147488a-f6f5-4113-8e2d-b22465e65bf6"
+PLACED = {"location": "westeurope"}
+WITH_IDENTITY = {**PLACED, "identity": {"type": "SystemAssigned"}}
+NOT_FOUND = "KeyVaultEncryptionKeyNotFound"
+MINUTE, HOUR, DAY = 60, 3_600, 86_400
+_numbers = itertools.count()
+
+
+class Link(FirstPool):
+    """Sends requests without a token as the administrator. Key requests get ``failure`` if it is set."""
+
+    def __init__(self, pool):
+        super().__init__(pool.connection.rest.url, pool.connection.client_ca_file)
+        self.client, self.failure, self.requests = RestClient(pool), None, []
+
+    def forward(self, request):
+        self.requests.append(request)
+        if self.failure and request.parts[0] == "keys":
+            return Response(self.failure, {"error": {"code": "Any", "message": ""}})
+        headers = {"authorization": self.client.authorization["Authorization"], **request.headers}
+        return super().forward(replace(request, headers=headers))
+
+
+class Site:
+    """A vault with the RSA key "key", and a storage account that has a system-assigned identity."""
+
+    def __init__(self, pool, directory, **vault):
+        signing_key = load_or_create_key(pool.directory / "token-issuer" / SIGNING_KEY)
+        accepted = jwt.decode(token_of(pool, "reader")["access_token"], signing_key, ["ES256"]).claims
+
+        class AcceptedPrincipals(Principals):
+            """An in-process pool trusts only its own issuer, and not the simulated tenant."""
+
+            def _sign(self, claims, seconds):
+                return super()._sign(claims | {name: accepted[name] for name in ("iss", "aud")}, seconds)
+
+        def principals(documents):
+            return AcceptedPrincipals(
+                pool.connection.pool_id, signing_key, b"", "", directory=Directory(documents)
+            )
+
+        self.link, self.name = Link(pool), f"keys{next(_numbers)}"
+        self.cloud = Cloud(directory, self.link, principals=principals)
+        self.group, self.host = f"{S}/resourceGroups/{self.name}", f"{self.name}.vault.azure.net"
+        self.vault = self.path("Microsoft.KeyVault/vaults")
+        self.account = self.path("Microsoft.Storage/storageAccounts")
+        self.put(self.group, PLACED)
+        self.put(
+            self.vault, PLACED, **{"enableRbacAuthorization": True, "enablePurgeProtection": True} | vault
+        )
+        self.url = self.new_version()
+        self.principal = self.put(self.account, WITH_IDENTITY)["identity"]["principalId"]
+
+    def path(self, kind):
+        return f"{self.group}/providers/{kind}/{self.name}"
+
+    def put(self, path, body=None, **properties):
+        return self.cloud.call("PUT", path, {**(body or {}), "properties": properties}).result()
+
+    def properties(self, path):
+        return self.cloud.call("GET", path).result()["properties"]
+
+    def send(self, method, path, body=None, **headers):
+        headers = {"host": self.host, "content-type": "application/json"} | headers
+        content = json.dumps(body).encode() if body else b""
+        return self.link.forward(Request(method, f"{path}?api-version=7.4", headers, content))
+
+    def new_version(self, name="key", **body):
+        return self.send("POST", f"/keys/{name}/create", {"kty": "RSA"} | body).result()["key"]["kid"]
+
+    def set_key(self, url="", **attributes):
+        path = (url or self.url).partition(self.host)[2]
+        self.send("PATCH", path, {"attributes": attributes}).result()
+
+    def advance(self, seconds):
+        self.send("POST", "/_mhsm/clock/advance", {"duration": f"{seconds}s"}, host="").result()
+
+    def grant(self, principal=""):
+        path = f"{self.vault}/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
+        definition = f"{S}/providers/Microsoft.Authorization/roleDefinitions/{ENCRYPTION_USER}"
+        self.put(path, roleDefinitionId=definition, principalId=principal or self.principal)
+        return path
+
+    def encryption(self, name="key", version="", host=""):
+        key = {"keyvaulturi": f"https://{host or self.host}/", "keyname": name, "keyversion": version}
+        return {"keySource": "Microsoft.Keyvault", "keyvaultproperties": key}
+
+    def encrypt(self, *key, **options):
+        body = {"properties": {"encryption": self.encryption(*key, **options)}}
+        return self.cloud.code("PATCH", self.account, body)
+
+    def error(self):
+        accounts = StorageAccounts(self.cloud.encrypted)
+        return accounts.key_error(accounts.account(self.name))
+
+    def current(self):
+        return self.properties(self.account)["encryption"]["keyvaultproperties"][
+            "currentVersionedKeyIdentifier"
+        ]
+
+
+@pytest.fixture(scope="module")
+def pool(make_api_pool, officers):
+    testing_pool = make_api_pool(testing=True)
+    testing_pool.activate(officers, 2)
+    return testing_pool
+
+
+@pytest.fixture
+def site(pool, tmp_path):
+    return Site(pool, tmp_path)
+
+
+@pytest.fixture
+def encrypted(site):
+    site.assignment = site.grant()
+    assert site.encrypt() == 200
+    return site
+
+
+@pytest.mark.full
+def test_set_up_needs_permission_and_a_suitable_key(site):
+    assert site.encrypt() == "KeyVaultAuthenticationFailure"
+    site.grant()
+    site.new_version("curve", kty="EC")
+    site.new_version("signer", key_ops=["sign"])
+    site.new_version("off", attributes={"enabled": False})
+    assert [site.encrypt(name) for name in ("curve", "signer")] == ["KeyVaultPolicyError"] * 2
+    assert [site.encrypt(name) for name in ("off", "missing")] == [NOT_FOUND] * 2
+    assert site.encrypt(host="missing.managedhsm.azure.net") == "KeyVaultVaultNotFound"
+    with pytest.raises(InvalidField, match="keyvaultproperties"):
+        site.encrypt(host="localhost")
+    assert site.properties(site.account)["encryption"]["keySource"] == "Microsoft.Storage"
+    assert (site.encrypt(), site.current()) == (200, site.url)
+
+
+@pytest.mark.full
+def test_set_up_needs_purge_protection(pool, tmp_path):
+    site = Site(pool, tmp_path, enablePurgeProtection=None)
+    site.grant()
+    assert site.encrypt() == "KeyVaultPolicyError"
+
+
+@pytest.mark.parametrize(
+    "loss", ["disable", *(pytest.param(one, marks=pytest.mark.full) for one in ("delete", "expire", "deny"))]
+)
+def test_storage_fails_ten_minutes_after_the_loss_and_recovers(encrypted, loss):
+    site = encrypted
+    if loss == "expire":
+        site.set_key(exp=site.cloud.keys.now_ms() // 1000 + DAY)
+    site.advance(DAY)  # no request notices the time of the loss
+    if loss == "disable":
+        site.set_key(enabled=False)
+    elif loss == "delete":
+        site.send("DELETE", "/keys/key").result()
+    elif loss == "deny":
+        assert site.error() is None  # a removed role leaves no date
+        site.cloud.call("DELETE", site.assignment).result()
+    site.advance(5 * MINUTE)
+    assert site.error() is None
+    site.advance(5 * MINUTE)
+    assert site.error() == NOT_FOUND
+    if loss == "delete":
+        site.send("POST", "/deletedkeys/key/recover").result()
+    elif loss == "deny":
+        site.grant()
+    else:
+        site.set_key(enabled=True, exp=site.cloud.keys.now_ms() // 1000 + DAY)
+    assert site.error() is None
+
+
+@pytest.mark.full
+def test_storage_fails_without_its_vault(encrypted):
+    encrypted.cloud.call("DELETE", encrypted.vault).result()
+    encrypted.advance(10 * MINUTE)
+    assert encrypted.error() == NOT_FOUND  # its role assignments went with it
+
+
+@pytest.mark.full
+def test_an_unavailable_pool_is_not_a_revocation(encrypted):
+    for encrypted.link.failure in (429, 503):
+        for _ in range(2):
+            encrypted.advance(HOUR)
+            assert encrypted.error() is None
+    assert encrypted.encrypt("other") == "ServiceUnavailable"
+
+
+def test_only_the_service_passes_the_firewall_and_only_with_the_bypass(encrypted):
+    site, principals = encrypted, encrypted.cloud.keys.principals
+    token = principals.access_token(
+        principals.directory.by_object_id(site.principal), "https://vault.azure.net"
+    )
+    for bypass, expected in (("AzureServices", None), ("None", NOT_FOUND)):
+        closed = {"publicNetworkAccess": "Disabled", "networkAcls": {"bypass": bypass}}
+        site.cloud.call("PATCH", site.vault, {"properties": closed}).result()
+        site.advance(10 * MINUTE)
+        assert site.error() == expected
+        unwrap = next(one for one in reversed(site.link.requests) if one.parts[-1] == "unwrapkey")
+        denied = site.link.forward(
+            replace(unwrap, headers={**unwrap.headers, "authorization": f"Bearer {token.value}"})
+        )
+        assert denied.value["error"]["innererror"]["code"] == "ForbiddenByFirewall"
+
+
+@pytest.mark.full
+def test_a_managed_hsm_admits_the_service_only_with_the_bypass(site):
+    site.cloud.call("PUT", f"{S}/resourceGroups/Bank", PLACED).result()
+    site.cloud.create("closed", publicNetworkAccess="Disabled", networkAcls={"bypass": "None"}).result()
+    request = site.principal, "closed.managedhsm.azure.net", "/keys/key"
+    with pytest.raises(KeyProblem) as denial:
+        site.cloud.keys.call(*request)
+    assert denial.value.cause is Cause.DENIED
+    site.cloud.create("closed", publicNetworkAccess="Disabled").result()
+    with pytest.raises(ApiError, match="not running"):
+        site.cloud.keys.call(*request)
+
+
+@pytest.mark.full
+def test_rotation_rewraps_the_same_root_key_which_is_not_stored(encrypted):
+    site = encrypted
+    second = site.new_version()
+    assert site.current() == second
+    third = site.new_version()
+    site.advance(DAY)
+    site.set_key(second, enabled=False)
+    site.advance(HOUR)
+    assert (site.error(), site.current()) == (None, third)
+    (root_key,) = {one.json()["value"] for one in site.link.requests if one.parts[-1] == "wrapkey"}
+    assert root_key not in json.dumps(site.cloud.documents.below(""))
+    site.new_version()
+    site.set_key(third, enabled=False)  # before Azure would have noticed the new version
+    site.advance(10 * MINUTE)
+    assert site.error() == NOT_FOUND
+
+
+@pytest.mark.full
+def test_a_pinned_version_stays_and_a_revoked_key_cannot_be_replaced(site):
+    site.grant()
+    assert site.encrypt("key", site.url.rpartition("/")[2]) == 200
+    site.new_version()
+    assert site.current() == site.url
+    site.set_key(enabled=False)
+    site.advance(10 * MINUTE)
+    own_key = {"properties": {"encryption": {"keySource": "Microsoft.Storage"}}}
+    assert site.encrypt() == site.cloud.code("PATCH", site.account, own_key) == NOT_FOUND
+    site.set_key(enabled=True)
+    assert site.cloud.code("PATCH", site.account, own_key) == 200
+    site.link.requests.clear()
+    assert (site.error(), site.link.requests) == (None, [])
+
+
+@pytest.mark.full
+def test_an_account_is_created_with_a_user_assigned_identity(site):
+    identity = site.path("Microsoft.ManagedIdentity/userAssignedIdentities")
+    site.grant(site.put(identity, PLACED)["properties"]["principalId"])
+    site.cloud.call("DELETE", site.account).result()
+    encryption = site.encryption() | {"identity": {"userAssignedIdentity": identity}}
+    body = {**PLACED, "properties": {"encryption": encryption}}
+    assert site.cloud.code("PUT", site.account, body) == "KeyVaultAuthenticationFailure"  # it is not attached
+    assert site.cloud.code("GET", site.account) == "ResourceNotFound"
+    body["identity"] = {"type": "UserAssigned", "userAssignedIdentities": {identity: {}}}
+    assert (site.cloud.code("PUT", site.account, body), site.current()) == (200, site.url)
+    site.cloud.call("DELETE", identity).result()
+    site.advance(10 * MINUTE)
+    assert site.error() == "KeyVaultAccessTokenCannotBeAcquired"
+
+
+@pytest.mark.full
+def test_a_database_recovers_by_itself_only_within_thirty_minutes(site):
+    server = site.path("Microsoft.Sql/servers")
+    created = site.put(server, WITH_IDENTITY, administratorLoginPassword="hunter2")
+    assert "hunter2" not in json.dumps(site.cloud.documents.below(""))
+    database, protector = f"{server}/databases/one", f"{server}/encryptionProtector/current"
+    name = f"{site.name}_key_{site.url.rpartition('/')[2]}"
+    key = {"properties": {"serverKeyType": "AzureKeyVault", "uri": site.url}}
+    chosen = {"properties": {"serverKeyType": "AzureKeyVault", "serverKeyName": name}}
+    assert site.put(database, PLACED)["properties"]["status"] == "Online"
+    assert site.cloud.code("PUT", f"{server}/keys/{name}", key) == "AzureKeyVaultMissingPermissions"
+    assert site.cloud.code("PUT", protector, chosen) == "ServerKeyNotFound"
+    site.grant(created["identity"]["principalId"])
+    site.cloud.call("PUT", f"{server}/keys/{name}", key).result()
+    assert site.cloud.call("PUT", protector, chosen).result()["properties"]["uri"] == site.url
+    assert site.cloud.code("DELETE", f"{server}/keys/{name}") == "ServerKeyInUse"
+    for minutes, expected in ((10, "Online"), (25, "Inaccessible")):
+        site.set_key(enabled=False)
+        assert site.properties(database)["status"] == "Online"
+        site.advance(10 * MINUTE)
+        assert site.properties(database)["status"] == "Inaccessible"
+        assert site.cloud.code("POST", f"{protector}/revalidate") == "AzureKeyVaultKeyNotFound"
+        site.advance(minutes * MINUTE)
+        site.set_key(enabled=True)
+        site.advance(HOUR)
+        assert site.properties(database)["status"] == expected
+    site.cloud.call("POST", f"{protector}/revalidate").result()
+    assert site.properties(database)["status"] == "Online"
+    latest = site.new_version()
+    assert site.properties(protector)["uri"] == site.url
+    site.put(protector, **chosen["properties"], autoRotationEnabled=True)
+    assert site.properties(protector)["uri"] == site.properties(server)["keyId"] == latest
+    assert (
+        site.put(protector, serverKeyType="ServiceManaged")["properties"]["serverKeyName"] == "ServiceManaged"
+    )
+
+
+@pytest.mark.full
+def test_a_disk_encryption_set_reports_the_loss_after_an_hour(site):
+    path = site.path("Microsoft.Compute/diskEncryptionSets")
+
+    def error():
+        return site.properties(path).get("autoKeyRotationError", {}).get("code")
+
+    created = site.put(path, WITH_IDENTITY, activeKey={"keyUrl": site.url})
+    assert error() == "KeyVaultAccessForbidden"
+    site.grant(created["identity"]["principalId"])
+    assert error() is None
+    site.set_key(enabled=False)
+    site.advance(50 * MINUTE)
+    assert error() is None
+    site.advance(10 * MINUTE)
+    assert error() == "KeyVaultKeyNotEnabled"
