@@ -9,6 +9,7 @@ _OVER_REST_ONLY = (
     "/mhsm.backup.v1.BackupJobs/",
     "/mhsm.external_keys.v1.",
     "/mhsm.resources.v1.",
+    "/mhsm.events.v1.",
 )
 _OPTIONAL = "/mhsm.payment.v1."
 """Served only with --payment; tests/payment checks who may call them."""

@@ -559,6 +559,23 @@ class AdvanceVaultPurge:
 
 
 @dataclass(frozen=True, slots=True)
+class SetWatcher:
+    """Adds or removes a watcher of a vault's events."""
+
+    vault: str
+    name: str
+    watching: bool
+
+
+@dataclass(frozen=True, slots=True)
+class AnnounceExpiry:
+    """Records an object's near-expiry or expired event. The command is rejected if neither is due."""
+
+    time_ms: int
+    object_id: ObjectId
+
+
+@dataclass(frozen=True, slots=True)
 class StoreCertificate:
     """Adds a certificate version, together with its key and its secret.
 
@@ -678,6 +695,8 @@ Command = (
     | RecoverDeletedVault
     | PurgeDeletedVault
     | AdvanceVaultPurge
+    | SetWatcher
+    | AnnounceExpiry
     | StoreCertificate
     | ChangeCertificate
     | SetIssuer

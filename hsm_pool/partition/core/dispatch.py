@@ -15,6 +15,7 @@ from hsm_pool.partition.core.commands import (
     ActivateEpoch,
     AdvanceClock,
     AdvanceRestore,
+    AnnounceExpiry,
     CancelRestore,
     ChangeCertificate,
     ChangeExternalEndpoint,
@@ -34,6 +35,7 @@ from hsm_pool.partition.core.commands import (
     SetIssuer,
     SetPaymentRecord,
     SetRoleDelay,
+    SetWatcher,
     StageRecords,
     StartRestore,
     StoreCertificate,
@@ -49,7 +51,7 @@ from hsm_pool.partition.core.model import (
     CheckpointRecord,
     checkpoint_name,
 )
-from hsm_pool.partition.core.objects import lifecycle, vaults
+from hsm_pool.partition.core.objects import events, lifecycle, vaults
 from hsm_pool.partition.core.state import Changes, View, pool_record
 from hsm_pool.partition.core.testing import baseline, clock, faults, reset
 
@@ -62,12 +64,21 @@ class Outcome:
     changes: Changes
 
 
-def apply(command: Command, view: View) -> Outcome:  # noqa: C901 - one case per group of commands
+def apply(command: Command, view: View, real_time_ms: int = 0) -> Outcome:
     """Validate a command against the current state, and return its reply and record changes.
+
+    The changes include the events that the command causes. ``real_time_ms`` stamps those of a command that has
+    no time of its own.
 
     Raises:
         MHSMError: The command is rejected, and nothing changes. This is part of guarantee G8 (bounded input).
     """
+    outcome = _route(command, view)
+    caused = events.caused_by(command, outcome.changes, view, real_time_ms)
+    return Outcome(outcome.reply, {**outcome.changes, **caused}) if caused else outcome
+
+
+def _route(command: Command, view: View) -> Outcome:  # noqa: C901 - one case per group of commands
     if isinstance(command, lifecycle.ObjectCommand):
         return Outcome(*lifecycle.apply(command, view))
     if isinstance(command, StoreCertificate | ChangeCertificate):
@@ -95,6 +106,10 @@ def apply(command: Command, view: View) -> Outcome:  # noqa: C901 - one case per
             changes = baseline.apply(command, view)
         case ResetParts():
             changes = reset.apply(command, view)
+        case SetWatcher():
+            changes = events.set_watcher(command, view)
+        case AnnounceExpiry():
+            changes = events.announce_expiry(command, view)
         case NoteCheckpoint():
             changes = _note_checkpoint(command, view)
         case AdvanceClock():

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import astuple, dataclass, field
 from enum import IntEnum
+from typing import NamedTuple
 
 from hsm_pool.common.key_kinds import Curve as Curve  # noqa: PLC0414 - exported
 from hsm_pool.common.key_kinds import KeyOperation as KeyOperation  # noqa: PLC0414 - exported
@@ -52,7 +53,7 @@ class RotationPolicy:
     created_ms: int = 0
     updated_ms: int = 0
     notify_before_expiry: str = ""
-    """For vault keys only. The value is stored, but no notification is sent."""
+    """For vault keys only: when the near-expiry event is due."""
     notify_first: bool = False
     """Whether the client listed the Notify action before the Rotate action."""
 
@@ -89,6 +90,61 @@ class CertificateRecord:
     pending: PendingCertificate | None = None
 
 
+class EventType(IntEnum):
+    """What an event of a vault reports. The values are stored."""
+
+    NONE = 0
+    NEW_VERSION = 1
+    NEAR_EXPIRY = 2
+    EXPIRED = 3
+    ACCESS_POLICY_CHANGED = 4
+
+
+class Event(NamedTuple):
+    """An event of a watched vault. The protobuf message mhsm.record.v1.EventRecord describes the fields."""
+
+    type: EventType
+    time_ms: int
+    subject: str
+    version_id: str = ""
+    not_before_ms: int = 0
+    expires_ms: int = 0
+    origin: int = 0
+
+    @property
+    def vault(self) -> str:
+        """The name of the event's vault."""
+        return self.subject.partition("/")[0]
+
+
+@dataclass(frozen=True, slots=True)
+class EventPage:
+    """Consecutive events, the first of which has the sequence number ``after + 1``."""
+
+    after: int = 0
+    events: tuple[Event, ...] = ()
+    discarded: int = 0
+    """The sequence number up to which a reset has discarded events."""
+    slot: int = 0
+    """The position in the ring of full pages, from 1; 0 for the page to which events are added."""
+
+    @property
+    def last(self) -> int:
+        """The sequence number of the last event."""
+        return self.after + len(self.events)
+
+
+@dataclass(frozen=True, slots=True)
+class WatchRecord:
+    """The watchers of a vault. Its events are recorded while it has at least one."""
+
+    vault: str
+    watchers: Mapping[str, int] = field(default_factory=dict)
+    """By name, the pool's latest event sequence number when the watcher was added."""
+    seeded: Mapping[str, int] = field(default_factory=dict)
+    """The watchers that a reset of a testing pool restores."""
+
+
 @dataclass(frozen=True, slots=True)
 class ObjectRecord:
     """A key, secret or certificate: the ordered list of its versions and whether it is soft-deleted."""
@@ -101,6 +157,10 @@ class ObjectRecord:
     """Set only for keys."""
     certificate: CertificateRecord | None = None
     """Set for certificates, and None for keys and secrets."""
+    event_sequence: int = 0
+    """The sequence number of the object's latest new version event; 0 for none."""
+    last_event: EventType = EventType.NONE
+    """The latest event about that version, so that each expiry event is recorded once."""
 
     @property
     def stored_version_ids(self) -> tuple[str, ...]:
@@ -620,13 +680,15 @@ Record = (
     | ExternalEndpointsRecord
     | FaultsRecord
     | BaselineRecord
+    | WatchRecord
+    | EventPage
 )
 
 RecordName = tuple[str, ...]
 """Name of a record: ("key", id), ("version", id, version), ("request", hex), ("pool",),
 ("restore",), ("staged", ...final name), ("principal", id), ("role-definition", id), ("roles",),
 ("checkpoint", partition), ("external-key-manager",), ("external-endpoints",), ("vault", name),
-("payment",), ("faults",), ("baseline", ...part)."""
+("payment",), ("faults",), ("baseline", ...part), ("watch", vault), ("events", slot)."""
 
 POOL: RecordName = ("pool",)
 RESTORE: RecordName = ("restore",)
@@ -635,6 +697,7 @@ ROLES: RecordName = ("roles",)
 EXTERNAL_KEY_MANAGER: RecordName = ("external-key-manager",)
 EXTERNAL_ENDPOINTS: RecordName = ("external-endpoints",)
 FAULTS: RecordName = ("faults",)
+LATEST_EVENTS: RecordName = ("events", "0")
 BASELINE = "baseline"
 """The first element of the name of every BaselineRecord."""
 
@@ -674,6 +737,16 @@ def vault_name(vault: str) -> RecordName:
     return ("vault", vault)
 
 
+def watch_name(vault: str) -> RecordName:
+    """Return the record name of a vault's watchers."""
+    return ("watch", vault)
+
+
+def event_page_name(slot: int) -> RecordName:
+    """Return the record name of a page of events."""
+    return ("events", str(slot))
+
+
 def baseline_name(part: RecordName) -> RecordName:
     """Return the name of the record that holds a saved copy of a vault, object or principal.
 
@@ -690,6 +763,10 @@ def name_of(record: Record) -> RecordName:  # noqa: C901 - one case per record t
         return version_name(record.object_id, record.version_id)
     if isinstance(record, RequestRecord):
         return request_name(record.request_key)
+    if isinstance(record, EventPage):
+        return event_page_name(record.slot)
+    if isinstance(record, WatchRecord):
+        return watch_name(record.vault)
     if isinstance(record, RestoreRecord):
         return RESTORE
     if isinstance(record, CheckpointRecord):
@@ -764,6 +841,10 @@ def estimated_bytes(record: Record) -> int:  # noqa: C901 - one case per record 
             return 300 + 400 * (len(record.endpoints) + len(record.changes))
         case FaultsRecord():
             return 140 + sum(120 + _text_bytes(fault.operations) for fault in record.faults)
+        case EventPage():
+            return 50 + 250 * len(record.events)
+        case WatchRecord():
+            return 100 + 150 * (len(record.watchers) + len(record.seeded))
         case PoolRecord():
             return 500
 

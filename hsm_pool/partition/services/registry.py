@@ -30,6 +30,7 @@ from hsm_pool.partition.services.testing.fault_injector import FaultInjector
 from hsm_pool.partition.services.testing.faults import Faults
 from hsm_pool.partition.services.testing.reset import Resets
 from hsm_pool.partition.services.vaults.certificates import Certificates
+from hsm_pool.partition.services.vaults.events import VaultEvents
 from hsm_pool.partition.services.vaults.secrets import Secrets
 from hsm_pool.partition.services.vaults.vaults import Vaults
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
@@ -63,6 +64,7 @@ class Services:
         self.roles = Roles(partition)
         self.settings = PoolSettings(partition)
         self.vaults = Vaults(partition)
+        self.events = VaultEvents(partition)
         self.secrets = Secrets(partition)
         self.certificates = Certificates(partition)
         self.security_domain = SecurityDomain(partition, ceremonies)

@@ -19,6 +19,9 @@ from hsm_pool.partition.core.model import (
     CertificateRecord,
     CheckpointRecord,
     Curve,
+    Event,
+    EventPage,
+    EventType,
     ExternalEndpoint,
     ExternalEndpointChange,
     ExternalEndpointsRecord,
@@ -48,6 +51,7 @@ from hsm_pool.partition.core.model import (
     SecretPayload,
     StagedRecord,
     VaultRecord,
+    WatchRecord,
 )
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.fault_messages import decode_faults, encode_faults
@@ -69,12 +73,15 @@ VAULT = record_pb2.RECORD_TYPE_VAULT
 EXTERNAL_ENDPOINTS = record_pb2.RECORD_TYPE_EXTERNAL_ENDPOINTS
 FAULTS = record_pb2.RECORD_TYPE_FAULTS
 BASELINE = record_pb2.RECORD_TYPE_BASELINE
+WATCH = record_pb2.RECORD_TYPE_WATCH
+EVENT_PAGE = record_pb2.RECORD_TYPE_EVENT_PAGE
 
 
 # Loading a pool decodes many versions, and a dict lookup is ten times as fast as calling an enum.
 _KEY_TYPES = {int(member): member for member in KeyType}
 _CURVES = {int(member): member for member in Curve}
 _ORIGINS = {int(member): member for member in KeyOrigin}
+_EVENT_TYPES = {int(member): member for member in EventType}
 _OPERATIONS = {int(member): member for member in KeyOperation}
 
 _IF = " if "
@@ -201,6 +208,18 @@ def encode(record: Record) -> tuple[int, bytes]:  # noqa: C901 - one case per re
         case BaselineRecord():
             message.baseline.CopyFrom(_encode_baseline(record))
             kind = BASELINE
+        case WatchRecord():
+            watchers, seeded = dict(record.watchers), dict(record.seeded)
+            message.watch.CopyFrom(
+                record_pb2.WatchRecord(vault=record.vault, watchers=watchers, seeded=seeded)
+            )
+            kind = WATCH
+        case EventPage():
+            page = message.event_page
+            page.after, page.discarded, page.slot = record.after, record.discarded, record.slot
+            for event in record.events:
+                page.events.add(**event._asdict())
+            kind = EVENT_PAGE
     return kind, message.SerializeToString(deterministic=True)
 
 
@@ -222,6 +241,11 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
     if which == "request" and record_type == REQUEST:
         request = message.request
         return RequestRecord(request.request_key, request.request_digest, request.reply, request.answered_ms)
+    if which == "event_page" and record_type == EVENT_PAGE:
+        page = message.event_page
+        return EventPage(page.after, tuple(map(_decode_event, page.events)), page.discarded, page.slot)
+    if which == "watch" and record_type == WATCH:
+        return WatchRecord(message.watch.vault, dict(message.watch.watchers), dict(message.watch.seeded))
     if which == "pool" and record_type == POOL:
         pool = message.pool
         return PoolRecord(
@@ -298,6 +322,18 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
     if which == "vault" and record_type == VAULT:
         return decode_vault(message.vault)
     raise ValueError("a record's body does not match its type")
+
+
+def _decode_event(message: record_pb2.EventRecord) -> Event:
+    return Event(
+        _EVENT_TYPES.get(message.type) or EventType(message.type),
+        message.time_ms,
+        message.subject,
+        message.version_id,
+        message.not_before_ms,
+        message.expires_ms,
+        message.origin,
+    )
 
 
 def _encode_endpoints(record: ExternalEndpointsRecord) -> record_pb2.ExternalEndpointsRecord:
@@ -544,6 +580,8 @@ def encode_key(record: ObjectRecord) -> record_pb2.KeyRecord:
         if policy
         else None,
         certificate=_encode_certificate(record.certificate) if record.certificate else None,
+        event_sequence=record.event_sequence,
+        last_event=record.last_event,
     )
 
 
@@ -567,6 +605,8 @@ def decode_key(message: record_pb2.KeyRecord) -> ObjectRecord:
         if message.HasField("rotation_policy")
         else None,
         _decode_certificate(message.certificate) if message.HasField("certificate") else None,
+        message.event_sequence,
+        _EVENT_TYPES.get(message.last_event, EventType.NONE),
     )
 
 

@@ -92,7 +92,7 @@ class Mutation:
     """The idempotency key derived from the request id; None if the command has no request id."""
     request_digest: bytes = b""
     time_ms: int = 0
-    """The timestamp to store with the cached response."""
+    """The timestamp of the cached response, and of events whose command has no time."""
     read_set: ReadSet = field(default_factory=dict)
     """The records that the command was built from. It is rejected with KeyChanged if one has changed."""
 
@@ -405,7 +405,7 @@ class Committer:
 
     @staticmethod
     def _apply(mutation: Mutation, scratch: Overlay) -> bytes:
-        outcome = dispatch.apply(mutation.command, scratch)
+        outcome = dispatch.apply(mutation.command, scratch, mutation.time_ms)
         scratch.put(outcome.changes)
         reply = mutation.encode_reply(outcome.reply)
         if mutation.request_key:

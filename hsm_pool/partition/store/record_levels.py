@@ -25,3 +25,4 @@ EXTENDED_CONDITIONS: Final = 5
 VAULT_FAILOVER: Final = 6
 RESOURCE_MANAGER: Final = 6
 """From this level on, a partition enforces the roles at Resource Manager scopes, and can delay them."""
+EVENTS: Final = 6

@@ -19,6 +19,7 @@ from hsm_pool.partition.api.rest.compat import guard
 from hsm_pool.partition.api.rest.compat.finding_routes import FindingRoutes
 from hsm_pool.partition.api.rest.crypto_routes import CryptoRoutes
 from hsm_pool.partition.api.rest.dispatcher import RestDispatcher
+from hsm_pool.partition.api.rest.event_routes import EventRoutes
 from hsm_pool.partition.api.rest.external_endpoint_routes import ExternalEndpointRoutes
 from hsm_pool.partition.api.rest.external_key_routes import ExternalKeyRoutes
 from hsm_pool.partition.api.rest.key_routes import KeyRoutes
@@ -59,6 +60,7 @@ def rest_server(
         *guard.guard_hsm(services, all_routes(services, cloud.hsm_name if cloud else "")),
         *guard.guard_resources(services, ResourceRoutes(services).routes()),
         *EndpointRoutes(services).routes(),
+        *EventRoutes(services.events).routes(),
         *FindingRoutes(services.compatibility).routes(),
     ]
     routes += TestingRoutes(services).routes()

@@ -220,7 +220,9 @@ def restore_key(command: RestoreKey, view: View) -> Changes:
     changes: dict[RecordName, Record | None] = {}
     for key, versions in ((command.key, command.versions), *command.linked):
         # A key from a full backup may be soft-deleted, with a purge date that has passed.
-        changes[object_name(key.object_id)] = replace(key, deleted_time_ms=0, scheduled_purge_time_ms=0)
+        changes[object_name(key.object_id)] = replace(
+            key, deleted_time_ms=0, scheduled_purge_time_ms=0, event_sequence=0
+        )
         for version in versions:
             changes[version_name(version.object_id, version.version_id)] = version
     pool_limits.check_bytes(view, changes)
@@ -292,6 +294,8 @@ def _placed(view: View, restore: RestoreRecord, staged: StagedRecord) -> Restora
     their existing role assignments are added to those from the backup, and their custom roles are kept.
     """
     record = staged.record
+    if isinstance(record, ObjectRecord):
+        return replace(record, event_sequence=0)  # the number may be from another pool
     if isinstance(record, RoleDefinitionRecord):
         retained_role = view.get(name_of(record))
         # Only the caller's roles still exist. Keep them: the backup's version might lock the caller out.

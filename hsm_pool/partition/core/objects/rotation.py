@@ -23,14 +23,17 @@ from hsm_pool.errors import InvalidField, KeyChanged
 from hsm_pool.partition.core.certificates import certificate_policy
 from hsm_pool.partition.core.model import (
     RESTORE,
+    EventType,
     ObjectRecord,
     ObjectVersion,
     RestoreRecord,
     RotationPolicy,
     VaultRecord,
+    WatchRecord,
     object_name,
     vault_name,
     version_name,
+    watch_name,
 )
 from hsm_pool.partition.core.objects import pool_limits
 from hsm_pool.partition.core.objects.ids import ObjectId
@@ -56,7 +59,17 @@ class RotationDue:
     newest: ObjectVersion
 
 
-DueAction = PurgeDue | RotationDue
+@dataclass(frozen=True, slots=True)
+class EventDue:
+    """An object in a watched vault whose latest version has been near expiry or expired since ``since_ms``."""
+
+    object_id: ObjectId
+    newest: ObjectVersion
+    event_type: EventType
+    since_ms: int
+
+
+DueAction = PurgeDue | RotationDue | EventDue
 
 
 def duration_days(text: str, field: str) -> int:
@@ -205,10 +218,55 @@ def still_due(view: View, object_id: ObjectId, now_ms: int) -> tuple[ObjectRecor
     raise KeyChanged(f"{object_id.label} is no longer due for a new version")
 
 
+def _due_event(view: View, key: ObjectRecord, now_ms: int) -> EventDue | None:
+    """Return the next expiry event of an object whose latest version was created while it was watched."""
+    if not key.event_sequence or key.deleted or key.last_event is EventType.EXPIRED:
+        return None
+    watch = view.get(watch_name(key.object_id.vault))
+    watchers = watch.watchers if isinstance(watch, WatchRecord) else {}
+    if not any(after < key.event_sequence for after in watchers.values()):
+        return None
+    newest = view.get(version_name(key.object_id, key.version_ids[-1]))
+    if not isinstance(newest, ObjectVersion) or not newest.expires_ms:
+        return None
+    due = EventDue(key.object_id, newest, EventType.EXPIRED, newest.expires_ms)
+    if key.last_event is EventType.NEW_VERSION:
+        notify = key.rotation_policy.notify_before_expiry if key.rotation_policy else ""
+        days = duration_days(notify, "policy.lifetime_actions") if notify else limits.NEAR_EXPIRY_DAYS
+        due = EventDue(key.object_id, newest, EventType.NEAR_EXPIRY, newest.expires_ms - days * DAY_MS)
+    return due if now_ms >= due.since_ms else None
+
+
+def event_still_due(view: View, object_id: ObjectId, now_ms: int) -> tuple[ObjectRecord, EventDue]:
+    """Return an object's record and its next expiry event.
+
+    Raises:
+        KeyChanged: No event is due.
+    """
+    key = view.get(object_name(object_id))
+    if isinstance(key, ObjectRecord) and (due := _due_event(view, key, now_ms)):
+        return key, due
+    raise KeyChanged(f"{object_id.label} is no longer due for an expiry event")
+
+
+def _due_changes(view: View, key: ObjectRecord, now_ms: int) -> list[DueAction]:
+    """Return an object's rotation and expiry event, in the order in which they became due.
+
+    The order matters when a test's clock jumps past both: a version that was replaced in time never expires.
+    An event that follows a rotation is recorded only if the rotation fails.
+    """
+    event = _due_event(view, key, now_ms)
+    if event and not _due_version(view, key, event.since_ms - 1):
+        return [event]
+    newest = _due_version(view, key, now_ms)
+    rotations = [RotationDue(key.object_id, newest)] if newest else []
+    return [*rotations, event] if event else [*rotations]
+
+
 def due_work(
     state: State, now_ms: int, after: ObjectId | None = None
 ) -> tuple[list[DueAction], ObjectId | None]:
-    """Scan the next batch of objects for purges, key rotations and certificate renewals that are due.
+    """Scan the next batch of objects for purges, key rotations, renewals and expiry events that are due.
 
     Args:
         state: The pool's committed records.
@@ -217,7 +275,7 @@ def due_work(
 
     Returns:
         The actions that are due, and the ID to pass as ``after`` in the next call. The ID is None when the
-        scan is complete. One call examines at most ``DUE_KEYS_PER_PASS`` objects and returns at most
+        scan is complete. One call examines at most ``DUE_KEYS_PER_PASS`` objects and stops when it has
         ``DUE_ACTIONS_PER_PASS`` actions.
     """
     actions: list[DueAction] = []
@@ -231,9 +289,11 @@ def due_work(
             continue
         if purge_due(key, now_ms):
             actions.append(PurgeDue(object_id))
+        elif key.event_sequence:
+            actions += _due_changes(state, key, now_ms)
         elif newest := _due_version(state, key, now_ms):
             actions.append(RotationDue(object_id, newest))
-        if len(actions) == limits.DUE_ACTIONS_PER_PASS:
+        if len(actions) >= limits.DUE_ACTIONS_PER_PASS:
             return actions, object_id
     more = len(object_ids) == limits.DUE_KEYS_PER_PASS
     return actions, object_ids[-1] if more else None

@@ -30,7 +30,7 @@ from hsm_pool.partition.core.model import (
     role_definition_name,
     vault_name,
 )
-from hsm_pool.partition.core.objects import lifecycle, vaults
+from hsm_pool.partition.core.objects import events, lifecycle, vaults
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, Overlay, State, View, pool_record
 
@@ -153,10 +153,13 @@ def changes_for(view: View, item: Seeded) -> Changes:
     The baseline is the saved state that a reset restores. The result is empty if nothing would change.
     """
     before, name = saved(view, item.part), baseline_name(item.part)
-    if item.drop:
-        return {name: None} if before else {}
     changes: dict[RecordName, Record | None] = {}
     kind, identifier = item.part
+    if item.part == vault_name(identifier):
+        watchers = events.watch_of(view, identifier).watchers
+        changes.update(events.with_watchers(view, identifier, watchers, {} if item.drop else watchers))
+    if item.drop:
+        return {**changes, name: None} if before else {}
     records: tuple[Restorable, ...]
     if kind == OBJECT:
         object_id = ObjectId.parse(identifier)

@@ -33,13 +33,13 @@ from hsm_pool.partition.core.model import (
     vault_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import key_names
+from hsm_pool.partition.core.objects import events, key_names
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import Changes, Overlay, State, View, pool_record
 from hsm_pool.partition.core.testing import baseline, faults
 
 _CONTROLS: Final = ("controls",)
-"""The name of the reset step that covers the clock offset, the injected faults and the pool's settings."""
+"""The name of the reset step that covers the clock offset, the injected faults, the events and the pool's settings."""
 _NAME: Final = "name"
 """The reset step that covers all objects with one name in a vault.
 
@@ -110,13 +110,14 @@ def changes_for(view: View, part: RecordName, command: ResetParts) -> Changes:
     wanted: Changes
     match part:
         case ("controls",):
-            wanted = _controls(view, command.clock_offset_ms)
+            wanted = {**_controls(view, command.clock_offset_ms), **events.discard_all(view)}
         case ("completion", reset_id):
             wanted = {FAULTS: replace(faults.stored(view), reset_id=reset_id)}
         case ("name", vault, name):
             wanted = _objects(view, vault, name)
         case ("vault", name):
-            wanted = {part: _vault(view, name)}
+            watchers = events.watch_of(view, name).seeded
+            wanted = {part: _vault(view, name), **events.with_watchers(view, name, watchers)}
         case ("principal", principal_id):
             wanted = {part: _principal(view, principal_id, command)}
         case ("role-definition", role_definition_id):

@@ -1,4 +1,4 @@
-"""Scheduled work: purges keys whose retention period has ended and applies rotation policies.
+"""Scheduled work: purges keys whose retention period has ended, rotates keys and records expiry events.
 
 One designated partition examines a limited number of keys in each pass. Each action is validated again when
 it commits, so a key is never rotated twice, and a key that was recovered in the meantime is never purged.
@@ -22,8 +22,9 @@ from hsm_pool import limits
 from hsm_pool.errors import KeyChanged, LimitExceeded, MHSMError
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.certificates import certificates
-from hsm_pool.partition.core.commands import Command, PurgeDueKey, RotateKey
+from hsm_pool.partition.core.commands import AnnounceExpiry, Command, PurgeDueKey, RotateKey
 from hsm_pool.partition.core.model import (
+    EventType,
     ObjectRecord,
     ObjectVersion,
     VaultRecord,
@@ -31,7 +32,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import rotation as core_rotation
 from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
-from hsm_pool.partition.core.objects.rotation import DueAction, PurgeDue
+from hsm_pool.partition.core.objects.rotation import DueAction, EventDue, PurgeDue, RotationDue
 from hsm_pool.partition.core.state import State, View, pool_record
 from hsm_pool.partition.core.testing import failover
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
@@ -123,7 +124,7 @@ class DueWork(PeriodicJob):
                 self._position = position
             return
         self._position = position
-        counts = dict.fromkeys(("purged", "rotated", "changed", "put_off"), 0)
+        counts = dict.fromkeys(("purged", "rotated", "announced", "changed", "put_off"), 0)
         for action in actions:
             if self._stopping.is_set() or not replica.is_housekeeper():
                 break
@@ -158,6 +159,7 @@ class DueWork(PeriodicJob):
                 self._replica.stable_snapshot(Deadline.after(limits.MUTATION_SECONDS_MAX))
                 return 0
             random.shuffle(actions)  # so that concurrent runs rarely generate a key for the same object
+            actions.sort(key=lambda action: isinstance(action, EventDue))  # a rotation may make it obsolete
             for action in actions:
                 if until.remaining():
                     self._run_action(action, now_ms)
@@ -180,7 +182,7 @@ class DueWork(PeriodicJob):
         if failover.find(self._replica.snapshot.state, action.object_id.vault):
             return True
         return (
-            not isinstance(action, PurgeDue) and (action.object_id, action.newest.version_id) in self._skipped
+            isinstance(action, RotationDue) and (action.object_id, action.newest.version_id) in self._skipped
         )
 
     def _purge_vaults(self, now_ms: int) -> None:
@@ -195,13 +197,17 @@ class DueWork(PeriodicJob):
     def _run_action(self, action: DueAction, now_ms: int) -> str:
         """Run one due action and return its outcome.
 
-        The outcome is "purged", "rotated", "changed" (no longer due) or "put_off" (to be retried later).
+        The outcome is "purged", "rotated", "announced", "changed" (no longer due) or "put_off" (to be
+        retried later).
         """
         try:
             if isinstance(action, PurgeDue):
                 mutation = self._mutation(PurgeDueKey(now_ms, action.object_id), "KeyPurge", action.object_id)
                 self._committer.submit(mutation, Deadline.after(limits.MUTATION_SECONDS_MAX))
                 return "purged"
+            if isinstance(action, EventDue):
+                self._announce(action.object_id, now_ms)
+                return "announced"
             if action.object_id.kind is ObjectKind.CERTIFICATE:
                 self._renew(action.object_id, now_ms)
             else:
@@ -223,7 +229,7 @@ class DueWork(PeriodicJob):
 
     def _skip(self, action: DueAction) -> str:
         """Postpone a failed action. A rotation or renewal is not tried again for up to an hour."""
-        if not isinstance(action, PurgeDue):
+        if isinstance(action, RotationDue):
             if len(self._skipped) >= limits.KEYS_MAX:
                 self._skipped.clear()
             self._skipped.add((action.object_id, action.newest.version_id))
@@ -258,6 +264,16 @@ class DueWork(PeriodicJob):
             return self._mutation(command, "CertificateRenew", object_id, command.versions[0].version_id)
 
         self._transact(read, prepare)
+
+    def _announce(self, object_id: ObjectId, now_ms: int) -> None:
+        """Record an object's near-expiry or expired event if it is still due."""
+
+        def prepare(due: EventDue) -> Mutation:
+            what = "Expired" if due.event_type is EventType.EXPIRED else "NearExpiry"
+            name = f"{object_id.kind.noun.title()}{what}EventGridNotification"
+            return self._mutation(AnnounceExpiry(now_ms, object_id), name, object_id, due.newest.version_id)
+
+        self._transact(lambda view: core_rotation.event_still_due(view, object_id, now_ms)[1], prepare)
 
     def _transact(self, read: Callable[[View], T], prepare: Callable[[T], Mutation]) -> None:
         def read_unless_reset(view: View) -> T:

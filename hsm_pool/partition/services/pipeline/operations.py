@@ -359,6 +359,13 @@ _ROWS: tuple[Rule, ...] = (
         _no_role("GetLatestReset", polled=True),
     ),
     *_of(
+        # REST only. The handlers check the roles, so that a request that waits does not keep the pool awake.
+        "mhsm.events.v1.EventFeed",
+        replace(_no_role("ReadEvents", polled=True), load=Load.OPERATION),
+        replace(_no_role("WatchVault"), load=Load.MUTATION),
+        replace(_no_role("UnwatchVault"), load=Load.MUTATION),
+    ),
+    *_of(
         "mhsm.pool.v1.PoolService",
         _no_role("GetPartitionStatus", polled=True),
         _no_role("GetEvidence"),

@@ -63,6 +63,10 @@ class _RecordTypeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RecordType
     """FaultsRecord."""
     RECORD_TYPE_BASELINE: _RecordType.ValueType  # 31
     """BaselineRecord."""
+    RECORD_TYPE_WATCH: _RecordType.ValueType  # 50
+    """WatchRecord."""
+    RECORD_TYPE_EVENT_PAGE: _RecordType.ValueType  # 51
+    """EventPage."""
 
 class RecordType(_RecordType, metaclass=_RecordTypeEnumTypeWrapper):
     """Kinds of records."""
@@ -103,6 +107,10 @@ RECORD_TYPE_FAULTS: RecordType.ValueType  # 30
 """FaultsRecord."""
 RECORD_TYPE_BASELINE: RecordType.ValueType  # 31
 """BaselineRecord."""
+RECORD_TYPE_WATCH: RecordType.ValueType  # 50
+"""WatchRecord."""
+RECORD_TYPE_EVENT_PAGE: RecordType.ValueType  # 51
+"""EventPage."""
 Global___RecordType: _TypeAlias = RecordType  # noqa: Y015
 
 class _KeyOrigin:
@@ -471,6 +479,8 @@ class Record(_message.Message):
     PAYMENT_FIELD_NUMBER: _builtins.int
     FAULTS_FIELD_NUMBER: _builtins.int
     BASELINE_FIELD_NUMBER: _builtins.int
+    WATCH_FIELD_NUMBER: _builtins.int
+    EVENT_PAGE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def key(self) -> Global___KeyRecord:
         """A key."""
@@ -535,6 +545,14 @@ class Record(_message.Message):
     def baseline(self) -> Global___BaselineRecord:
         """A part of a testing pool's seeded state."""
 
+    @_builtins.property
+    def watch(self) -> Global___WatchRecord:
+        """The watchers of a vault's events."""
+
+    @_builtins.property
+    def event_page(self) -> Global___EventPage:
+        """Consecutive events of watched vaults."""
+
     def __init__(
         self,
         *,
@@ -554,12 +572,14 @@ class Record(_message.Message):
         payment: Global___PaymentRecord | None = ...,
         faults: Global___FaultsRecord | None = ...,
         baseline: Global___BaselineRecord | None = ...,
+        watch: Global___WatchRecord | None = ...,
+        event_page: Global___EventPage | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["baseline", b"baseline", "checkpoint", b"checkpoint", "external_endpoints", b"external_endpoints", "external_key_manager", b"external_key_manager", "faults", b"faults", "key", b"key", "key_version", b"key_version", "payment", b"payment", "pool", b"pool", "principal", b"principal", "record", b"record", "request", b"request", "restore", b"restore", "role_definition", b"role_definition", "roles", b"roles", "staged", b"staged", "vault", b"vault"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["baseline", b"baseline", "checkpoint", b"checkpoint", "event_page", b"event_page", "external_endpoints", b"external_endpoints", "external_key_manager", b"external_key_manager", "faults", b"faults", "key", b"key", "key_version", b"key_version", "payment", b"payment", "pool", b"pool", "principal", b"principal", "record", b"record", "request", b"request", "restore", b"restore", "role_definition", b"role_definition", "roles", b"roles", "staged", b"staged", "vault", b"vault", "watch", b"watch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["baseline", b"baseline", "checkpoint", b"checkpoint", "external_endpoints", b"external_endpoints", "external_key_manager", b"external_key_manager", "faults", b"faults", "key", b"key", "key_version", b"key_version", "payment", b"payment", "pool", b"pool", "principal", b"principal", "record", b"record", "request", b"request", "restore", b"restore", "role_definition", b"role_definition", "roles", b"roles", "staged", b"staged", "vault", b"vault"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["baseline", b"baseline", "checkpoint", b"checkpoint", "event_page", b"event_page", "external_endpoints", b"external_endpoints", "external_key_manager", b"external_key_manager", "faults", b"faults", "key", b"key", "key_version", b"key_version", "payment", b"payment", "pool", b"pool", "principal", b"principal", "record", b"record", "request", b"request", "restore", b"restore", "role_definition", b"role_definition", "roles", b"roles", "staged", b"staged", "vault", b"vault", "watch", b"watch"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_record: _TypeAlias = _typing.Literal["key", "key_version", "request", "pool", "restore", "staged", "principal", "role_definition", "roles", "checkpoint", "external_key_manager", "vault", "external_endpoints", "payment", "faults", "baseline"]  # noqa: Y015
+    _WhichOneofReturnType_record: _TypeAlias = _typing.Literal["key", "key_version", "request", "pool", "restore", "staged", "principal", "role_definition", "roles", "checkpoint", "external_key_manager", "vault", "external_endpoints", "payment", "faults", "baseline", "watch", "event_page"]  # noqa: Y015
     _WhichOneofArgType_record: _TypeAlias = _typing.Literal["record", b"record"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_record) -> _WhichOneofReturnType_record | None: ...
 
@@ -577,12 +597,18 @@ class KeyRecord(_message.Message):
     SCHEDULED_PURGE_TIME_MS_FIELD_NUMBER: _builtins.int
     ROTATION_POLICY_FIELD_NUMBER: _builtins.int
     CERTIFICATE_FIELD_NUMBER: _builtins.int
+    EVENT_SEQUENCE_FIELD_NUMBER: _builtins.int
+    LAST_EVENT_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
     """Key id."""
     deleted_time_ms: _builtins.int
     """When it was soft-deleted, Unix milliseconds; 0 when it is not."""
     scheduled_purge_time_ms: _builtins.int
     """When it will be purged, Unix milliseconds; 0 when it is not deleted."""
+    event_sequence: _builtins.int
+    """Sequence number of the object's latest new version event; 0 for none."""
+    last_event: _builtins.int
+    """Type of the latest event about that version, as in EventRecord; 0 for none."""
     @_builtins.property
     def version_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Version ids, oldest first."""
@@ -604,14 +630,172 @@ class KeyRecord(_message.Message):
         scheduled_purge_time_ms: _builtins.int = ...,
         rotation_policy: Global___RotationPolicyRecord | None = ...,
         certificate: Global___CertificateRecord | None = ...,
+        event_sequence: _builtins.int = ...,
+        last_event: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "rotation_policy", b"rotation_policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "deleted_time_ms", b"deleted_time_ms", "key_id", b"key_id", "rotation_policy", b"rotation_policy", "scheduled_purge_time_ms", b"scheduled_purge_time_ms", "version_ids", b"version_ids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "deleted_time_ms", b"deleted_time_ms", "event_sequence", b"event_sequence", "key_id", b"key_id", "last_event", b"last_event", "rotation_policy", b"rotation_policy", "scheduled_purge_time_ms", b"scheduled_purge_time_ms", "version_ids", b"version_ids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___KeyRecord: _TypeAlias = KeyRecord  # noqa: Y015
+
+@_typing.final
+class WatchRecord(_message.Message):
+    """The watchers of a vault's events."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class WatchersEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class SeededEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    VAULT_FIELD_NUMBER: _builtins.int
+    WATCHERS_FIELD_NUMBER: _builtins.int
+    SEEDED_FIELD_NUMBER: _builtins.int
+    vault: _builtins.str
+    """Vault name."""
+    @_builtins.property
+    def watchers(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """By watcher name, the pool's latest event sequence number when the watcher was added."""
+
+    @_builtins.property
+    def seeded(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """The watchers that a reset of a testing pool restores."""
+
+    def __init__(
+        self,
+        *,
+        vault: _builtins.str = ...,
+        watchers: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        seeded: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["seeded", b"seeded", "vault", b"vault", "watchers", b"watchers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___WatchRecord: _TypeAlias = WatchRecord  # noqa: Y015
+
+@_typing.final
+class EventPage(_message.Message):
+    """Consecutive events of watched vaults."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    AFTER_FIELD_NUMBER: _builtins.int
+    EVENTS_FIELD_NUMBER: _builtins.int
+    DISCARDED_FIELD_NUMBER: _builtins.int
+    SLOT_FIELD_NUMBER: _builtins.int
+    after: _builtins.int
+    """Sequence number of the event before the first one."""
+    discarded: _builtins.int
+    """Sequence number up to which a reset has discarded events."""
+    slot: _builtins.int
+    """Position in the ring of full pages, from 1; 0 for the page to which events are added."""
+    @_builtins.property
+    def events(self) -> _containers.RepeatedCompositeFieldContainer[Global___EventRecord]:
+        """The events, oldest first."""
+
+    def __init__(
+        self,
+        *,
+        after: _builtins.int = ...,
+        events: _abc.Iterable[Global___EventRecord] | None = ...,
+        discarded: _builtins.int = ...,
+        slot: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "discarded", b"discarded", "events", b"events", "slot", b"slot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EventPage: _TypeAlias = EventPage  # noqa: Y015
+
+@_typing.final
+class EventRecord(_message.Message):
+    """An event of a vault."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TYPE_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
+    VERSION_ID_FIELD_NUMBER: _builtins.int
+    NOT_BEFORE_MS_FIELD_NUMBER: _builtins.int
+    EXPIRES_MS_FIELD_NUMBER: _builtins.int
+    ORIGIN_FIELD_NUMBER: _builtins.int
+    type: _builtins.int
+    """1: new version, 2: near expiry, 3: expired, 4: access policy changed."""
+    time_ms: _builtins.int
+    """Unix milliseconds."""
+    subject: _builtins.str
+    """Object id, or the vault name for an access policy change."""
+    version_id: _builtins.str
+    """Version id; empty for an access policy change."""
+    not_before_ms: _builtins.int
+    """Unix milliseconds; 0 if not set."""
+    expires_ms: _builtins.int
+    """Unix milliseconds; 0 if not set."""
+    origin: _builtins.int
+    """For an expiry event, the sequence number of the version's new version event."""
+    def __init__(
+        self,
+        *,
+        type: _builtins.int = ...,
+        time_ms: _builtins.int = ...,
+        subject: _builtins.str = ...,
+        version_id: _builtins.str = ...,
+        not_before_ms: _builtins.int = ...,
+        expires_ms: _builtins.int = ...,
+        origin: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expires_ms", b"expires_ms", "not_before_ms", b"not_before_ms", "origin", b"origin", "subject", b"subject", "time_ms", b"time_ms", "type", b"type", "version_id", b"version_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EventRecord: _TypeAlias = EventRecord  # noqa: Y015
 
 @_typing.final
 class CertificateRecord(_message.Message):
