@@ -322,6 +322,10 @@ def test_a_database_recovers_by_itself_only_within_thirty_minutes(site):
     assert site.properties(protector)["uri"] == site.url
     site.put(protector, **chosen["properties"], autoRotationEnabled=True)
     assert site.properties(protector)["uri"] == site.properties(server)["keyId"] == latest
+    site.put(f"{server}/keys/{site.name}_key", serverKeyType="AzureKeyVault", uri=latest.rpartition("/")[0])
+    site.put(protector, serverKeyType="AzureKeyVault", serverKeyName=f"{site.name}_key")
+    assert site.new_version() == site.properties(server)["keyId"]
+    assert site.properties(protector)["serverKeyName"] == f"{site.name}_key"
     assert (
         site.put(protector, serverKeyType="ServiceManaged")["properties"]["serverKeyName"] == "ServiceManaged"
     )

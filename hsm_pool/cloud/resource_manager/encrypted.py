@@ -9,7 +9,7 @@ from typing import Final
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType, group_not_found, not_found
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.recorded import NO_EFFECT_HEADER, WrittenTypes, without_secrets
 from hsm_pool.cloud.resource_manager.root_keys import KeyChoice, RootKey, RootKeys, Service
@@ -142,7 +142,8 @@ def with_view(kind: ResourceType, view: Callable[[Call, Document], Document]) ->
     def get(call: Call) -> Response:
         if found := find(call):
             return Response(200, view(call, found))
-        raise not_found(call.id)
+        has_group = not call.id.group or call.engine.find(call.to(ResourceId(call.id.pairs[:2])))
+        raise not_found(call.id) if has_group else group_not_found(call.id)
 
     def write(handle: Handler, call: Call) -> Response:
         response = handle(call)

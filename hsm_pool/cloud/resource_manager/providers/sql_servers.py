@@ -81,8 +81,10 @@ class SqlServers:
         raise not_found(server, "ParentResourceNotFound")
 
     def _protector_url(self, server: ResourceId) -> str:
+        """Return the protector's identifier, or "". One without a version does not change in a rotation."""
         state = self._resources.state(server, _ENCRYPTION)
-        return state.url if state else ""
+        chosen = self._stored(server).get(PRIVATE, {}).get("keyId") or ""
+        return state.url if state and chosen and KeyUrl.parse(chosen).version else chosen
 
     def _list_keys(self, call: Call) -> list[Document]:
         server = call.id.parent
@@ -99,14 +101,16 @@ class SqlServers:
         server, given = call.id.parent, folded(JsonFields(call.request.json()), "properties")
         if given.string("serverkeytype").lower() == _OWN_KEY.lower():
             return Response(200, _key(server, ""))
-        url = str(_versioned(given.string("uri"), given.field("uri")))
+        url = str(KeyUrl.parse(given.string("uri"), given.field("uri")))
         key = _key(server, url)
         if key["name"].lower() != call.id.name.lower():
             raise ApiError(400, "InvalidServerKeyName", f"The name of this server key must be {key['name']}.")
         if url == self._protector_url(server):
             self._resources.revalidate(server, _ENCRYPTION)
         else:
-            choice = KeyChoice(url, _principal(self._stored(server)), follows_latest=False)
+            choice = KeyChoice(
+                url, _principal(self._stored(server)), follows_latest=not KeyUrl.parse(url).version
+            )
             self._resources.root_keys.validate(_SERVICE, choice)
         with self._documents.transaction():
             self._stored(server)
@@ -165,7 +169,7 @@ def _server(call: Call, body: JsonFields, stored: Document | None) -> Document:
     url = given.string("keyid") or private.get("keyId")
     rotates = given.flag(_ROTATES.lower())
     chosen = {
-        "keyId": str(_versioned(url, "properties.keyId")) if url and url != _OWN_KEY else None,
+        "keyId": str(KeyUrl.parse(url, "properties.keyId")) if url and url != _OWN_KEY else None,
         _ROTATES: private.get(_ROTATES, False) if rotates is None else rotates,
     }
     return encrypted.record(
@@ -183,19 +187,12 @@ def _database(_: Call, body: JsonFields, __: Document | None) -> Document:
     return encrypted.record(body, status=None)
 
 
-def _versioned(text: str, field: str) -> KeyUrl:
-    url = KeyUrl.parse(text, field)
-    if not url.version:
-        raise ApiError(400, "AzureKeyVaultMalformedVaultUri", f"{field} must include the key's version.")
-    return url
-
-
 def _key(server: ResourceId, text: str) -> Document:
     """Return the server key for a key identifier, or the service's own key for ""."""
     name, properties = _OWN_KEY, {"serverKeyType": _OWN_KEY}
     if text:
         url = KeyUrl.parse(text)
-        name = f"{url.host.partition('.')[0]}_{url.name}_{url.version}"
+        name = f"{url.host.partition('.')[0]}_{url.name}_{url.version}".rstrip("_")
         properties = {"serverKeyType": _VAULT_KEY, "uri": text}
     kind = properties["serverKeyType"].lower()
     return {
@@ -213,8 +210,8 @@ def _principal(server: Document) -> str:
 
 
 def _choose(server: Document) -> KeyChoice | None:
-    chosen = server[PRIVATE]
-    return KeyChoice(chosen["keyId"], _principal(server), chosen[_ROTATES]) if chosen["keyId"] else None
+    url, rotates = server[PRIVATE]["keyId"], server[PRIVATE][_ROTATES]
+    return KeyChoice(url, _principal(server), rotates or not KeyUrl.parse(url).version) if url else None
 
 
 def _show(properties: Document, state: RootKey) -> None:
