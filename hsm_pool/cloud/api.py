@@ -10,6 +10,7 @@ import json
 import secrets
 import uuid
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -33,6 +34,8 @@ from hsm_pool.cloud.private_sign_in import PrivateSignIn
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.deployments.routes import carries_template
 from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources
+from hsm_pool.cloud.resource_manager.event_grid import delivery
+from hsm_pool.cloud.resource_manager.event_grid.webhooks import Webhooks
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.key_client import KeyClient
@@ -43,7 +46,7 @@ from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAc
 from hsm_pool.cloud.resource_manager.root_keys import RootKeys
 from hsm_pool.cloud.resource_manager.service import resource_manager
 from hsm_pool.cloud.settings import CA_CERTIFICATE
-from hsm_pool.common import azure_hosts
+from hsm_pool.common import azure_hosts, event_feed
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.common.json_fields import JsonFields
@@ -117,11 +120,7 @@ class CloudApi:
         self._resets = resets.Resets(
             self._documents,
             FirstPool(pool_url, settings.identity.ca_file, resets.TIMEOUT_SECONDS) if testing else None,
-            lambda: (
-                principals.access_token(
-                    principals.named(_OWN_NAME), f"https://{azure_hosts.RESOURCE_MANAGER}/"
-                ).value
-            ),
+            partial(self._own_token, _OWN_NAME),
         )
         cloud_ca_file = str(directory.parent / CA_CERTIFICATE)
         key_client = KeyClient(principals, first_pool, store, read_routes, cloud_ca_file, testing)
@@ -139,6 +138,20 @@ class CloudApi:
             principals=principals,
             first_pool=first_pool,
         )
+
+        def routes_with_blob_ports() -> routes.Routes:
+            table = read_routes()
+            return replace(table, pool_ports=(*table.pool_ports, *self.blobs.ports()))
+
+        self.deliveries = delivery.Deliveries(
+            self._documents,
+            directory / delivery.FILE,
+            encryption_key,
+            pool=FirstPool(pool_url, settings.identity.ca_file, delivery.TIMEOUT_SECONDS),
+            token=partial(self._own_token, event_feed.READER),
+            catch_up=self._resets.follow,
+            webhooks=Webhooks(routes_with_blob_ports),
+        )
         self._resource_manager = resource_manager(
             principals.tenant_id,
             store,
@@ -149,7 +162,9 @@ class CloudApi:
             self._written,
             self._resets.serve,
             encrypted=encrypted,
+            deliveries=self.deliveries,
         )
+        self.deliveries.resume()
 
     def handle(self, request: Request, *, tls: bool = True, administrator: bool = False) -> Response:
         """Return the response to a request.
@@ -176,6 +191,10 @@ class CloudApi:
             reason = error.strerror if isinstance(error, OSError) else type(error).__name__
             _log.error("internal error", reason=reason)
             return ApiError(500, "InternalServerError", f"The request failed: {reason}.").response
+
+    def _own_token(self, name: str) -> str:
+        audience = f"https://{azure_hosts.RESOURCE_MANAGER}/"
+        return self.principals.access_token(self.principals.named(name), audience).value
 
     def _serve_run(self, request: Request) -> Response:
         body = JsonFields(request.json())

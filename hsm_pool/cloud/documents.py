@@ -107,6 +107,14 @@ class DocumentStore:
         with self._database() as database:
             return database.execute(query, (kind.lower(), *_range(key))).fetchone() is not None
 
+    def has_alias(self, alias: str) -> bool:
+        """Return whether a document has an alias, now or in the baseline."""
+        query = (
+            "SELECT 1 FROM aliases WHERE alias = ? UNION ALL SELECT 1 FROM baseline_aliases WHERE alias = ?"
+        )
+        with self._database() as database:
+            return database.execute(f"{query} LIMIT 1", (alias, alias)).fetchone() is not None
+
     def keys_by_age(self, key: str, kind: str) -> list[str]:
         """Return the keys of one kind below a key, the least recently written first."""
         query = "SELECT key FROM documents WHERE kind = ? AND key > ? AND key < ? ORDER BY rowid"

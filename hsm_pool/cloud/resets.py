@@ -2,7 +2,7 @@
 
 The pool stores a random id for its latest reset. The document store records the id that it last saw, so a
 reset is noticed whichever API started it, and also after a restart. The pool is asked only while a request is
-served, so an idle pool still sleeps.
+served or an event is delivered, so an idle pool still sleeps.
 """
 
 from __future__ import annotations
@@ -72,6 +72,10 @@ class Resets:
                 raise
         self._catch_up()
         return handle()
+
+    def follow(self) -> bool:
+        """Apply the latest reset outside a request. Return False if the pool cannot be asked."""
+        return self._pool is None or self._catch_up()
 
     def change_baseline(self, request: Request, caller: Caller) -> Response:
         """Save all documents or some resources as the baseline (POST), or empty the baseline (DELETE)."""

@@ -466,6 +466,7 @@ def main() -> int:
     thread.join()
     server.server_close()
     if cloud:
+        cloud.deliveries.close()
         cloud.blobs.close()
     return 0
 

@@ -80,7 +80,7 @@ def allow_host_option(scope: str) -> Callable[[F], F]:
         "allowed_hosts",
         metavar="PATTERN",
         multiple=True,
-        callback=_checked_patterns,
+        callback=checked_patterns,
         help=f"Let the gateway connect to another host, such as *.example.com; repeatable. {scope}",
     )
 
@@ -100,7 +100,8 @@ def _checked_principal(_context: click.Context, _parameter: click.Parameter, nam
     return name
 
 
-def _checked_patterns(_context: click.Context, _: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
+def checked_patterns(_context: click.Context, _: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
+    """Return the values of an option for host patterns, or raise a usage error if one is malformed."""
     try:
         cloud_settings.check_host_patterns(given)
     except ValueError as error:

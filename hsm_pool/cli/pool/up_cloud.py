@@ -24,18 +24,19 @@ from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.node.provisioning import ports
 
 F = TypeVar("F", bound=Callable[..., Any])
-OPTIONS: Final[tuple[str, ...]] = ("name", "listen", "proxy_port", "allowed_hosts", "managed_hsms_max")
+_HOST_LISTS: Final = ("allowed_hosts", "webhook_hosts")
+OPTIONS: Final[tuple[str, ...]] = ("name", "listen", "proxy_port", *_HOST_LISTS, "managed_hsms_max")
 """The fields of the cloud settings that ``mhsm up`` options can set."""
 NO_GATEWAY: Final = (
-    "--name, --listen, --proxy-port, --allow-host and --managed-hsms-max need a pool that runs on one "
-    "machine and has the development issuer"
+    "--name, --listen, --proxy-port, --allow-host, --webhook-host and --managed-hsms-max need a pool that "
+    "runs on one machine and has the development issuer"
 )
 _WAIT_SECONDS: Final = 90.0
 _POLL_SECONDS: Final = 0.1
 
 
 def options(function: F) -> F:
-    """Add --name, --listen, --proxy-port, --allow-host and --managed-hsms-max."""
+    """Add --name, --listen, --proxy-port, --allow-host, --webhook-host and --managed-hsms-max."""
     for option in (
         click.option(
             "--managed-hsms-max",
@@ -45,6 +46,16 @@ def options(function: F) -> F:
             metavar="N",
             help="Maximum number of additional Managed HSMs that programs may create through Resource "
             "Manager. Each runs as a separate pool.",
+        ),
+        click.option(
+            "--webhook-host",
+            "webhook_hosts",
+            metavar="PATTERN",
+            multiple=True,
+            callback=cloud_options.checked_patterns,
+            help="Host that may receive vault events, as HOST or HOST:PORT; repeatable. Replaces the saved "
+            "list; the value none clears it. Without a list, only loopback may, and no host if the pool "
+            "listens on another address.",
         ),
         cloud_options.allow_host_option("Replaces the saved list; the value none clears it."),
         click.option(
@@ -103,8 +114,7 @@ def store_choices(directory: Path, chosen: dict[str, Any]) -> None:
         return
     if not cloud_settings.is_supported(directory):
         fail(NO_GATEWAY, "mhsm up")
-    if chosen.get("allowed_hosts") == ("none",):
-        chosen = chosen | {"allowed_hosts": ()}
+    chosen = chosen | {name: () for name in _HOST_LISTS if chosen.get(name) == ("none",)}
     stored = cloud_settings.load(directory)
     wanted = replace(stored, **chosen)
     if wanted == stored:

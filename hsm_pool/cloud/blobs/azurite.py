@@ -118,6 +118,10 @@ class Emulators:
             with self._lock:
                 running.requests -= 1
 
+    def ports(self) -> list[int]:
+        """Return the ports of the processes, without waiting for one that is starting."""
+        return [running.port for running in self._running.copy().values()]
+
     def close(self) -> None:
         """Stop all processes."""
         with self._lock:

@@ -52,6 +52,10 @@ class BlobEndpoints:
                 self._server = BlobServer(self._directory, Access(self, self._principals, self._grants))
             return Response(200, {"port": self._server.port})
 
+    def ports(self) -> list[int]:
+        """Return the ports of the server and of its Azurite processes."""
+        return [self._server.port, *self._server.emulators.ports()] if self._server else []
+
     def close(self) -> None:
         """Stop the server, if it was started."""
         with self._lock:

@@ -10,6 +10,7 @@ encrypted               The helper for types that have a customer-managed key.
 root_keys, key_client   Wraps such a resource's root key, through requests to a vault or Managed HSM.
 providers/              One module for each resource type or family of types.
 deployments/            Template deployments, which are clients of the engine.
+event_grid/             Subscriptions to the events of vaults, and their delivery to webhooks.
 service                 Assembles the engine and its providers.
 first_pool              The client of the pool that stores vaults and role assignments.
 state                   The file of groups and Managed HSMs, which tells the supervisor what to run.

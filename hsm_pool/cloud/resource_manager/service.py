@@ -6,6 +6,8 @@ from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager.deployments.routes import Deployments, Guard
 from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources
 from hsm_pool.cloud.resource_manager.engine import Engine
+from hsm_pool.cloud.resource_manager.event_grid.delivery import Deliveries
+from hsm_pool.cloud.resource_manager.event_grid.routes import EventGrid
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Provider
 from hsm_pool.cloud.resource_manager.providers import hsm_documents
@@ -36,9 +38,10 @@ def resource_manager(
     guard: Guard = lambda _, handle: handle(),
     *,
     encrypted: EncryptedResources,
+    deliveries: Deliveries,
 ) -> Engine:
     """Return the engine with all providers."""
-    blocks = IdentityBlocks(tenant_id, documents)
+    blocks, written = IdentityBlocks(tenant_id, documents), written or WrittenTypes()
     deployments = Deployments(tenant_id, documents, first_pool, guard)
     providers: list[Provider] = [
         Subscription(tenant_id, documents),
@@ -52,10 +55,9 @@ def resource_manager(
         Vaults(first_pool),
         Roles(first_pool),
         PrivateEndpoints(documents, first_pool),
+        EventGrid(documents, first_pool, deliveries, blocks, written),
         StorageAccounts(encrypted),
         SqlServers(encrypted),
         DiskEncryptionSets(encrypted),
     ]
-    return Engine(
-        providers, RecordedTypes(documents, blocks, written or WrittenTypes()).type_of, documents, first_pool
-    )
+    return Engine(providers, RecordedTypes(documents, blocks, written).type_of, documents, first_pool)

@@ -11,6 +11,8 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import OWNERS, Caller
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources
+from hsm_pool.cloud.resource_manager.event_grid.delivery import Deliveries
+from hsm_pool.cloud.resource_manager.event_grid.webhooks import Webhooks
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool as PoolClient
 from hsm_pool.cloud.resource_manager.key_client import KeyClient
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
@@ -85,8 +87,24 @@ class Cloud:
             IdentityBlocks(TENANT, self.documents),
             written or WrittenTypes(),
         )
+        self.deliveries = Deliveries(
+            self.documents,
+            directory / "deliveries.db",
+            bytes(32),
+            pool=self.pool,
+            token=str,
+            catch_up=lambda: True,
+            webhooks=Webhooks(lambda: self.routes),
+        )
         self.manager = resource_manager(
-            TENANT, self.store, self.documents, hsms, self.pool, written=written, encrypted=self.encrypted
+            TENANT,
+            self.store,
+            self.documents,
+            hsms,
+            self.pool,
+            written=written,
+            encrypted=self.encrypted,
+            deliveries=self.deliveries,
         )
 
     def call(self, method, path, body=None, caller="development"):

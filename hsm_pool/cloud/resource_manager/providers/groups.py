@@ -27,7 +27,11 @@ from hsm_pool.common.resource_ids import GROUP_TYPE, SUBSCRIPTION_TYPE, Resource
 _NAME: Final = re.compile(r"[-\w.()]{0,89}[-\w()]")
 _SCHEMA: Final = Schema("id", "name", "type", "location", "tags", "managedBy", "properties")
 _SUMMARY: Final = ("id", "name", "type", "location", "tags", "kind", "sku", "identity")
-_DELETED_SEPARATELY: Final = {vaults.TYPE.lower(), private_endpoints.TYPE.lower()}
+_DELETED_SEPARATELY: Final = {
+    vaults.TYPE.lower(),
+    private_endpoints.TYPE.lower(),
+    "microsoft.eventgrid/systemtopics",
+}
 """The types that have state in a pool. The engine deletes the group's documents."""
 
 

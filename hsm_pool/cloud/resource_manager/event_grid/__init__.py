@@ -1,0 +1,11 @@
+"""Event Grid for vaults: subscriptions, and the delivery of their events to webhooks (docs/events.md).
+
+================  ===================================================================================
+routes            The resource types: event subscriptions and system topics.
+subscriptions     Validates a subscription's properties, and applies its filter.
+protocol          The requests that a webhook receives: the handshake and the two event schemas.
+webhooks          Decides which addresses may receive a request, and sends it.
+queues            One subscription's pending events and retry schedule. It performs no I/O.
+delivery          The threads that read the pool's events, store the queues and call the webhooks.
+================  ===================================================================================
+"""
