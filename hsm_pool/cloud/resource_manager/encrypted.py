@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType, group_not_found, not_found
-from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
-from hsm_pool.cloud.resource_manager.providers.recorded import NO_EFFECT_HEADER, WrittenTypes, without_secrets
 from hsm_pool.cloud.resource_manager.root_keys import KeyChoice, RootKey, RootKeys, Service
-from hsm_pool.cloud.resource_manager.stored import StoredResources
+from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, without_secrets
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 
@@ -37,6 +35,16 @@ class Encryption:
     """Whether a resource can be created together with the identity that is given access afterwards."""
 
 
+class _Identities(Protocol):
+    def add_to(self, kind: ResourceType) -> ResourceType:
+        """Return a type that has the ``identity`` field."""
+
+
+class _Written(Protocol):
+    def add(self, name: str) -> None:
+        """Note that something without effect was written."""
+
+
 class _KeyChanged(Exception):
     """Rolls back a write, so that the vault can be called outside the transaction."""
 
@@ -50,8 +58,8 @@ class EncryptedResources:
 
     documents: DocumentStore
     root_keys: RootKeys
-    identities: IdentityBlocks
-    written: WrittenTypes
+    identities: _Identities
+    written: _Written
 
     def recorded(
         self,

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import socket
 import ssl
 import threading
 import time
@@ -131,6 +132,20 @@ class FirstPool:
         response = self.forward(replace(request, method="DELETE", target=target, body=b""))
         if not _has_no_access(response):
             response.result()
+
+
+class LoopbackConnection(http.client.HTTPConnection):
+    """A TLS connection to a local port, whose server must have a certificate for ``host``."""
+
+    def __init__(self, host: str, port: int, ca_file: str) -> None:
+        super().__init__(host, port)
+        self._ca_file = ca_file
+
+    def connect(self) -> None:
+        """Connect to the loopback address, without resolving the host name."""
+        context = ssl.create_default_context(cafile=self._ca_file)
+        self.sock = socket.create_connection(("127.0.0.1", self.port), limits.RESOURCE_MANAGER_SECONDS)
+        self.sock = context.wrap_socket(self.sock, server_hostname=self.host)
 
 
 def send(request: Request, connection: http.client.HTTPConnection, *, keep_open: bool = False) -> Response:

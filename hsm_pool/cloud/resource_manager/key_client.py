@@ -16,8 +16,6 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import Principals
 from hsm_pool.cloud.resource_manager import first_pool
-from hsm_pool.cloud.resource_manager.providers import hsm_documents
-from hsm_pool.cloud.resource_manager.providers.hsm_keys import LoopbackConnection
 from hsm_pool.cloud.resource_manager.state import Store
 from hsm_pool.cloud.routes import Routes
 from hsm_pool.common import azure_hosts
@@ -148,12 +146,14 @@ class KeyClient:
         if hsm is None or hsm.deleted_at:
             raise KeyProblem(Cause.VAULT, f"The Managed HSM {name} does not exist.")
         # The gateway enforces a Managed HSM's network rules, and these requests do not pass through it.
-        if not hsm_documents.admits_trusted_services(hsm):
+        if not hsm.admits_trusted_services:
             raise KeyProblem(Cause.DENIED, f"The network rules of {host} do not admit trusted services.")
         route = routes.hsms.get(name)
         if route is None or not route.port or route.instance_id != hsm.instance_id:
             raise _unavailable(f"The Managed HSM {name} is not running.")
-        return partial(first_pool.send, connection=LoopbackConnection(host, route.port, self.ca_file))
+        return partial(
+            first_pool.send, connection=first_pool.LoopbackConnection(host, route.port, self.ca_file)
+        )
 
 
 def _cause(response: Response, inner_code: str) -> Cause | None:

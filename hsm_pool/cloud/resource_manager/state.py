@@ -73,6 +73,12 @@ class ManagedHsm:
         """The time at which the retention period of a deleted Managed HSM ends, in Unix seconds."""
         return self.deleted_at + self.retention_days * _DAY_SECONDS
 
+    @property
+    def admits_trusted_services(self) -> bool:
+        """Whether its network rules admit a trusted service, which they can even without public access."""
+        bypass = self.written.get("networkAcls", {}).get("bypass") or "AzureServices"
+        return self.public or str(bypass).lower() == "azureservices"
+
     def wanted(self, now: float) -> Literal["running", "stopped", "purged"]:
         """Return whether this Managed HSM's pool should be running, stopped or purged at time ``now``."""
         if not self.deleted_at:

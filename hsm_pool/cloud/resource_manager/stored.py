@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
@@ -13,6 +13,10 @@ from hsm_pool.cloud.resource_manager.provider import Call, ResourceType, not_fou
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema
 from hsm_pool.common.resource_ids import ResourceId
+
+NO_EFFECT_HEADER: Final = "x-mhsm-no-effect"
+"""Lists the fields of a resource that would restrict access in Azure, but are only recorded."""
+_SECRET_FIELDS: Final = ("password", "secret", "connectionstring", "accesskey", "accountkey")
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +91,19 @@ class StoredResources:
             document |= {"location": location or location_of(body), "tags": tags_of(body, {})}
         self.documents.put(target.key, target.type, document, self.aliases(document))
         return self.render(document)
+
+
+def without_secrets(value: Any) -> Any:
+    """Remove the string fields that Azure accepts but never returns, such as passwords."""
+    if isinstance(value, list):
+        return [without_secrets(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    return {
+        name: item if name == "tags" else without_secrets(item)
+        for name, item in value.items()
+        if not (isinstance(item, str) and name.lower().endswith(_SECRET_FIELDS))
+    }
 
 
 def _without_nulls(fields: Mapping[str, Any]) -> Document:

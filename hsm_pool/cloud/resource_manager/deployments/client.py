@@ -17,10 +17,10 @@ from hsm_pool.cloud.resource_manager.first_pool import Connections, FirstPool
 from hsm_pool.cloud.resource_manager.provider import Call
 from hsm_pool.cloud.resource_manager.providers import storage_accounts
 from hsm_pool.cloud.resource_manager.providers.recorded import (
-    NO_EFFECT_HEADER,
     PARTLY_RECORDED_TYPES,
     SCRIPT_TYPE,
 )
+from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER
 from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.cloud.templates.values import REDACTED, is_secure, mark_like, redact, reveal
 from hsm_pool.common.resource_ids import ResourceId

@@ -33,8 +33,8 @@ from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.providers import vaults
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
-from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes, without_secrets
-from hsm_pool.cloud.resource_manager.stored import StoredResources
+from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
+from hsm_pool.cloud.resource_manager.stored import StoredResources, without_secrets
 from hsm_pool.common import event_feed
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId

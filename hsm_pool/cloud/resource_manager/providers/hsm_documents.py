@@ -157,12 +157,6 @@ def _admits_loopback(properties: JsonFields) -> bool:
     return access != "disabled" and (action != "deny" or any(_LOOPBACK in item for item in networks))
 
 
-def admits_trusted_services(hsm: ManagedHsm) -> bool:
-    """Return whether the network rules admit a trusted service, which they can even without public access."""
-    bypass = hsm.written.get("networkAcls", {}).get("bypass") or _DEFAULT_NETWORK_RULES["bypass"]
-    return hsm.public or str(bypass).lower() == "azureservices"
-
-
 def resource_id(hsm: ManagedHsm, subscription: str) -> str:
     """Return a Managed HSM's resource id. ``subscription`` is the subscription's resource id."""
     return f"{subscription}/resourceGroups/{hsm.group}/providers/{TYPE}/{hsm.name}"

@@ -6,13 +6,9 @@ The caller needs a management action here. The pool then requires a local role, 
 
 from __future__ import annotations
 
-import http.client
-import socket
-import ssl
 from collections.abc import Sequence
 from typing import Final
 
-from hsm_pool import limits
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import first_pool
 from hsm_pool.cloud.resource_manager.provider import Call, ResourceType
@@ -44,18 +40,6 @@ class HsmKeys:
         call.permissions.require(f"{call.id.type}/{verb}", call.id)
         hsm = call.id.root or call.id
         host = f"{hsm.name.lower()}.{azure_hosts.HSM_DOMAIN}"
-        return first_pool.send(call.request, LoopbackConnection(host, self._hsms.port(hsm), self._ca_file))
-
-
-class LoopbackConnection(http.client.HTTPConnection):
-    """A TLS connection to a local port, whose server must have a certificate for ``host``."""
-
-    def __init__(self, host: str, port: int, ca_file: str) -> None:
-        super().__init__(host, port)
-        self._ca_file = ca_file
-
-    def connect(self) -> None:
-        """Connect to the loopback address, without resolving the host name."""
-        context = ssl.create_default_context(cafile=self._ca_file)
-        self.sock = socket.create_connection(("127.0.0.1", self.port), limits.RESOURCE_MANAGER_SECONDS)
-        self.sock = context.wrap_socket(self.sock, server_hostname=self.host)
+        return first_pool.send(
+            call.request, first_pool.LoopbackConnection(host, self._hsms.port(hsm), self._ca_file)
+        )

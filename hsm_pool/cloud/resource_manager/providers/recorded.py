@@ -10,7 +10,7 @@ import threading
 import time
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
@@ -19,7 +19,7 @@ from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import subnets
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.subscription import REGISTER
-from hsm_pool.cloud.resource_manager.stored import StoredResources
+from hsm_pool.cloud.resource_manager.stored import StoredResources, without_secrets
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import SUBSCRIPTION_TYPE, ResourceId
 
@@ -47,9 +47,6 @@ PARTLY_RECORDED_TYPES: Final = (
     "microsoft.compute/diskencryptionsets",
 )
 """The types whose provider simulates encryption, and records the other fields."""
-NO_EFFECT_HEADER: Final = "x-mhsm-no-effect"
-"""Lists the fields of such a resource that would restrict access in Azure, but are only recorded."""
-_SECRET_FIELDS: Final = ("password", "secret", "connectionstring", "accesskey", "accountkey")
 
 
 class WrittenTypes:
@@ -116,16 +113,3 @@ def _record(call: Call, body: JsonFields, stored: Document | None) -> Document:
     if call.id.type.lower() == subnets.NETWORK_TYPE.lower():
         properties["subnets"] = subnets.of_network(call.id, body.nested("properties"), stored)
     return {**body.value, "properties": properties}
-
-
-def without_secrets(value: Any) -> Any:
-    """Remove the string fields that Azure accepts but never returns, such as passwords."""
-    if isinstance(value, list):
-        return [without_secrets(item) for item in value]
-    if not isinstance(value, dict):
-        return value
-    return {
-        name: item if name == "tags" else without_secrets(item)
-        for name, item in value.items()
-        if not (isinstance(item, str) and name.lower().endswith(_SECRET_FIELDS))
-    }
