@@ -50,6 +50,7 @@ _COMMANDS = {
         "hsm_pool.cli.certificates.certificate_commands:certificate_group",
         "Create, renew and import certificates.",
     ),
+    "events": Deferred("hsm_pool.cli.vaults.events_command:events", "List or follow the events of a vault."),
     "clock": Deferred(
         "hsm_pool.cli.testing.clock_commands:clock_group", "Move the time of a testing pool's objects."
     ),

@@ -10,7 +10,7 @@ Every pytest run imports this module, so it is kept cheap: it imports the packag
 fixture is used, and it has no hook that runs for each test.
 
 In this package, the ``managed_hsm`` module starts the pool, and ``process_setup`` configures the test process
-to use that pool. ``vaults``, ``controls`` and ``calls`` define the objects that the other fixtures return.
+to use that pool. ``vaults``, ``controls``, ``events`` and ``calls`` define what the other fixtures return.
 ``recorder`` tracks which test is running, and ``findings`` summarizes the requests that Azure would have
 rejected. ``container`` defines a Testcontainers class, which is used without a fixture.
 """
@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from hsm_pool.seed import Applied
     from hsm_pool.testing.calls import Calls
     from hsm_pool.testing.controls import Clock, Faults
+    from hsm_pool.testing.events import Events
     from hsm_pool.testing.findings import Finding
     from hsm_pool.testing.managed_hsm import Chaos, ManagedHSM
     from hsm_pool.testing.vaults import KeyVault
@@ -148,6 +149,14 @@ def key_vault(_mhsm_pool: ManagedHSM) -> Iterator[KeyVault]:
         patch.setenv("AZURE_KEYVAULT_URL", vault.url)
         yield vault
     _mhsm_pool.remove_vault(vault)
+
+
+@pytest.fixture
+def key_vault_events(_mhsm_pool: ManagedHSM, key_vault: KeyVault) -> Events:
+    """Lets a test wait for an event of ``key_vault``: ``key_vault_events.wait("SecretNearExpiry", "db")``."""
+    from hsm_pool.testing.events import Events
+
+    return Events(_mhsm_pool.connection, key_vault.name)  # deleting the vault ends the watching
 
 
 @pytest.fixture

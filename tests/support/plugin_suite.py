@@ -107,6 +107,11 @@ def test_each_call_is_listed_once(key_vault, managed_hsm, mhsm_calls):
     assert [(call.name, call.status) for call in mhsm_calls.find()] == [("a", 200), ("other", 403)]
 
 
+def test_events(key_vault, key_vault_events):
+    version = SecretClient(key_vault.url, key_vault.credential).set_secret("db", "x").properties.version
+    assert key_vault_events.wait("SecretNewVersionCreated", "db")["data"]["Version"] == version
+
+
 def test_a_mistake(key_vault, pytestconfig):
     """The only test that the summary may name."""
     keys = KeyClient(key_vault.url, key_vault.credential)

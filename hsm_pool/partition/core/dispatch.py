@@ -67,8 +67,8 @@ class Outcome:
 def apply(command: Command, view: View, real_time_ms: int = 0) -> Outcome:
     """Validate a command against the current state, and return its reply and record changes.
 
-    The changes include the events that the command causes. ``real_time_ms`` stamps those of a command that has
-    no time of its own.
+    The changes include the events that the command causes. ``real_time_ms`` stamps those of a command that
+    has no time of its own.
 
     Raises:
         MHSMError: The command is rejected, and nothing changes. This is part of guarantee G8 (bounded input).

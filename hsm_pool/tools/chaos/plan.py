@@ -76,6 +76,8 @@ class Plan:
             _check_names("fault", self.faults, FAULTS)
         if not self.workloads:
             raise PlanRefused("a chaos run needs at least one workload")
+        if self.hosts and "events" in self.workloads:
+            raise PlanRefused("the 'events' workload needs Resource Manager, so it cannot run with --hosts")
         if ("program" in self.workloads) != bool(self.program):
             raise PlanRefused("the 'program' workload and a program to run must be given together")
         for name, value, maximum in (

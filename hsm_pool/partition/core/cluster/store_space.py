@@ -27,6 +27,7 @@ from hsm_pool.partition.core.commands import (
     RotateKey,
     SaveBaseline,
     SetIssuer,
+    SetWatcher,
     StageRecords,
     StartRestore,
     StoreCertificate,
@@ -57,6 +58,7 @@ GROWING_COMMANDS = (
     ChangeExternalEndpoint,
     SaveBaseline,
     AddFault,
+    SetWatcher,
 )
 """The commands that can grow a pool without bound. All other commands still work when the store is full."""
 

@@ -61,7 +61,7 @@ class RotationDue:
 
 @dataclass(frozen=True, slots=True)
 class EventDue:
-    """An object in a watched vault whose latest version has been near expiry or expired since ``since_ms``."""
+    """An object whose latest version has been due for an expiry event since ``since_ms``."""
 
     object_id: ObjectId
     newest: ObjectVersion

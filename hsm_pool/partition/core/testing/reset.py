@@ -39,7 +39,7 @@ from hsm_pool.partition.core.state import Changes, Overlay, State, View, pool_re
 from hsm_pool.partition.core.testing import baseline, faults
 
 _CONTROLS: Final = ("controls",)
-"""The name of the reset step that covers the clock offset, the injected faults, the events and the pool's settings."""
+"""The reset step that covers the clock offset, the injected faults, the events and the pool's settings."""
 _NAME: Final = "name"
 """The reset step that covers all objects with one name in a vault.
 
