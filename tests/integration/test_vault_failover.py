@@ -19,12 +19,12 @@ from hsm_pool.partition.store.replica import Replica
 from hsm_pool.tools.openapi.document import StubServices
 from tests.in_process.pool import InProcessPool
 from tests.integration.rejected_requests.cases import CASES, VAULT, Context, RouteKey, Valid
-from tests.integration.test_vaults import NAMING_VAULTS, STREAMED, error_of, named
 from tests.support.azure_rbac import CONTRIBUTOR, SECRETS_USER, TENANT, Principal, new_group, vault_in
 from tests.support.rest_client import Reply, token_of
 from tests.support.rest_session import API_VERSION, RestSession
 from tests.support.running_pool import CHANNEL_OPTIONS, mhsm
 from tests.support.vault_client import body_of
+from tests.support.vault_requests import NAMING_VAULTS, STREAMED, error_of, named
 
 ALLOWED = {
     *(
