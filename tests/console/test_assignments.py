@@ -90,6 +90,6 @@ def test_a_subscription_role_is_listed_at_vaults_but_not_at_the_managed_hsm(
     assert "No matches" in console.text(f"/roles?search={caller.id}")
 
 
-@pytest.mark.parametrize("path", ["/resources", "/identities"])
+@pytest.mark.parametrize("path", ["/resources", "/identities", "/events"])
 def test_the_cloud_pages_explain_that_there_is_no_cloud(console, path):
     assert "This pool has no local cloud" in console.text(path)

@@ -120,7 +120,7 @@ class EventGrid:
         stored, parent = self._documents.get(call.id.key) or {}, call.id.parent
         source = _source_of(self._require(parent)) if call.id.type.lower() != TYPE.lower() else parent
         target = ResourceId.parse(stored["id"]) if stored else call.id
-        document = {"id": str(target), "name": target.name, "type": target.type}
+        document: Document = {"id": str(target), "name": target.name, "type": target.type}
         common = {"topic": str(parent), **_SUCCEEDED}
         if source and _is_vault(source) and subscriptions.has_webhook(body):
             properties = subscriptions.checked_properties(body, subscriptions.url_of(stored))
