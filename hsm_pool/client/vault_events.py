@@ -84,7 +84,7 @@ class EventReader:
             try:
                 headers = {"Authorization": f"Bearer {self._token or self._administrator_token()}"}
                 url = f"https://{self._endpoints[0]}{target}"
-                request = urllib.request.Request(url, headers=headers, method=method)  # noqa: S310
+                request = urllib.request.Request(url, headers=headers, method=method)
                 with self._opener.open(request, timeout=_REQUEST_SECONDS + wait_seconds) as response:
                     return dict(json.loads(response.read(_BYTES_MAX)))
             except urllib.error.HTTPError as error:
