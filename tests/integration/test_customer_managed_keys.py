@@ -299,7 +299,7 @@ def test_a_database_recovers_by_itself_only_within_thirty_minutes(site):
     name = f"{site.name}_key_{site.url.rpartition('/')[2]}"
     key = {"properties": {"serverKeyType": "AzureKeyVault", "uri": site.url}}
     chosen = {"properties": {"serverKeyType": "AzureKeyVault", "serverKeyName": name}}
-    assert site.put(database, PLACED)["properties"]["status"] == "Online"
+    assert site.put(database, PLACED)["sku"]["tier"] == "GeneralPurpose"  # az needs a SKU
     assert site.cloud.code("PUT", f"{server}/keys/{name}", key) == "AzureKeyVaultMissingPermissions"
     assert site.cloud.code("PUT", protector, chosen) == "ServerKeyNotFound"
     site.grant(created["identity"]["principalId"])

@@ -184,7 +184,9 @@ def _server(call: Call, body: JsonFields, stored: Document | None) -> Document:
 
 
 def _database(_: Call, body: JsonFields, __: Document | None) -> Document:
-    return encrypted.record(body, status=None)
+    """Azure's default SKU fills in for a missing one, without which az fails."""
+    sku = {"name": "GP_Gen5", "tier": "GeneralPurpose", "family": "Gen5", "capacity": 2}
+    return {"sku": sku} | encrypted.record(body, status=None)
 
 
 def _key(server: ResourceId, text: str) -> Document:
