@@ -31,7 +31,7 @@ def test_failed_rotation_is_retried_after_a_delay(monkeypatch: pytest.MonkeyPatc
 
     replica = SimpleNamespace(
         index=0,
-        snapshot=SimpleNamespace(state=None, keys=SimpleNamespace(pool_id="pool")),
+        snapshot=SimpleNamespace(state=MutableState(), keys=SimpleNamespace(pool_id="pool")),
         lease_remaining=lambda: 1.0,
         is_available=lambda: True,
         read=lambda decide, _: SimpleNamespace(value=decide(MutableState())),
@@ -58,7 +58,7 @@ def test_due_work_wakes_a_sleeping_pool_before_it_acts(monkeypatch: pytest.Monke
     """G1: the clocks that a sleeping partition knows are too old to decide on a purge."""
     events: list[str] = []
     replica = SimpleNamespace(
-        snapshot=SimpleNamespace(state=None),
+        snapshot=SimpleNamespace(state=MutableState()),
         lease_remaining=lambda: 0.0,
         is_available=lambda: True,
         is_housekeeper=lambda: True,
@@ -90,7 +90,7 @@ def test_a_reset_cancels_a_rotation_even_if_the_clock_advanced_during_the_pass(
 
     replica = SimpleNamespace(
         index=0,
-        snapshot=SimpleNamespace(state=None, keys=SimpleNamespace(pool_id="pool")),
+        snapshot=SimpleNamespace(state=MutableState(), keys=SimpleNamespace(pool_id="pool")),
         lease_remaining=lambda: 1.0,
         is_available=lambda: True,
         read=read_after_reset,
