@@ -52,7 +52,7 @@ class BlobServer(ThreadingTCPServer):
         # Without a polling interval, so that an idle pool sleeps.
         threading.Thread(target=self.serve_forever, args=(None,), name="blobs", daemon=True).start()
 
-    def verify_request(self, *_: Any) -> bool:  # type: ignore[override]
+    def verify_request(self, *_: Any) -> bool:
         """Return whether there is room for another connection."""
         return self._slots.acquire(blocking=False)
 

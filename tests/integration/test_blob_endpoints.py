@@ -1,0 +1,87 @@
+"""The blob endpoint of a storage account on a real pool, reached from an isolated network."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import uuid
+from pathlib import Path
+
+import pytest
+
+from hsm_pool.cloud.settings import BLOB_CA_CERTIFICATE, CA_CERTIFICATE
+from hsm_pool.node.supervision.processes import is_running
+from tests.support.gateway_client import GatewayClient
+from tests.support.running_pool import mhsm, until
+
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.needs("azurite")]
+
+BLOB = "https://shop.blob.core.windows.net/files/one"
+READER = "2a2b9908-6ea1-4ae2-8e65-a410df84e7d1"
+WITHOUT_PROXY = """
+import sys, urllib.request
+request = urllib.request.Request(sys.argv[1], headers={"Authorization": f"Bearer {sys.argv[2]}"})
+print(urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request).read().decode())
+"""
+
+
+def status(client, method, url, body=None):
+    headers = {"Authorization": f"Bearer {client.token('https://storage.azure.com')}"}
+    if body:
+        headers |= {"x-ms-blob-type": "BlockBlob"}
+    return client.send(method, url, body, headers).status
+
+
+def upload(client):
+    assert status(client, "PUT", "https://shop.blob.core.windows.net/files?restype=container") == 201
+    assert status(client, "PUT", BLOB, b"figures") == 201
+
+
+def azurite_of(issuer):
+    threads = Path(f"/proc/{issuer}/task").glob("*/children")
+    (child,) = (int(child) for file in threads for child in file.read_text().split())
+    return child
+
+
+def test_blobs_follow_their_account_and_their_pool(make_pool):
+    pool = make_pool(attended=False, options=("--activate", "--testing"))
+    here = ("--data-dir", str(pool.directory))
+    owner, alice = GatewayClient(pool.directory), GatewayClient(pool.directory, "--as", "alice")
+    group = f"{owner.subscription}/resourceGroups/shop"
+    account = f"{group}/providers/Microsoft.Storage/storageAccounts/shop"
+    with pytest.raises(OSError, match="403"):
+        status(owner, "HEAD", BLOB)
+    assert owner.call("PUT", group, {"location": "westeurope"}).status == 201
+    assert owner.call("PUT", account, {"location": "westeurope"}).status == 200
+    upload(owner)
+
+    assert status(alice, "HEAD", BLOB) == 403
+    role = {"roleDefinitionId": READER, "principalId": alice.client_id}
+    assignment = f"{account}/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
+    assert owner.call("PUT", assignment, {"properties": role}).status == 201
+    program = (sys.executable, "-c", WITHOUT_PROXY, BLOB, alice.token("https://storage.azure.com"))
+    assert mhsm("run", *here, "--isolate", "--", *program).stdout == "figures\n"
+
+    # A data directory of an earlier release has no storage CA, and keeps the CA that users have copied.
+    child = azurite_of(pool.connection.token_issuer["process_id"])
+    copied = (pool.directory / CA_CERTIFICATE).read_bytes()
+    pool.down()
+    assert not is_running(child)
+    (pool.directory / BLOB_CA_CERTIFICATE).unlink()
+    pool.up()
+    assert (pool.directory / CA_CERTIFICATE).read_bytes() == copied
+    owner = GatewayClient(pool.directory)
+    assert status(owner, "HEAD", BLOB) == 200
+
+    assert owner.call("DELETE", account).status == 200
+    assert owner.call("PUT", account, {"location": "westeurope"}).status == 200
+    upload(owner)  # the container no longer exists
+    assert owner.call("POST", "https://management.azure.com/_mhsm/baseline").status == 200
+    mhsm("reset", "--yes", *here)
+    assert status(owner, "HEAD", BLOB) == 404
+
+    issuer = pool.connection.token_issuer["process_id"]
+    child = azurite_of(issuer)
+    os.kill(issuer, signal.SIGKILL)
+    until(lambda: not is_running(child), 30, "the end of Azurite")
