@@ -16,6 +16,7 @@ from hsm_pool import limits
 from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
+from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER
 from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 from tests.support.rest_client import RestClient
@@ -274,6 +275,7 @@ def test_other_sources_and_destinations_are_recorded(site):
         site.path(), destination={"endpointType": "StorageQueue", "properties": {"queueName": "q"}}
     )
     assert "delivery" not in elsewhere | queued and "hidden" not in str(elsewhere)
+    assert site.cloud.call("PUT", site.path(), queued).headers == {NO_EFFECT_HEADER: "destination"}
     assert site.written.since(0) == ["Microsoft.EventGrid/eventSubscriptions"]
     assert (webhook.handshakes, site.link.watchers, threads()) == (0, set(), [])
 

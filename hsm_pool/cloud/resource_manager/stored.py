@@ -15,7 +15,7 @@ from hsm_pool.common.request_schema import Schema
 from hsm_pool.common.resource_ids import ResourceId
 
 NO_EFFECT_HEADER: Final = "x-mhsm-no-effect"
-"""Lists the fields of a resource that would restrict access in Azure, but are only recorded."""
+"""Lists the fields of a resource that would restrict access or deliver events, but are only recorded."""
 _SECRET_FIELDS: Final = ("password", "secret", "connectionstring", "accesskey", "accountkey")
 
 

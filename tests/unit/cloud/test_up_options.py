@@ -31,6 +31,10 @@ def test_choices_are_stored_and_the_gateway_keeps_its_port(directory):
     assert settings.load(directory) == settings.CloudSettings("Contoso", port, ("*.test",), 5)
     up_cloud.store_choices(directory, {"allowed_hosts": ("none",)})
     assert settings.load(directory).allowed_hosts == ()
+    up_cloud.store_choices(directory, {"webhook_hosts": ("app:80",), "listen": "127.0.0.2"})
+    assert settings.load(directory).webhook_hosts == ("app:80",)
+    up_cloud.store_choices(directory, {"webhook_hosts": ("none",)})
+    assert settings.load(directory).webhook_hosts == ()
 
 
 def test_a_taken_port_or_name_is_rejected(directory):

@@ -34,7 +34,7 @@ from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import vaults
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
-from hsm_pool.cloud.resource_manager.stored import StoredResources, without_secrets
+from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, without_secrets
 from hsm_pool.common import event_feed
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
@@ -78,9 +78,10 @@ class EventGrid:
     def _put_topic(self, put: Handler | None, call: Call) -> Response:
         assert put
         response = put(call)
-        if not _is_vault(_source_of(response.result())):
-            self._written.add(TOPIC_TYPE)
-        return response
+        if _is_vault(_source_of(response.result())):
+            return response
+        self._written.add(TOPIC_TYPE)
+        return replace(response, headers={NO_EFFECT_HEADER: "source"})
 
     def _delete_topic(self, delete: Handler | None, call: Call) -> Response:
         assert delete
@@ -125,13 +126,15 @@ class EventGrid:
         if source and _is_vault(source) and subscriptions.has_webhook(body):
             properties = subscriptions.checked_properties(body, subscriptions.url_of(stored))
             document = self._subscribe(call, source, document | {"properties": properties | common}, stored)
+            ignored = ", ".join(name for name in properties if name.startswith("deadLetter"))
         else:
             document["properties"] = {**JsonFields(body).nested("properties").value, **common}
             subscriptions.url_of(document)  # rejects a destination that could not be shown
             self._unwatch(call, stored)
             self._documents.put(target.key, target.type, document)
             self._written.add(target.type)
-        return Response(201, self._render(document))
+            ignored = "destination"
+        return Response(201, self._render(document), {NO_EFFECT_HEADER: ignored} if ignored else {})
 
     def _subscribe(self, call: Call, source: ResourceId, document: Document, stored: Document) -> Document:
         if not _NAME.fullmatch(call.id.name):
