@@ -20,6 +20,7 @@ EXAMPLES = [
     pytest.param(("az",), marks=[pytest.mark.full, pytest.mark.needs("az", "azurite")]),
     pytest.param(("rotation-handler",), marks=[pytest.mark.full, pytest.mark.needs("az", "python-sdk")]),
     pytest.param(("storage-key",), marks=[pytest.mark.full, pytest.mark.needs("az", "azurite")]),
+    pytest.param(("sql-protector",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("az-rbac",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("bicep",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep")]),
     pytest.param(("terraform",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
