@@ -1,0 +1,72 @@
+"""Deliveries on a real testing pool: a killed token issuer, a reset, and the console's page."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import pytest
+
+from hsm_pool.cloud import routes
+from hsm_pool.console.clients import Clients
+from hsm_pool.node.provisioning import ports
+from tests.console import served
+from tests.support.gateway_client import GatewayClient
+from tests.support.running_pool import until
+from tests.support.vault_client import body_of
+from tests.support.webhook import SECONDS, Webhook
+
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+
+SECRETS = "https://shop-vault.vault.azure.net/secrets"
+
+
+def test_deliveries_survive_a_kill_are_shown_and_end_with_a_reset(make_pool):
+    pool = make_pool(attended=False, options=("--activate", "--testing", "--webhook-host", "127.0.0.1"))
+    owner = GatewayClient(pool.directory)
+    table = routes.read(pool.directory / routes.FILE)
+    assert (table.webhook_hosts, table.loopback_webhooks) == (("127.0.0.1",), False)
+    assert {table.api_port, table.first_pool.port, *ports.own_ports(pool.directory)} == set(table.pool_ports)
+    group = f"{owner.subscription}/resourceGroups/shop"
+    vault, topic = (
+        f"{group}/providers/{name}"
+        for name in ("Microsoft.KeyVault/vaults/shop-vault", "Microsoft.EventGrid/systemTopics/topic")
+    )
+
+    def put(url, **properties):
+        reply = owner.call("PUT", url, {"location": "westeurope", "properties": properties})
+        assert reply.status < 300, reply.value
+        return reply.value
+
+    def subscribe(webhook):
+        put(group)
+        source = put(vault, enableRbacAuthorization=True)["id"]
+        put(topic, source=source, topicType="Microsoft.KeyVault.vaults")
+        put(f"{topic}/eventSubscriptions/rotation", **webhook.properties("?code=hidden"))
+
+    with Webhook() as webhook, served.in_thread(Clients(pool.directory)) as link:
+        console = served.Visitor(link)
+        subscribe(webhook)
+        webhook.status = 503
+        webhook.released.clear()
+        body_of(owner.call("PUT", f"{SECRETS}/first", {"value": "v"}))
+        first = webhook.next()
+        body_of(owner.call("PUT", f"{SECRETS}/second", {"value": "v"}))
+        os.kill(pool.connection.token_issuer["process_id"], signal.SIGKILL)
+        webhook.released.set()
+        assert webhook.next().body == first.body
+        assert webhook.next().event["subject"] == "second"
+
+        body_of(owner.call("GET", topic))  # the gateway waits until the issuer listens
+        page = until(
+            lambda: (text := console.text("/events")).count("HTTP 503") > 1 and text, SECONDS, "both"
+        )
+        assert f"rotation From shop-vault to {webhook.url} 0 delivered 2 pending" in page
+        assert first.event["id"] in page and "hidden" not in page
+
+        with pool.client("administrator") as administrator:
+            administrator.reset()
+        assert "No event subscriptions" in console.text("/events")
+        subscribe(webhook)
+        assert "0 delivered 0 pending" in console.text("/events")
+    pool.down()
