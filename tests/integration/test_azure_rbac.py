@@ -43,7 +43,7 @@ SECRET_ACTIONS = "Microsoft.KeyVault/vaults/secrets"
 ONLY_DB = "@Resource[Microsoft.KeyVault/vaults/secrets:name] StringEquals 'db'"
 DATA_ACCESS_ADMINISTRATOR = "8b54135c-b56d-4d72-a534-26097cfdc8d8"
 CERTIFICATE_USER = "db79e9a7-68ee-4b58-9aeb-b90e7c24fcba"
-BLOB_READER = "2a2b9908-6ea1-4ae2-8e65-a410df84e7d1"
+QUEUE_READER = "19e7f393-937e-4f77-808e-94535e297925"
 
 
 @pytest.fixture(scope="module")
@@ -109,7 +109,7 @@ def test_a_condition_is_inherited_or_rejected(admin, user, group) -> None:
     admin.grant(user, SECRETS_USER, group, condition=ONLY_DB)
     assert (user.reads(vault), user.reads(vault, "other")) == (True, False)
     account = f"{group}/providers/Microsoft.Storage/storageAccounts/a"
-    for role, scope in ((OWNER, group), (OWNER, vault), (BLOB_READER, group), (SECRETS_USER, account)):
+    for role, scope in ((OWNER, group), (OWNER, vault), (QUEUE_READER, group), (SECRETS_USER, account)):
         assert admin.assign(user, role, scope, condition=ONLY_DB).status == 400
 
 
@@ -261,7 +261,7 @@ def test_lists_permissions_and_the_deletion_of_a_scope(pool, admin, user, group)
     scopes = {
         SUBSCRIPTION: READER,
         group: CONTRIBUTOR,
-        f"{account}/b/c/d/e": BLOB_READER,
+        f"{account}/b/c/d/e": QUEUE_READER,
         vault: SECRETS_USER,
     }
     top, middle, deep, in_vault = (admin.grant(user, role, scope) for scope, role in scopes.items())
@@ -278,8 +278,8 @@ def test_lists_permissions_and_the_deletion_of_a_scope(pool, admin, user, group)
     keys = [scope.lower().replace(SUBSCRIPTION, "/subscription") for scope in (SUBSCRIPTION, group, vault)]
     assert held.keys() == {*keys, f"{keys[1]}2"}
     assert (held[keys[0]]["actions"], held[keys[2]]["actions"]) == (["*/read"], [])
-    assert body_of(user("GET", f"{SUBSCRIPTION}{DEFINITIONS}/{BLOB_READER}"))["name"] == BLOB_READER
-    assert admin.assign(user, BLOB_READER, vault).status == 404
+    assert body_of(user("GET", f"{SUBSCRIPTION}{DEFINITIONS}/{QUEUE_READER}"))["name"] == QUEUE_READER
+    assert admin.assign(user, QUEUE_READER, vault).status == 404
 
     others = [Principal(pool) for _ in range(9)]  # more than one transaction holds
     for other in others:
@@ -363,7 +363,7 @@ def test_a_data_access_administrator_manages_only_delegated_roles(pool, admin, u
         assert other.reads(vault)
         assert [user("DELETE", assignment).status for _ in range(2)] == [200, 204]
     assert error(user.assign(other, SECRETS_USER, SUBSCRIPTION)) == DENIED
-    for role in (OWNER, DATA_ACCESS_ADMINISTRATOR, CERTIFICATE_USER, admin.new_role(group), BLOB_READER):
+    for role in (OWNER, DATA_ACCESS_ADMINISTRATOR, CERTIFICATE_USER, admin.new_role(group), QUEUE_READER):
         assert error(user.assign(other, role, group)) == DENIED
         assignment = admin.grant(other, role, group)
         assert error(user("DELETE", assignment)) == DENIED

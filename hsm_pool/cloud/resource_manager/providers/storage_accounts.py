@@ -31,8 +31,6 @@ _OWN_KEY, _VAULT_KEY = "Microsoft.Storage", "Microsoft.Keyvault"
 _NOT_ENFORCED: Final[encrypted.Restrictions] = {
     "networkAcls.defaultAction": ("allow",),
     "publicNetworkAccess": ("enabled",),
-    "allowSharedKeyAccess": ("true",),
-    "allowBlobPublicAccess": ("true",),
     "allowCrossTenantReplication": ("true",),
     "allowedCopyScope": (),
     "minimumTlsVersion": ("tls1_0", "tls1_1", "tls1_2"),
