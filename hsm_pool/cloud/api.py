@@ -10,6 +10,7 @@ import json
 import secrets
 import uuid
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -21,6 +22,8 @@ from joserfc.jwk import ECKey
 from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.cloud import documents, resets, routes
+from hsm_pool.cloud.blobs import lookup
+from hsm_pool.cloud.blobs.endpoints import BlobEndpoints
 from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.entra import Entra
 from hsm_pool.cloud.graph.api import Graph
@@ -30,13 +33,20 @@ from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.cloud.private_sign_in import PrivateSignIn
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.deployments.routes import carries_template
+from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources
+from hsm_pool.cloud.resource_manager.event_grid import delivery
+from hsm_pool.cloud.resource_manager.event_grid.webhooks import Webhooks
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from hsm_pool.cloud.resource_manager.key_client import KeyClient
+from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
+from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
+from hsm_pool.cloud.resource_manager.root_keys import RootKeys
 from hsm_pool.cloud.resource_manager.service import resource_manager
 from hsm_pool.cloud.settings import CA_CERTIFICATE
-from hsm_pool.common import azure_hosts
+from hsm_pool.common import azure_hosts, event_feed
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.common.json_fields import JsonFields
@@ -110,11 +120,37 @@ class CloudApi:
         self._resets = resets.Resets(
             self._documents,
             FirstPool(pool_url, settings.identity.ca_file, resets.TIMEOUT_SECONDS) if testing else None,
-            lambda: (
-                principals.access_token(
-                    principals.named(_OWN_NAME), f"https://{azure_hosts.RESOURCE_MANAGER}/"
-                ).value
-            ),
+            partial(self._own_token, _OWN_NAME),
+        )
+        cloud_ca_file = str(directory.parent / CA_CERTIFICATE)
+        key_client = KeyClient(principals, first_pool, store, read_routes, cloud_ca_file, testing)
+        encrypted = EncryptedResources(
+            self._documents,
+            RootKeys(self._documents, key_client),
+            IdentityBlocks(principals.tenant_id, self._documents),
+            self._written,
+        )
+        self.blobs = BlobEndpoints(
+            directory,
+            StorageAccounts(encrypted),
+            self._documents,
+            self._resets,
+            principals=principals,
+            first_pool=first_pool,
+        )
+
+        def routes_with_blob_ports() -> routes.Routes:
+            table = read_routes()
+            return replace(table, pool_ports=(*table.pool_ports, *self.blobs.ports()))
+
+        self.deliveries = delivery.Deliveries(
+            self._documents,
+            directory / delivery.FILE,
+            encryption_key,
+            pool=FirstPool(pool_url, settings.identity.ca_file, delivery.TIMEOUT_SECONDS),
+            token=partial(self._own_token, event_feed.READER),
+            catch_up=self._resets.follow,
+            webhooks=Webhooks(routes_with_blob_ports),
         )
         self._resource_manager = resource_manager(
             principals.tenant_id,
@@ -122,20 +158,26 @@ class CloudApi:
             self._documents,
             hsms,
             first_pool,
-            str(directory.parent / CA_CERTIFICATE),
+            cloud_ca_file,
             self._written,
             self._resets.serve,
+            encrypted=encrypted,
+            deliveries=self.deliveries,
         )
+        self.deliveries.resume()
 
     def handle(self, request: Request, *, tls: bool = True, administrator: bool = False) -> Response:
         """Return the response to a request.
 
-        If ``tls`` is false, serve only the managed identity endpoint. ``administrator`` means that the path
-        is one of ``RUN_PATHS``, and that the caller's certificate has been verified.
+        If ``tls`` is false, serve only the managed identity endpoint and the lookup of blob endpoints.
+        ``administrator`` means that the path is one of ``RUN_PATHS``, and that the caller's certificate has
+        been verified.
         """
         try:
             if administrator:
                 return self._resets.sign_in(partial(self._serve_run, request))
+            if not tls and request.target.startswith(lookup.PATH):
+                return self.blobs.locate(request.target.removeprefix(lookup.PATH))
             if not tls:
                 return self._resets.sign_in(partial(self._identities.token, request))
             return self._dispatch(request)
@@ -149,6 +191,10 @@ class CloudApi:
             reason = error.strerror if isinstance(error, OSError) else type(error).__name__
             _log.error("internal error", reason=reason)
             return ApiError(500, "InternalServerError", f"The request failed: {reason}.").response
+
+    def _own_token(self, name: str) -> str:
+        audience = f"https://{azure_hosts.RESOURCE_MANAGER}/"
+        return self.principals.access_token(self.principals.named(name), audience).value
 
     def _serve_run(self, request: Request) -> Response:
         body = JsonFields(request.json())

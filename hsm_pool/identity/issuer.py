@@ -465,6 +465,9 @@ def main() -> int:
     server.shutdown()
     thread.join()
     server.server_close()
+    if cloud:
+        cloud.deliveries.close()
+        cloud.blobs.close()
     return 0
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import socket
 import ssl
 import threading
 import time
@@ -133,6 +134,20 @@ class FirstPool:
             response.result()
 
 
+class LoopbackConnection(http.client.HTTPConnection):
+    """A TLS connection to a local port, whose server must have a certificate for ``host``."""
+
+    def __init__(self, host: str, port: int, ca_file: str) -> None:
+        super().__init__(host, port)
+        self._ca_file = ca_file
+
+    def connect(self) -> None:
+        """Connect to the loopback address, without resolving the host name."""
+        context = ssl.create_default_context(cafile=self._ca_file)
+        self.sock = socket.create_connection(("127.0.0.1", self.port), limits.RESOURCE_MANAGER_SECONDS)
+        self.sock = context.wrap_socket(self.sock, server_hostname=self.host)
+
+
 def send(request: Request, connection: http.client.HTTPConnection, *, keep_open: bool = False) -> Response:
     """Send a request once to a pool, with the caller's token, and close the connection unless it is kept.
 
@@ -140,7 +155,8 @@ def send(request: Request, connection: http.client.HTTPConnection, *, keep_open:
         ApiError: The pool does not respond.
     """
     headers = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
-    headers["host"] = azure_hosts.RESOURCE_MANAGER
+    host = request.headers.get("host", "")
+    headers["host"] = host if azure_hosts.data_plane_domain(host) else azure_hosts.RESOURCE_MANAGER
     method = "GET" if request.method == "HEAD" else request.method
     is_reusable = False
     try:

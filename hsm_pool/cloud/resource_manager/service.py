@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager.deployments.routes import Deployments, Guard
+from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources
 from hsm_pool.cloud.resource_manager.engine import Engine
+from hsm_pool.cloud.resource_manager.event_grid.delivery import Deliveries
+from hsm_pool.cloud.resource_manager.event_grid.routes import EventGrid
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Provider
 from hsm_pool.cloud.resource_manager.providers import hsm_documents
+from hsm_pool.cloud.resource_manager.providers.disk_encryption_sets import DiskEncryptionSets
 from hsm_pool.cloud.resource_manager.providers.groups import Groups
 from hsm_pool.cloud.resource_manager.providers.hsm_keys import HsmKeys
 from hsm_pool.cloud.resource_manager.providers.identities import Identities
@@ -16,6 +20,8 @@ from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.providers.private_endpoints import PrivateEndpoints
 from hsm_pool.cloud.resource_manager.providers.recorded import RecordedTypes, WrittenTypes
 from hsm_pool.cloud.resource_manager.providers.roles import Roles
+from hsm_pool.cloud.resource_manager.providers.sql_servers import SqlServers
+from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
 from hsm_pool.cloud.resource_manager.providers.subscription import Subscription
 from hsm_pool.cloud.resource_manager.providers.vaults import Vaults
 from hsm_pool.cloud.resource_manager.state import Store
@@ -30,9 +36,12 @@ def resource_manager(
     cloud_ca_file: str = "",
     written: WrittenTypes | None = None,
     guard: Guard = lambda _, handle: handle(),
+    *,
+    encrypted: EncryptedResources,
+    deliveries: Deliveries,
 ) -> Engine:
     """Return the engine with all providers."""
-    blocks = IdentityBlocks(tenant_id, documents)
+    blocks, written = IdentityBlocks(tenant_id, documents), written or WrittenTypes()
     deployments = Deployments(tenant_id, documents, first_pool, guard)
     providers: list[Provider] = [
         Subscription(tenant_id, documents),
@@ -46,7 +55,9 @@ def resource_manager(
         Vaults(first_pool),
         Roles(first_pool),
         PrivateEndpoints(documents, first_pool),
+        EventGrid(documents, first_pool, deliveries, blocks, written),
+        StorageAccounts(encrypted),
+        SqlServers(encrypted),
+        DiskEncryptionSets(encrypted),
     ]
-    return Engine(
-        providers, RecordedTypes(documents, blocks, written or WrittenTypes()).type_of, documents, first_pool
-    )
+    return Engine(providers, RecordedTypes(documents, blocks, written).type_of, documents, first_pool)

@@ -10,7 +10,7 @@ import threading
 import time
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
@@ -19,7 +19,7 @@ from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import subnets
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.subscription import REGISTER
-from hsm_pool.cloud.resource_manager.stored import StoredResources
+from hsm_pool.cloud.resource_manager.stored import StoredResources, without_secrets
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import SUBSCRIPTION_TYPE, ResourceId
 
@@ -40,7 +40,13 @@ _RESTRICTING_TYPES: Final = (
     "microsoft.network/networksecurityperimeters",
     "microsoft.resources/deploymentstacks",
 )
-_SECRET_FIELDS: Final = ("password", "secret", "connectionstring", "accesskey", "accountkey")
+PARTLY_RECORDED_TYPES: Final = (
+    "microsoft.storage/storageaccounts",
+    "microsoft.sql/servers",
+    "microsoft.sql/servers/databases",
+    "microsoft.compute/diskencryptionsets",
+)
+"""The types whose provider simulates encryption, and records the other fields."""
 
 
 class WrittenTypes:
@@ -69,8 +75,8 @@ class RecordedTypes:
     """The handlers for every type that has no provider."""
 
     def __init__(self, documents: DocumentStore, identities: IdentityBlocks, written: WrittenTypes) -> None:
-        self._resources = StoredResources(documents, _record, None, render=_without_secrets)
-        self._subnets = subnets.Subnets(documents, _without_secrets).type()
+        self._resources = StoredResources(documents, _record, None, render=without_secrets)
+        self._subnets = subnets.Subnets(documents, without_secrets).type()
         self._identities = identities
         self._written = written
 
@@ -107,16 +113,3 @@ def _record(call: Call, body: JsonFields, stored: Document | None) -> Document:
     if call.id.type.lower() == subnets.NETWORK_TYPE.lower():
         properties["subnets"] = subnets.of_network(call.id, body.nested("properties"), stored)
     return {**body.value, "properties": properties}
-
-
-def _without_secrets(value: Any) -> Any:
-    """Remove the string fields that Azure accepts but never returns, such as passwords."""
-    if isinstance(value, list):
-        return [_without_secrets(item) for item in value]
-    if not isinstance(value, dict):
-        return value
-    return {
-        name: item if name == "tags" else _without_secrets(item)
-        for name, item in value.items()
-        if not (isinstance(item, str) and name.lower().endswith(_SECRET_FIELDS))
-    }

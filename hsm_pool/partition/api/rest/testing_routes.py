@@ -30,6 +30,7 @@ _FAULT_FIELDS: Final = (
     "seed",
     "operations",
     "vault",
+    "failover",
 )
 _FAULT_ID: Final = re.compile(r"[0-9]{1,18}")
 
@@ -78,7 +79,8 @@ class TestingRoutes:
         return Response({"remaining_objects": remaining}, 202 if remaining else 200)
 
     def _latest_reset(self, request: RestCall) -> Response:
-        return Response({"reset_id": self._services.resets.latest_id(request.call)})
+        reset_id, offset_ms = self._services.resets.latest(request.call)
+        return Response({"reset_id": reset_id, "clock_offset_ms": offset_ms})
 
     def _get_clock(self, request: RestCall) -> Response:
         return Response(_clock(self._services.clock.read(request.call)))
@@ -110,6 +112,7 @@ class TestingRoutes:
             seed=fields.number("seed"),
             operations=tuple(fields.strings("operations") or ()),
             vault=fields.string("vault"),
+            failover=bool(fields.flag("failover")),
         )
         mutation = request.mutation(lambda reply: _faults(reply)[0])
         return Response(self._services.faults.add(request.call, fault, mutation), 201)
@@ -164,4 +167,5 @@ def _fault(fault: Fault) -> dict[str, Any]:
         "vault": fault.vault or None,
         "matched": fault.matched,
         "injected": fault.injected,
+        "failover": fault.failover,
     }

@@ -25,6 +25,7 @@ from hsm_pool.partition.core.access import (
     private_endpoints,
     resource_scopes,
     role_delay,
+    trusted_services,
     vault_access,
 )
 from hsm_pool.partition.core.access.host_access import HOST_ROLES, HostAction
@@ -42,6 +43,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import key_names
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import View
+from hsm_pool.partition.core.testing import failover
 
 T = TypeVar("T")
 V = TypeVar("V", bound=View)
@@ -292,6 +294,10 @@ class Access:
     """The real time of the request, which decides whether a delayed role assignment applies."""
     private_network: bool = False
     """Whether the caller can use a vault's private endpoints."""
+    trusted_service: bool = False
+    """Whether the caller is a simulated Azure service that uses its customer-managed key."""
+    primary_only: tuple[str, str] | None = None
+    """The vault and the operation's audit name, if a vault rejects the operation while it is failed over."""
 
 
 class DeniedByAccessPolicy(PermissionDenied):
@@ -304,10 +310,17 @@ def check(view: View, access: Access) -> None:
     Raises:
         PermissionDenied: No assignment or access policy allows it, or the vault's network rules deny it.
         RestoreState: A restore is in progress, so the roles may be incomplete.
+        VaultReadOnly: The request is authorized, but the vault is failed over.
     """
     if access.management:
         _check_management(view, access, access.management)
-        return
+    else:
+        _check_data_action(view, access)
+    if access.primary_only:
+        failover.check(view, *access.primary_only)
+
+
+def _check_data_action(view: View, access: Access) -> None:
     vault = vault_of_scope(access.scope)
     if not _allowed(view, access.principals, (access.action,), access.scope, vault, access=access):
         denied = PermissionDenied(
@@ -480,7 +493,7 @@ def _meets(view: View, access: Access, condition: str) -> bool:
 
 
 def _check_network(view: View, vault: str, access: Access) -> None:
-    """Check a client address against a vault's network rules, which a private endpoint bypasses.
+    """Check a client address against a vault's network rules, which private endpoints and services can pass.
 
     Raises:
         PermissionDenied: The address is not in an allowed network.
@@ -488,6 +501,8 @@ def _check_network(view: View, vault: str, access: Access) -> None:
     record = view.get(vault_name(vault))
     if isinstance(record, VaultRecord) and record.addresses is not None:
         if access.private_network and private_endpoints.connections(record):
+            return
+        if access.trusted_service and trusted_services.are_admitted(record):
             return
         address = access.address
         client = ip_address(address)

@@ -359,6 +359,13 @@ _ROWS: tuple[Rule, ...] = (
         _no_role("GetLatestReset", polled=True),
     ),
     *_of(
+        # REST only. The handlers check the roles, so that a request that waits does not keep the pool awake.
+        "mhsm.events.v1.EventFeed",
+        replace(_no_role("ReadEvents", polled=True), load=Load.OPERATION),
+        replace(_no_role("WatchVault"), load=Load.MUTATION),
+        replace(_no_role("UnwatchVault"), load=Load.MUTATION),
+    ),
+    *_of(
         "mhsm.pool.v1.PoolService",
         _no_role("GetPartitionStatus", polled=True),
         _no_role("GetEvidence"),
@@ -402,6 +409,30 @@ _ROWS: tuple[Rule, ...] = (
 
 OPERATIONS: Final = {rule.method: rule for rule in _ROWS}
 """The rule for every method, by full method name."""
+
+_VAULT_PACKAGES: Final = ("keys", "crypto", "secrets", "certificates", "vaults", "resources")
+_DURING_FAILOVER: Final = frozenset(
+    {
+        *("GetKey", "ListKeys", "ListKeyVersions", "BackupKey"),
+        *("GetSecret", "ListSecrets", "ListSecretVersions", "BackupSecret"),
+        *("GetCertificate", "ListCertificates", "ListCertificateVersions", "BackupCertificate"),
+        *("Encrypt", "Decrypt", "WrapKey", "UnwrapKey", "Sign", "Verify"),
+        # Other forms of the same operations.
+        *("EncryptWithIv", "DecryptWithIv", "StreamOperations", "StreamCalls"),
+        *("SecureWrapKey", "SecureUnwrapKey"),
+        *("GetKeyResource", "ListKeyResources", "GetSecretResource", "ListSecretResources"),
+        *("GetDeploymentSecret", "GetVault", "ListVaults"),
+    }
+)
+"""Source: https://learn.microsoft.com/azure/reliability/reliability-key-vault"""
+PRIMARY_ONLY: Final = frozenset(
+    method
+    for method, rule in OPERATIONS.items()
+    if rule.actions
+    and method.split(".")[1] in _VAULT_PACKAGES
+    and method.rpartition("/")[2] not in _DURING_FAILOVER
+)
+"""The methods that a vault rejects while it is failed over. Role assignments are not part of a vault."""
 
 
 _IN_VAULTS: Final[Mapping[DataAction, Action]] = {
