@@ -77,6 +77,14 @@ PLANS = {
         rate=100,
         seed=8,
     ),
+    "events": Plan(
+        ("events",),
+        ("kill-issuer", "pause-issuer", "kill-partition", "kill-store-leader", "kill-pool"),
+        seconds=15,
+        every_seconds=1,
+        rate=100,
+        seed=10,
+    ),
     "idle": Plan(seconds=60, every_seconds=1, rate=100, seed=9, idle_seconds=15),
     "disks": Plan(
         ("keys", "writes", "cryptography"),
