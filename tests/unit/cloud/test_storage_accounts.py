@@ -12,6 +12,7 @@ from tests.unit.cloud.resource_manager import APPLICATION, GROUP, S
 
 TYPE = "Microsoft.Storage/storageAccounts"
 ACCOUNT = f"{GROUP}/providers/{TYPE}/logs"
+SERVER = f"{GROUP}/providers/Microsoft.Sql/servers/orders"
 PLACED = {"location": "westeurope"}
 
 
@@ -74,3 +75,22 @@ def test_an_account_that_an_earlier_release_recorded_still_works(cloud):
     cloud.documents.put(key, TYPE, {"id": ACCOUNT, "name": "logs", "type": TYPE, "properties": properties})
     assert keys(cloud) == keys(cloud)
     assert cloud.properties(ACCOUNT) == properties
+
+
+@pytest.mark.parametrize(
+    ("parent", "child", "properties"),
+    [
+        (ACCOUNT, "blobServices", {}),
+        (ACCOUNT, "fileServices", {}),
+        (SERVER, "connectionPolicies", {"connectionType": "Default"}),
+        (SERVER, "sqlVulnerabilityAssessments", {"state": "Disabled"}),
+    ],
+)
+def test_the_settings_that_azurerm_reads_exist_with_their_parent(cloud, parent, child, properties):
+    settings = f"{parent}/{child}/default"
+    assert cloud.code("GET", settings) == "ResourceNotFound"
+    cloud.call("PUT", parent, PLACED).result()
+    assert cloud.properties(settings) == properties
+    assert cloud.code("GET", f"{parent}/{child}/other") == "ResourceNotFound"
+    cloud.call("PUT", settings, {"properties": {"state": "Enabled"}}).result()
+    assert cloud.properties(settings)["state"] == "Enabled"

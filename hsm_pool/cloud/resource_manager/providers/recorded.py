@@ -47,6 +47,15 @@ PARTLY_RECORDED_TYPES: Final = (
     "microsoft.compute/diskencryptionsets",
 )
 """The types whose provider simulates encryption, and records the other fields."""
+_DEFAULT_CHILDREN: Final[dict[str, Document]] = {
+    "microsoft.storage/storageaccounts/blobservices": {},
+    "microsoft.storage/storageaccounts/fileservices": {},
+    "microsoft.storage/storageaccounts/queueservices": {},
+    "microsoft.storage/storageaccounts/tableservices": {},
+    "microsoft.sql/servers/connectionpolicies": {"connectionType": "Default"},
+    "microsoft.sql/servers/sqlvulnerabilityassessments": {"state": "Disabled"},
+}
+"""The properties of the children named ``default`` that Azure creates together with their parent."""
 
 
 class WrittenTypes:
@@ -98,6 +107,8 @@ class RecordedTypes:
         if name == subnets.TYPE.lower():
             return replace(self._subnets, put=partial(self._write, self._subnets.put))
         kind = self._identities.add_to(self._resources.type(target.type))
+        if name in _DEFAULT_CHILDREN:
+            kind = replace(kind, find=partial(_find_or_default, kind))
         return replace(kind, put=partial(self._write, kind.put), patch=partial(self._write, kind.patch))
 
     def _write(self, handle: Handler | None, call: Call) -> Response:
@@ -106,6 +117,15 @@ class RecordedTypes:
         self._written.add(call.id.type)
         # Clients reject 201 for types such as web apps and diagnostic settings, but rarely reject 200.
         return replace(response, status=200) if response.is_success else response
+
+
+def _find_or_default(kind: ResourceType, call: Call) -> Document | None:
+    assert kind.find
+    found, target = kind.find(call), call.id
+    if found or target.name.lower() != "default":
+        return found
+    properties = dict(_DEFAULT_CHILDREN[target.type.lower()])
+    return {"id": str(target), "name": target.name, "type": target.type, "properties": properties}
 
 
 def _record(call: Call, body: JsonFields, stored: Document | None) -> Document:
