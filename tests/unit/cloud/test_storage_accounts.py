@@ -40,6 +40,13 @@ def test_keys_are_stable_and_only_list_keys_returns_them(cloud):
     assert cloud.code("POST", f"{ACCOUNT}/listKeys", caller=APPLICATION) == "AuthorizationFailed"
 
 
+def test_the_default_services_exist_with_the_account(cloud):
+    assert cloud.code("GET", f"{ACCOUNT}/blobServices/default") == "ResourceNotFound"
+    cloud.call("PUT", ACCOUNT, PLACED).result()
+    assert cloud.properties(f"{ACCOUNT}/blobServices/default") == {}
+    assert cloud.code("GET", f"{ACCOUNT}/blobServices/other") == "ResourceNotFound"
+
+
 def test_a_name_is_taken_in_every_group(cloud):
     cloud.call("PUT", f"{GROUP}2", PLACED).result()
     cloud.call("PUT", ACCOUNT, PLACED).result()

@@ -47,6 +47,10 @@ PARTLY_RECORDED_TYPES: Final = (
     "microsoft.compute/diskencryptionsets",
 )
 """The types whose provider simulates encryption, and records the other fields."""
+_DEFAULT_CHILDREN: Final = tuple(
+    f"microsoft.storage/storageaccounts/{service}services" for service in ("blob", "file", "queue", "table")
+)
+"""The types whose resource "default" exists without being created. Terraform reads them."""
 
 
 class WrittenTypes:
@@ -98,6 +102,8 @@ class RecordedTypes:
         if name == subnets.TYPE.lower():
             return replace(self._subnets, put=partial(self._write, self._subnets.put))
         kind = self._identities.add_to(self._resources.type(target.type))
+        if name in _DEFAULT_CHILDREN and (find := kind.find):
+            kind = replace(kind, find=lambda call: find(call) or _default_child(call.id))
         return replace(kind, put=partial(self._write, kind.put), patch=partial(self._write, kind.patch))
 
     def _write(self, handle: Handler | None, call: Call) -> Response:
@@ -106,6 +112,11 @@ class RecordedTypes:
         self._written.add(call.id.type)
         # Clients reject 201 for types such as web apps and diagnostic settings, but rarely reject 200.
         return replace(response, status=200) if response.is_success else response
+
+
+def _default_child(target: ResourceId) -> Document | None:
+    document = {"id": str(target), "name": target.name, "type": target.type, "properties": {}}
+    return document if target.name.lower() == "default" else None
 
 
 def _record(call: Call, body: JsonFields, stored: Document | None) -> Document:

@@ -172,8 +172,12 @@ def _encryption(given: JsonFields) -> Document:
     source = given.string("keysource").lower() or _OWN_KEY.lower()
     if source not in {_OWN_KEY.lower(), _VAULT_KEY.lower()}:
         raise given.field_error(f"must be {_OWN_KEY} or {_VAULT_KEY}", "keySource")
-    services = {name: {"enabled": True, "keyType": "Account"} for name in ("blob", "file")}
-    result: Document = {"keySource": _OWN_KEY, "services": services | dict(given.nested("services").value)}
+    named = given.nested("services")
+    services = {
+        name: {"enabled": True, "keyType": "Account", **named.nested(name).value}
+        for name in ("blob", "file", *named.value)
+    }
+    result: Document = {"keySource": _OWN_KEY, "services": services}
     if (twice := given.flag("requireinfrastructureencryption")) is not None:
         result["requireInfrastructureEncryption"] = twice
     if source == _VAULT_KEY.lower():
