@@ -82,12 +82,16 @@ class _HostedPool:
         """
         self._observer = _Observer(self._directory)
         self._port = 0
+        self.ports: set[int] = set()
+        """All of the pool's ports; empty until it has been created."""
 
     def route(self) -> routes.HsmRoute:
         status = "failed" if self.child.failures >= _FAILURES_MAX else self._observer.status()
         if not self._port or status == "starting":
             try:
                 self._port = ports.rest_port(self._directory) or 0
+                if self._port and self._port not in self.ports:
+                    self.ports = {self._port, *ports.own_ports(self._directory)}
             except (OSError, ValueError, DirectoryRefused):
                 status = "failed"
         return routes.HsmRoute(status, self._port)
@@ -143,7 +147,15 @@ class LocalCloud:
             purge_protection=partition.purge_protection,
         )
         api_port = int(issuer.endpoint.rpartition(":")[2])
-        self._routes = routes.Routes(api_port, first_pool, settings.managed_hsms_max, settings.allowed_hosts)
+        self._routes = routes.Routes(
+            api_port,
+            first_pool,
+            settings.managed_hsms_max,
+            settings.allowed_hosts,
+            webhook_hosts=settings.webhook_hosts,
+            loopback_webhooks=not (settings.webhook_hosts or settings.is_exposed),
+        )
+        self._ports = {first_pool.port, *ports.own_ports(directory)}
         self._observer = _Observer(directory)
         self._hosted: dict[str, _HostedPool] = {}
         self._wanted = state.Resources()
@@ -211,7 +223,8 @@ class LocalCloud:
         hsms[first.name.lower()] = routes.HsmRoute(
             self._observer.status(), first.port, purge_protection=protected
         )
-        return replace(self._routes, hsms=hsms)
+        pool_ports = self._ports.union(*(pool.ports for pool in self._hosted.values()))
+        return replace(self._routes, hsms=hsms, pool_ports=tuple(sorted(pool_ports)))
 
     def _reconcile_one(self, name: str, hsm: state.ManagedHsm) -> routes.HsmRoute:
         wanted, pool = hsm.wanted(time.time()), self._hosted.get(name)
