@@ -52,7 +52,7 @@ class Code(StrEnum):
 
     meaning: str
 
-    def __new__(cls, code: str, meaning: str = "") -> Self:  # noqa: D102
+    def __new__(cls, code: str, meaning: str = "") -> Self:
         member = str.__new__(cls, code)
         member._value_, member.meaning = code, meaning
         return member

@@ -82,18 +82,18 @@ class KeyBlockLmk(Lmk):
         super().__init__(lmk_id, material, aes(material).check_value(16), test=test)
         self._protection = Protection(aes(material), "1", self.id)
 
-    def encrypt_key(self, key: Key) -> str:  # noqa: D102
+    def encrypt_key(self, key: Key) -> str:
         return "S" + self._protection.wrap(key)
 
-    def decrypt_key(self, text: str, key_type: str) -> Key:  # noqa: ARG002, D102
+    def decrypt_key(self, text: str, key_type: str) -> Key:  # noqa: ARG002
         if text[1] != "1":  # a block under a real device's Triple DES LMK
             raise Rejected(Code.KEY_BLOCK_MAC)
         return self._protection.unwrap(text[1:])
 
-    def encrypt_pin(self, pin: str, account: str) -> str:  # noqa: D102
+    def encrypt_pin(self, pin: str, account: str) -> str:
         return "M" + to_hex(pin_blocks.encrypt(aes(self._pin_key), Format.ISO_4, pin, account))
 
-    def decrypt_pin(self, text: str, account: str) -> str:  # noqa: D102
+    def decrypt_pin(self, text: str, account: str) -> str:
         block = bytes.fromhex(text[1:]) if text[0] == "M" else b""
         try:
             return pin_blocks.decrypt(aes(self._pin_key), Format.ISO_4, block, account)
@@ -113,7 +113,7 @@ class VariantLmk(Lmk):
     def __init__(self, lmk_id: int) -> None:
         super().__init__(lmk_id, variants.PIN_PAIR, variants.CHECK_VALUE, test=True)
 
-    def encrypt_key(self, key: Key) -> str:  # noqa: D102
+    def encrypt_key(self, key: Key) -> str:
         if key.algorithm is not Algorithm.TDES:
             raise Rejected(Code.ALGORITHM)
         encrypted = variants.encrypt(variants.lmk_key(key.key_type), with_odd_parity(key.material))
@@ -142,7 +142,7 @@ class VariantLmk(Lmk):
         """
         return self._shift(pin + _check_digit(pin), account, 1)
 
-    def decrypt_pin(self, text: str, account: str) -> str:  # noqa: D102
+    def decrypt_pin(self, text: str, account: str) -> str:
         if text.isdigit():
             digits = self._shift(text, account, -1)
             if digits[-1] == _check_digit(digits[:-1]):

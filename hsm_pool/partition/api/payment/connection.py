@@ -70,11 +70,11 @@ class Connection(asyncio.Protocol):
         else:
             self._server.connections.add(self)
 
-    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002, D102
+    def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002
         self._server.connections.discard(self)
         self._buffer.clear()
 
-    def data_received(self, data: bytes) -> None:  # noqa: D102
+    def data_received(self, data: bytes) -> None:
         if self._ended:
             return
         self._buffer += data
@@ -92,10 +92,10 @@ class Connection(asyncio.Protocol):
         self._server.schedule(self)
         return self._transport.get_extra_info("sslcontext") is None
 
-    def pause_writing(self) -> None:  # noqa: D102
+    def pause_writing(self) -> None:
         self._writable = False
 
-    def resume_writing(self) -> None:  # noqa: D102
+    def resume_writing(self) -> None:
         self._writable = True
         self._server.schedule(self)
 

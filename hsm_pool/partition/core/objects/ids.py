@@ -24,7 +24,7 @@ class ObjectKind(StrEnum):
     tag_length_max: int
     _owner: str
 
-    def __new__(  # noqa: D102
+    def __new__(
         cls, segment: str, noun: str, not_found: type[KeyNotFound], tag_length_max: int, owner: str
     ) -> Self:
         kind = str.__new__(cls, segment)
