@@ -18,7 +18,7 @@ from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import subnets
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
-from hsm_pool.cloud.resource_manager.providers.subscription import REGISTER
+from hsm_pool.cloud.resource_manager.providers.subscription import register_action
 from hsm_pool.cloud.resource_manager.stored import StoredResources, without_secrets
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import SUBSCRIPTION_TYPE, ResourceId
@@ -86,6 +86,7 @@ class RecordedTypes:
     def __init__(self, documents: DocumentStore, identities: IdentityBlocks, written: WrittenTypes) -> None:
         self._resources = StoredResources(documents, _record, None, render=without_secrets)
         self._subnets = subnets.Subnets(documents, without_secrets).type()
+        self._register = register_action(documents)
         self._identities = identities
         self._written = written
 
@@ -96,8 +97,8 @@ class RecordedTypes:
             ApiError: The type cannot be recorded.
         """
         name = target.type.lower()
-        if target.parent.type == SUBSCRIPTION_TYPE and name.partition("/")[2] == REGISTER.name:
-            return REGISTER
+        if target.parent.type == SUBSCRIPTION_TYPE and name.partition("/")[2] == self._register.name:
+            return self._register
         if name.startswith(_RESTRICTING_TYPES):
             message = f"{target.type} is not simulated. It restricts access, so it cannot just be recorded."
             raise ApiError(400, "InvalidResourceType", message)

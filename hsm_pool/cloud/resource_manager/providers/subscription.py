@@ -13,12 +13,6 @@ from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType
 from hsm_pool.common import azure_subscription
 from hsm_pool.common.resource_ids import SUBSCRIPTION_TYPE
 
-REGISTER: Final = ResourceType(
-    "register",
-    post=lambda call: Response(200, _provider(call, call.id.pairs[1][1], [])),
-    access=Access.EVERYONE,
-)
-"""The action that registers a resource provider, in any namespace. All providers are always registered."""
 _REGIONS: Final = (
     "Australia Central,Australia East,Australia Southeast,Austria East,Belgium Central,Brazil South,"
     "Brazil Southeast,Canada Central,Canada East,Central India,Central US,Chile Central,East Asia,East US,"
@@ -57,18 +51,28 @@ class Subscription:
         return azure_subscription.subscription(self._tenant_id) | requested
 
     def _provider(self, call: Call) -> Document:
-        return _provider(call, call.id.name, self._type_names(call))
+        return _provider(call, call.id.name, _type_names(call, self._documents))
 
     def _providers(self, call: Call) -> list[Document]:
-        names = self._type_names(call)
+        names = _type_names(call, self._documents)
         namespaces = {name.partition("/")[0].lower(): name.partition("/")[0] for name in reversed(names)}
         return [_provider(call, namespace, names) for namespace in namespaces.values()]
 
-    def _type_names(self, call: Call) -> list[str]:
-        """Return the simulated types and the types of recorded resources."""
-        names = _simulated_types(call)
-        known = set(map(str.lower, names))
-        return names + [kind for kind in self._documents.kinds() if "/" in kind and kind not in known]
+
+def register_action(documents: DocumentStore) -> ResourceType:
+    """Return the action that registers a provider, in any namespace. All providers are always registered."""
+
+    def register(call: Call) -> Response:
+        return Response(200, _provider(call, call.id.pairs[1][1], _type_names(call, documents)))
+
+    return ResourceType("register", post=register, access=Access.EVERYONE)
+
+
+def _type_names(call: Call, documents: DocumentStore) -> list[str]:
+    """Return the simulated types and the types of recorded resources."""
+    names = _simulated_types(call)
+    known = set(map(str.lower, names))
+    return names + [kind for kind in documents.kinds() if "/" in kind and kind not in known]
 
 
 def _simulated_types(call: Call) -> list[str]:
