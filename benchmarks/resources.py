@@ -1,6 +1,6 @@
 """Resource Manager's cost with 50 and with 2,000 resources: ``python -m benchmarks.resources [--rounds N]``.
 
-Each resource group holds 5 vaults, 5 identities, 39 recorded resources and a lock. The caller is a
+Each resource group holds 4 vaults, 4 identities, 41 recorded resources and a lock. The caller is a
 Contributor of the first group, so each request also checks its roles. The output is one JSON object.
 """
 
@@ -75,12 +75,12 @@ def measure(pool: ManagedHSM, rounds: int) -> dict[str, Any]:
 def _fill(owner: CloudClient, number: int, vault: dict[str, Any]) -> str:
     group: str = owner.call("PUT", f"{owner.subscription}/resourceGroups/group{number}{QUERY}", _PLACED)["id"]
     providers = f"{group}/providers"
-    for index in range(5):
+    for index in range(4):
         owner.call("PUT", f"{providers}/Microsoft.KeyVault/vaults/vault-{number}-{index}{QUERY}", vault)
         owner.call(
             "PUT", f"{providers}/Microsoft.ManagedIdentity/userAssignedIdentities/app{index}{QUERY}", _PLACED
         )
-    for index in range(39):
+    for index in range(41):
         owner.call("PUT", f"{providers}/Microsoft.Web/sites/site{index}{QUERY}", _PLACED)
     owner.call(
         "PUT",
