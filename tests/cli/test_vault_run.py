@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner, Result
 
+from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.vaults import vault_run_command
 
 _WORKS = 'while [ "$1" != true ] && [ "$1" != /bin/sh ]; do shift; done; exec "$@"'
@@ -18,7 +19,7 @@ _WORKS = 'while [ "$1" != true ] && [ "$1" != /bin/sh ]; do shift; done; exec "$
 def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A machine that does not resolve the names of two vaults; its programs are in tmp_path."""
     pool = SimpleNamespace(list_vaults=lambda: [SimpleNamespace(name="kv1")])
-    monkeypatch.setattr(vault_run_command, "connect", lambda _: nullcontext(pool))
+    monkeypatch.setattr(CommonOptions, "connect", lambda _: nullcontext(pool))
     monkeypatch.setattr(vault_run_command, "can_resolve", lambda _: False)
     monkeypatch.setenv("PATH", str(tmp_path))
 

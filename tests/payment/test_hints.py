@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool.cli.backup import backup_commands
+from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.payment import ceremony_commands, send_command
 from hsm_pool.cli.payment.payment_commands import payment_group
 from mhsm.payment.v1 import payment_pb2 as pb
@@ -47,7 +48,7 @@ def test_a_short_ksn_with_the_wrong_descriptor_is_named(tmp_path):
 @pytest.mark.parametrize(("lmk_id", "exportability"), [("0", "N"), ("1", "S")])
 def test_load_key_defaults_to_the_strictest_exportability_of_the_lmk(tmp_path, lmk_id, exportability):
     with (
-        mock.patch.object(ceremony_commands, "connect"),
+        mock.patch.object(CommonOptions, "connect"),
         mock.patch.object(ceremony_commands, "PaymentAdmin") as admin,
     ):
         lmks = [pb.Lmk(lmk_id=0), pb.Lmk(lmk_id=1, variant=True)]
@@ -68,7 +69,7 @@ def test_load_key_defaults_to_the_strictest_exportability_of_the_lmk(tmp_path, l
 def test_a_restore_mentions_lmks_if_they_can_matter(tmp_path, has_payment, source, expected):
     manifest = {"backup_id": "", "source_pool_id": source, "created": "", "sequence": 0}
     with (
-        mock.patch.object(backup_commands, "connect") as connect,
+        mock.patch.object(CommonOptions, "connect") as connect,
         mock.patch.object(backup_commands, "backups") as backups,
         mock.patch.object(backup_commands, "restore_progress"),
     ):
@@ -90,7 +91,7 @@ def test_status_suggests_a_component_if_the_pending_ceremony_takes_one(tmp_path)
         proposal=pb.Proposal(create_lmk=pb.CreateLmk(components=2)),
     )
     with (
-        mock.patch.object(ceremony_commands, "connect"),
+        mock.patch.object(CommonOptions, "connect"),
         mock.patch.object(ceremony_commands, "PaymentAdmin") as admin,
     ):
         admin.return_value.status.return_value = pb.GetPaymentStatusResponse(ceremonies=[pending])

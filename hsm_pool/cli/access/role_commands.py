@@ -8,8 +8,7 @@ import click
 from google.protobuf.json_format import MessageToDict
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import durations
@@ -51,30 +50,27 @@ def assignment_group() -> None:
 @click.argument("duration")
 @request_id_option
 @as_administrator
-def delay(duration: str, request_id: str, **common: Any) -> None:
+def delay(duration: str, request_id: str, common: CommonOptions) -> None:
     """Make new role assignments take effect only after DURATION, as in Azure.
 
     DURATION is at most 10m on the pool's clock, and 0s turns the delay off. The pool must have been created
     with --testing.
     """
-    with connect(common) as pool:
+    with common.connect() as pool:
         pool.set_role_delay(duration, request_id)
     seconds = durations.parse_ms(duration, "duration") // 1000
     when = f"after {durations.format_ms(1000 * seconds)}" if seconds else "immediately"
-    report(
-        {"delay_seconds": seconds}, as_json=common["as_json"], text=f"new role assignments take effect {when}"
-    )
+    common.report({"delay_seconds": seconds}, text=f"new role assignments take effect {when}")
 
 
 @definition_group.command("list")
 @as_administrator
-def list_definitions(**common: Any) -> None:
+def list_definitions(common: CommonOptions) -> None:
     """List all role definitions: first the Managed HSM's roles, then the vault roles."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = definitions(pool)
-    report(
+    common.report(
         {"role_definitions": [MessageToDict(entry) for entry in found]},
-        as_json=common["as_json"],
         text=[f"{entry.role_definition_id}  {entry.role_name}" for entry in found],
         next_steps="mhsm role definition show NAME",
     )
@@ -83,9 +79,9 @@ def list_definitions(**common: Any) -> None:
 @definition_group.command("show")
 @click.argument("role")
 @as_administrator
-def show_definition(role: str, **common: Any) -> None:
+def show_definition(role: str, common: CommonOptions) -> None:
     """Show a role, by name or GUID, with its data actions."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = _find(pool, role)
     _report_definition(found, common, f"{found.role_name} ({found.role_definition_id})", "")
 
@@ -112,21 +108,27 @@ def show_definition(role: str, **common: Any) -> None:
 @request_id_option
 @as_administrator
 def create_definition(
-    name: str, data_actions: tuple[str, ...], not_data_actions: tuple[str, ...], **options: Any
+    name: str,
+    data_actions: tuple[str, ...],
+    not_data_actions: tuple[str, ...],
+    description: str,
+    role_definition_id: str,
+    request_id: str,
+    common: CommonOptions,
 ) -> None:
     """Create a custom role, e.g. --data-action keys/sign/action."""
-    with connect(options) as pool:
+    with common.connect() as pool:
         created = pool.create_role_definition(
             name,
             data_actions,
             not_data_actions=not_data_actions,
-            description=options["description"],
-            role_definition_id=options["role_definition_id"],
-            request_id=options["request_id"],
+            description=description,
+            role_definition_id=role_definition_id,
+            request_id=request_id,
         )
     next_steps = f"mhsm role assignment create --role {created.role_definition_id} --assignee client/NAME"
     _report_definition(
-        created, options, f"created {created.role_name} ({created.role_definition_id})", next_steps
+        created, common, f"created {created.role_name} ({created.role_definition_id})", next_steps
     )
 
 
@@ -134,9 +136,9 @@ def create_definition(
 @click.argument("role")
 @request_id_option
 @as_administrator
-def delete_definition(role: str, request_id: str, **common: Any) -> None:
+def delete_definition(role: str, request_id: str, common: CommonOptions) -> None:
     """Delete a custom role. Its assignments then grant nothing."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         deleted = pool.delete_role_definition(_find(pool, role).role_definition_id, request_id)
     _report_definition(deleted, common, f"deleted {deleted.role_name}", "mhsm role definition list")
 
@@ -153,20 +155,28 @@ def delete_definition(role: str, request_id: str, **common: Any) -> None:
 @click.option("--condition", help="Azure ABAC condition that restricts a vault role to some secrets.")
 @request_id_option
 @as_administrator
-def create_assignment(role: str, assignee: str, scope: str, **options: Any) -> None:
+def create_assignment(
+    role: str,
+    assignee: str,
+    scope: str,
+    name: str,
+    condition: str | None,
+    request_id: str,
+    common: CommonOptions,
+) -> None:
     """Give a role to a principal."""
-    with connect(options) as pool:
+    with common.connect() as pool:
         names = _names(pool)
         role_definition_id = _id_of(pool, role, scope)
         created = pool.create_role_assignment(
             assignee,
             role_definition_id,
             scope,
-            name=options["name"],
-            condition=options["condition"],
-            request_id=options["request_id"],
+            name=name,
+            condition=condition,
+            request_id=request_id,
         )
-    _report_assignment(created, names, options, "has", _list_command(scope))
+    _report_assignment(created, names, common, "has", _list_command(scope))
 
 
 @assignment_group.command("list")
@@ -178,9 +188,9 @@ def create_assignment(role: str, assignee: str, scope: str, **options: Any) -> N
 )
 @click.option("--assignee", default="", help="Only the assignments of this principal.")
 @as_administrator
-def list_assignments(scope: str, assignee: str, **common: Any) -> None:
+def list_assignments(scope: str, assignee: str, common: CommonOptions) -> None:
     """List all role assignments, or only those at one scope."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = list(pool.list_role_assignments(scope, assignee))
         names = _names(pool)
     rows = [("assignment", "principal", "role", "scope", "role's GUID")] + [
@@ -188,9 +198,8 @@ def list_assignments(scope: str, assignee: str, **common: Any) -> None:
         for entry in found
     ]
     conditions = [f"{entry.name} applies only if {_condition(entry)}" for entry in found if entry.condition]
-    report(
+    common.report(
         {"role_assignments": [_assignment(entry, names) for entry in found]},
-        as_json=common["as_json"],
         text=[*align(rows), *conditions] if found else f"no role assignment{f' at {scope}' if scope else ''}",
         next_steps="mhsm role definition list",
     )
@@ -200,9 +209,9 @@ def list_assignments(scope: str, assignee: str, **common: Any) -> None:
 @click.argument("name")
 @_scope
 @as_administrator
-def show_assignment(name: str, scope: str, **common: Any) -> None:
+def show_assignment(name: str, scope: str, common: CommonOptions) -> None:
     """Show a role assignment, by its GUID."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = pool.get_role_assignment(name, scope)
         names = _names(pool)
     next_steps = f"mhsm role definition show {found.role_definition_id}"
@@ -214,9 +223,9 @@ def show_assignment(name: str, scope: str, **common: Any) -> None:
 @_scope
 @request_id_option
 @as_administrator
-def delete_assignment(name: str, scope: str, request_id: str, **common: Any) -> None:
+def delete_assignment(name: str, scope: str, request_id: str, common: CommonOptions) -> None:
     """Delete the role assignment with this GUID. Its access is revoked before the command returns."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         names = _names(pool)
         deleted = pool.delete_role_assignment(name, scope, request_id)
     _report_assignment(deleted, names, common, "no longer has", _list_command(scope))
@@ -290,12 +299,12 @@ def _list_command(scope: str) -> str:
 
 
 def _report_definition(
-    found: roles_pb2.RoleDefinition, common: dict[str, Any], text: str, next_steps: str
+    found: roles_pb2.RoleDefinition, common: CommonOptions, text: str, next_steps: str
 ) -> None:
     lines = [text, *(f"  {action}" for action in found.data_actions)]
     lines += [f"  not {action}" for action in found.not_data_actions]
     value = {"role_definition": MessageToDict(found)}
-    report(value, as_json=common["as_json"], text=lines, next_steps=next_steps)
+    common.report(value, text=lines, next_steps=next_steps)
 
 
 def _name(found: roles_pb2.RoleAssignment, names: dict[str, str]) -> str | None:
@@ -313,7 +322,7 @@ def _assignment(found: roles_pb2.RoleAssignment, names: dict[str, str]) -> dict[
 
 
 def _report_assignment(
-    found: roles_pb2.RoleAssignment, names: dict[str, str], common: dict[str, Any], has: str, next_steps: str
+    found: roles_pb2.RoleAssignment, names: dict[str, str], common: CommonOptions, has: str, next_steps: str
 ) -> None:
     role = _name(found, names) or "an unknown role"
     lines = [
@@ -323,4 +332,4 @@ def _report_assignment(
     if found.condition:
         lines.append(f"  only if {_condition(found)}")
     value = {"role_assignment": _assignment(found, names)}
-    report(value, as_json=common["as_json"], text=lines, next_steps=next_steps)
+    common.report(value, text=lines, next_steps=next_steps)

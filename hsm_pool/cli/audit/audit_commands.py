@@ -8,6 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from heapq import merge
 from itertools import repeat
 from pathlib import Path
@@ -28,8 +29,8 @@ from hsm_pool.cli.audit.audit_proof_commands import prove, verify_proof
 from hsm_pool.cli.common.exit_codes import VERIFICATION, fail
 from hsm_pool.cli.common.files import refuse_existing, reject_stdout
 from hsm_pool.cli.common.input_files import read_bounded
-from hsm_pool.cli.common.options import EXISTING_FILE, common_options, connect
-from hsm_pool.cli.common.output import format_count, report
+from hsm_pool.cli.common.options import EXISTING_FILE, CommonOptions, common_options, partition_option
+from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
@@ -46,12 +47,7 @@ _PAGE_RECORDS = 1000
 _PARTITIONS = range(PARTITIONS)
 _TOKEN_PREFIX = "token/"  # noqa: S105
 """The prefix that audit records give a caller with a bearer token. No pool id is part of such an identity."""
-_partition = click.option(
-    "--partition",
-    type=click.IntRange(0, PARTITIONS - 1),
-    metavar="INDEX",
-    help="Read only this partition's log.",
-)
+_partition = partition_option(help="Read only this partition's log.")
 
 
 @click.group("audit")
@@ -78,9 +74,9 @@ audit_group.add_command(verify_proof)
 @click.option("--follow", is_flag=True, help="Print new records until interrupted.")
 @_partition
 @common_options
-def tail(lines: int, follow: bool, partition: int | None, **common: Any) -> None:
+def tail(lines: int, follow: bool, partition: int | None, common: CommonOptions) -> None:
     """Show the newest audit records of all partitions. With --json, print one object per line."""
-    with connect(common, client="administrator") as pool:
+    with common.connect() as pool:
         next_indexes: dict[int, int] = {}
         found: list[tuple[int, dict[str, Any]]] = []
         for index in _partitions(pool, partition):
@@ -90,11 +86,11 @@ def tail(lines: int, follow: bool, partition: int | None, **common: Any) -> None
             found.extend((index, record) for record in records)
         found.sort(key=lambda entry: entry[1]["time"])
         for index, record in found[len(found) - min(lines, len(found)) :]:
-            _show(index, record, as_json=common["as_json"])
+            _show(index, record, as_json=common.as_json)
         while follow:
             time.sleep(_POLL_SECONDS)
             for index in next_indexes:
-                _follow(pool, index, next_indexes, as_json=common["as_json"])
+                _follow(pool, index, next_indexes, as_json=common.as_json)
 
 
 def _follow(pool: Pool, index: int, next_indexes: dict[int, int], *, as_json: bool) -> None:
@@ -142,18 +138,34 @@ def _follow(pool: Pool, index: int, next_indexes: dict[int, int], *, as_json: bo
 )
 @_partition
 @common_options
-def query(limit: int, partition: int | None, result_type: str | None, **options: Any) -> None:
+def query(
+    limit: int,
+    partition: int | None,
+    result_type: str | None,
+    from_time: str,
+    until_time: str,
+    operation_name: str,
+    identity: str,
+    key_name: str,
+    common: CommonOptions,
+) -> None:
     """Show the audit records that match all filters, in time order.
 
     With --json, print one object per line.
     """
-    names = ("from_time", "until_time", "operation_name", "identity", "key_name")
-    filters = {name: options.pop(name) for name in names} | {"result_type": result_type or ""}
     remaining = limit
-    with connect(options, client="administrator") as pool:
-        filters["identity"] = full_identity(filters["identity"], pool.connection.pool_id)
+    with common.connect() as pool:
+        new_request = partial(
+            audit_pb2.QueryRecordsRequest,
+            from_time=from_time,
+            until_time=until_time,
+            operation_name=operation_name,
+            identity=full_identity(identity, pool.connection.pool_id),
+            key_name=key_name,
+            result_type=result_type or "",
+        )
         logs = [
-            zip(repeat(index), read_records(pool, index, audit_pb2.QueryRecordsRequest(**filters)))
+            zip(repeat(index), read_records(pool, index, new_request()))
             for index in _partitions(pool, partition)
         ]
         for index, record in merge(*logs, key=lambda entry: entry[1]["time"]):
@@ -161,7 +173,7 @@ def query(limit: int, partition: int | None, result_type: str | None, **options:
                 echo(f"mhsm: more than {limit} records; narrow the filters or raise --limit", err=True)
                 return
             remaining -= 1
-            _show(index, record, as_json=options["as_json"])
+            _show(index, record, as_json=common.as_json)
     if remaining == limit:
         echo("mhsm: no record matches the filters", err=True)
 
@@ -175,22 +187,21 @@ def query(limit: int, partition: int | None, result_type: str | None, **options:
     help="Directory to create for the export; it must not exist.",
 )
 @common_options
-def export(output: Path, **common: Any) -> None:
+def export(output: Path, common: CommonOptions) -> None:
     """Export the logs and checkpoints of all partitions to a directory, for mhsm audit verify."""
     refuse_existing(output)
     partitions = _export(output, "export", common)
     size_bytes = sum(path.stat().st_size for path in output.rglob("*") if path.is_file())
-    report(
+    common.report(
         {"output": str(output), "partitions": partitions, "bytes": size_bytes},
-        as_json=common["as_json"],
         text=f"the logs of {format_count(len(partitions), 'partition')} are in {output} "
         f"({size_bytes:,} bytes)",
         next_steps=f"mhsm audit verify {output}",
     )
 
 
-def _export(output: Path, label: str, common: dict[str, Any]) -> list[int]:
-    with connect(common, client="administrator") as pool, _progress(label, common) as shown:
+def _export(output: Path, label: str, common: CommonOptions) -> list[int]:
+    with common.connect() as pool, _progress(label, common) as shown:
         return audit_calls.export_pool(pool, output, root_file(Path(pool.connection.data_directory)), shown)
 
 
@@ -216,7 +227,7 @@ def verify(
     anchors: tuple[Path, ...],
     owner_root: Path | None,
     known_lost: tuple[str, ...],
-    **common: Any,
+    common: CommonOptions,
 ) -> None:
     """Verify the audit logs in an export, a pool's data directory or (without DIRECTORY) the running pool.
 
@@ -243,7 +254,7 @@ def _verify(
     anchors: list[tuple[str, str]],
     owner_root: Path | None,
     known_lost: tuple[str, ...],
-    common: dict[str, Any],
+    common: CommonOptions,
 ) -> Report:
     pool_id, directories, pool_root, recorded = _layout(directory)
     checkpoints = [*anchors, *((text, "the pool's chain") for text in recorded)]
@@ -302,8 +313,8 @@ def _audit_directory(directory: Path, index: int) -> Path:
     return Path(settings["audit_directory"])
 
 
-def _report(result: Report, known_lost: tuple[str, ...], common: dict[str, Any], newer: list[str]) -> None:
-    if common["as_json"]:
+def _report(result: Report, known_lost: tuple[str, ...], common: CommonOptions, newer: list[str]) -> None:
+    if common.as_json:
         document = {
             "ok": result.ok,
             "anchors": result.anchors,
@@ -356,7 +367,7 @@ def _report(result: Report, known_lost: tuple[str, ...], common: dict[str, Any],
         not_lost = sorted(set(known_lost) - {lost.log_id for lost in result.lost})
         if not_lost:
             fail(f"log {not_lost[0]} is not lost", "omit --known-lost")
-        if not common["as_json"]:
+        if not common.as_json:
             echo(f"the logs are intact; they agree with {result.anchors} checkpoints stored elsewhere")
             if result.anchors_before:
                 echo(
@@ -439,9 +450,9 @@ def short_identity(identity: str) -> str:
 
 
 @contextmanager
-def _progress(what: str, common: dict[str, Any]) -> Iterator[audit_calls.Progress]:
+def _progress(what: str, common: CommonOptions) -> Iterator[audit_calls.Progress]:
     columns = (TextColumn("{task.description}"), BarColumn(), DownloadColumn())
-    console = Console(stderr=True, quiet=common["as_json"])
+    console = Console(stderr=True, quiet=common.as_json)
     with Progress(*columns, console=console, transient=True) as shown:
         task = shown.add_task(what, total=None)
 

@@ -20,12 +20,12 @@ from hsm_pool.cli.common.input_files import read_bounded
 from hsm_pool.cli.common.options import (
     EXISTING_FILE,
     NEW_FILE,
+    CommonOptions,
     common_options,
-    connect,
     data_directory_option,
     json_option,
+    partition_option,
 )
-from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
@@ -45,13 +45,7 @@ _GIVE_UP_SECONDS = 30.0
 
 @click.command("prove")
 @click.argument("record", metavar="[INDEX]", type=click.IntRange(min=0), required=False)
-@click.option(
-    "--partition",
-    type=click.IntRange(0, PARTITIONS - 1),
-    required=True,
-    metavar="INDEX",
-    help="Partition whose audit log the proof is about.",
-)
+@partition_option(required=True, help="Partition whose audit log the proof is about.")
 @click.option(
     "--old-checkpoint",
     type=EXISTING_FILE,
@@ -69,7 +63,7 @@ def prove(
     old_checkpoint: Path | None,
     output: Path,
     owner_root: Path | None,
-    **common: Any,
+    common: CommonOptions,
 ) -> None:
     """Write a proof that record INDEX is in a partition's audit log, for mhsm audit verify-proof.
 
@@ -80,7 +74,7 @@ def prove(
     if (record is None) == (old_checkpoint is None):
         raise click.UsageError("give the INDEX of a record or --old-checkpoint, but not both")
     refuse_existing(output)
-    with connect(common, client="administrator") as pool:
+    with common.connect() as pool:
         root = load_root(owner_root or root_file(Path(pool.connection.data_directory)))
         if old_checkpoint is None:
             assert record is not None
@@ -92,9 +86,8 @@ def prove(
     )
     write_new(output, proof.render())
     option = f" --old-checkpoint {old_checkpoint}" if old_checkpoint else ""
-    report(
+    common.report(
         {"output": str(output), **document},
-        as_json=common["as_json"],
         text=f"{output}: {_describe(document)}",
         next_steps=f"mhsm audit verify-proof {output}{option}\n"
         "on another machine, add --owner-root with a copy of the root certificate saved at pool creation",

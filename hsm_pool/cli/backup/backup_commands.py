@@ -10,8 +10,14 @@ import click
 from hsm_pool.cli.backup import restore_progress
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.files import reject_stdout
-from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
-from hsm_pool.cli.common.output import format_count, report
+from hsm_pool.cli.common.options import (
+    CommonOptions,
+    as_administrator,
+    partition_option,
+    request_id_option,
+    yes_option,
+)
+from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
@@ -45,22 +51,15 @@ def backup_group() -> None:
 
 @backup_group.command("create")
 @_output_option
-@click.option(
-    "--partition",
-    type=click.IntRange(0, PARTITIONS - 1),
-    default=0,
-    show_default=True,
-    metavar="INDEX",
-    help="Partition that takes the backup.",
-)
+@partition_option(default=0, show_default=True, help="Partition that takes the backup.")
 @as_administrator
-def create(output: str, partition: int, **common: Any) -> None:
+def create(output: str, partition: int, common: CommonOptions) -> None:
     """Take a full backup. To resume an interrupted backup, run the command again with the same --output.
 
     The backup contains the pool's keys and roles, its vaults with their contents, and the Payment HSM's local
     master keys (LMKs).
     """
-    with connect(common) as pool, interruptible(), progress_bars(common) as progress:
+    with common.connect() as pool, interruptible(), progress_bars(as_json=common.as_json) as progress:
         try:
             backup = backups.take(pool, open_location(output), progress, partition)
         except RestoreState as error:
@@ -68,7 +67,7 @@ def create(output: str, partition: int, **common: Any) -> None:
         except KeyboardInterrupt:
             text = f"interrupted: the backup in {output} is not complete; retry within ten minutes to resume"
             fail(text, f"mhsm backup create --output {output}", INTERRUPTED)
-    report(
+    common.report(
         {
             "output": output,
             "backup_id": backup.backup_id,
@@ -76,7 +75,6 @@ def create(output: str, partition: int, **common: Any) -> None:
             "parts": backup.parts,
             "bytes": backup.bytes_written,
         },
-        as_json=common["as_json"],
         text=f"{format_count(backup.keys, 'key')} in {output} ({backup.bytes_written:,} bytes)",
         next_steps=f"mhsm backup check --from {output}",
     )
@@ -85,16 +83,15 @@ def create(output: str, partition: int, **common: Any) -> None:
 @backup_group.command("check")
 @_from_option
 @as_administrator
-def check(location: str, **common: Any) -> None:
+def check(location: str, common: CommonOptions) -> None:
     """Check whether a backup can be restored in this pool, without changing anything."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         manifest = backups.manifest_of(backups.locate(location))
         found = pool.call(backup_calls.check_restore(manifest))
     # A drill ends here, so suggest the command that destroys nothing.
     command = "restore-key NAME" if found.keys_replaced else "restore"
-    report(
+    common.report(
         {"keys": found.keys, "keys_replaced": found.keys_replaced, **_manifest_summary(manifest)},
-        as_json=common["as_json"],
         text=f"{format_count(found.keys, 'key')} can be restored; "
         f"a full restore destroys the {found.keys_replaced} here",
         next_steps=f"mhsm backup {command} --from {location}",
@@ -103,16 +100,16 @@ def check(location: str, **common: Any) -> None:
 
 @backup_group.command("restore")
 @_from_option
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @as_administrator
-def restore(location: str, yes: bool, **common: Any) -> None:
+def restore(location: str, yes: bool, common: CommonOptions) -> None:
     """Replace ALL keys of this pool with those of a backup. Run it again to resume after an interruption.
 
     Roles and vaults are replaced too. If the backup contains Payment HSM local master keys (LMKs), they
     replace the pool's LMKs.
     """
     source = backups.locate(location)
-    with connect(common) as pool:
+    with common.connect() as pool:
         manifest = backups.manifest_of(source)
         found = pool.call(backup_calls.check_restore(manifest))
         lmk_hint = ""
@@ -126,7 +123,7 @@ def restore(location: str, yes: bool, **common: Any) -> None:
         )
         if not yes and not confirmed(prompt, f"mhsm backup restore --from {location} --yes"):
             fail("nothing was done")
-        with interruptible(), progress_bars(common) as progress:
+        with interruptible(), progress_bars(as_json=common.as_json) as progress:
             try:
                 state = backups.restore(pool, source, progress)
             except KeyboardInterrupt:
@@ -153,48 +150,38 @@ def _fail_if_restoring(pool: Pool, location: str) -> None:
 @_from_option
 @request_id_option
 @as_administrator
-def restore_key(name: str, location: str, request_id: str, **common: Any) -> None:
+def restore_key(name: str, location: str, request_id: str, common: CommonOptions) -> None:
     """Restore one key from a full backup. The key must not exist in the pool."""
-    with connect(common) as pool, progress_bars(common) as progress:
+    with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
         found = backups.restore_key(pool, backups.locate(location), resource(name), progress, request_id)
-    report(
-        {"name": found.name},
-        as_json=common["as_json"],
-        text=f"restored {found.name}",
-        next_steps=f"mhsm key versions {name}",
-    )
+    common.report({"name": found.name}, text=f"restored {found.name}", next_steps=f"mhsm key versions {name}")
 
 
 @backup_group.command("status")
 @as_administrator
-def status(**common: Any) -> None:
+def status(common: CommonOptions) -> None:
     """Show the restore in progress, or the last one."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         state = pool.call(backup_calls.get_restore())
     if state is None:
-        report({"restore": None}, as_json=common["as_json"], text="there was no restore")
+        common.report({"restore": None}, text="there was no restore")
         return
     _report_restore(state, common, f"restore {state.restore_id}: {restore_progress.phase(state)}")
 
 
 @backup_group.command("cancel")
 @as_administrator
-def cancel(**common: Any) -> None:
+def cancel(common: CommonOptions) -> None:
     """Cancel a restore that is not committed yet; the pool keeps its previous keys."""
-    with connect(common) as pool, progress_bars(common) as progress:
+    with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
         state = backups.cancel(pool, progress)
     _report_restore(state, common, "the restore is cancelled; the pool keeps its previous keys")
 
 
 def _report_restore(
-    state: backup_pb2.Restore, common: dict[str, Any], text: str, next_steps: str = "mhsm status"
+    state: backup_pb2.Restore, common: CommonOptions, text: str, next_steps: str = "mhsm status"
 ) -> None:
-    report(
-        {"restore": restore_progress.to_document(state)},
-        as_json=common["as_json"],
-        text=text,
-        next_steps=next_steps,
-    )
+    common.report({"restore": restore_progress.to_document(state)}, text=text, next_steps=next_steps)
 
 
 def _manifest_summary(manifest: bytes) -> dict[str, Any]:

@@ -15,13 +15,18 @@ from hsm_pool.cli.certificates.certificate_output import (
     show_certificate,
     show_certificates,
 )
-from hsm_pool.cli.certificates.certificate_policies import policy_of, policy_options, with_key_type
+from hsm_pool.cli.certificates.certificate_policies import (
+    PolicyOptions,
+    policy_of,
+    policy_options,
+    with_key_type,
+)
+from hsm_pool.cli.common.attribute_options import tag_option
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
-from hsm_pool.cli.common.options import connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import CommonOptions, request_id_option
 from hsm_pool.cli.vaults.object_commands import ObjectType, add_object_commands
-from hsm_pool.cli.vaults.vault_objects import document, in_vault, tag_option, version_option
+from hsm_pool.cli.vaults.vault_objects import document, in_vault, version_option
 from hsm_pool.errors import InvalidField
 
 _DEFERRED = {
@@ -67,19 +72,27 @@ def certificate_group() -> None:
 @tag_option
 @request_id_option
 @in_vault
-def create(name: str, vault: str, **options: Any) -> None:
+def create(
+    name: str,
+    vault: str,
+    issuance: PolicyOptions,
+    disabled: bool,
+    tags: dict[str, str],
+    request_id: str,
+    common: CommonOptions,
+) -> None:
     """Create a certificate, or a new version of one.
 
     Without policy options, the certificate's current policy is used.
     """
-    policy = policy_of(options, new=True)
-    with connect(options) as pool, _needs_policy(name, policy):
+    policy = policy_of(issuance, new=True)
+    with common.connect() as pool, _needs_policy(name, policy):
         created = pool.create_certificate(
             resource(vault, name),
             policy,
-            enabled=False if options["disabled"] else None,
-            tags=options["tags"],
-            request_id=options["request_id"],
+            enabled=False if disabled else None,
+            tags=tags,
+            request_id=request_id,
         )
     if created.certificate.certificate_der:
         text = f"created {created.certificate.name}"
@@ -87,7 +100,7 @@ def create(name: str, vault: str, **options: Any) -> None:
     else:
         text = f"created a key for {name}, and a CSR for its issuer"
         next_steps = f"mhsm certificate request {name} --output {name}.csr"
-    show_certificate(created.certificate, options, text, next_steps, operation=document(created.operation))
+    show_certificate(created.certificate, common, text, next_steps, operation=document(created.operation))
 
 
 @contextmanager
@@ -108,9 +121,9 @@ def _needs_policy(name: str, policy: dict[str, Any] | None) -> Iterator[None]:
 @click.argument("name")
 @version_option
 @in_vault
-def show(name: str, vault: str, version: str, **common: Any) -> None:
+def show(name: str, vault: str, version: str, common: CommonOptions) -> None:
     """Show a certificate."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = pool.get_certificate(resource(vault, name, version))
     show_certificate(found, common, "", "")
 
@@ -118,11 +131,11 @@ def show(name: str, vault: str, version: str, **common: Any) -> None:
 @certificate_group.command("policy")
 @click.argument("name")
 @in_vault
-def policy(name: str, vault: str, **common: Any) -> None:
+def policy(name: str, vault: str, common: CommonOptions) -> None:
     """Print a certificate's issuance policy as JSON, in the format that the --policy option accepts."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = pool.get_certificate_policy(resource(vault, name))
-    click.echo(json.dumps(found, indent=None if common["as_json"] else 2))
+    click.echo(json.dumps(found, indent=None if common.as_json else 2))
 
 
 @certificate_group.command("set-policy")
@@ -130,19 +143,21 @@ def policy(name: str, vault: str, **common: Any) -> None:
 @policy_options
 @request_id_option
 @in_vault
-def set_policy(name: str, vault: str, **options: Any) -> None:
+def set_policy(
+    name: str, vault: str, issuance: PolicyOptions, request_id: str, common: CommonOptions
+) -> None:
     """Update the issuance policy for future versions."""
-    policy = policy_of(options, new=False)
+    policy = policy_of(issuance, new=False)
     if policy is None:
         raise click.UsageError("nothing to change: give at least one option")
-    with connect(options) as pool:
-        if options["key_type"] and not policy["key_props"]["kty"].endswith("-HSM"):
+    with common.connect() as pool:
+        if issuance.key_type and not policy["key_props"]["kty"].endswith("-HSM"):
             stored = pool.get_certificate_policy(resource(vault, name))["key_props"]
             policy["key_props"] = with_key_type({"kty": stored["kty"]}, policy["key_props"])
-        changed = pool.update_certificate_policy(resource(vault, name), policy, options["request_id"])
+        changed = pool.update_certificate_policy(resource(vault, name), policy, request_id)
     next_steps = f"mhsm certificate create {name}"
     text = f"changed the policy of {name}, for its next version"
-    report({"policy": changed}, as_json=options["as_json"], text=text, next_steps=next_steps)
+    common.report({"policy": changed}, text=text, next_steps=next_steps)
 
 
 @certificate_group.command("update")
@@ -153,20 +168,29 @@ def set_policy(name: str, vault: str, **options: Any) -> None:
 @tag_option
 @request_id_option
 @in_vault
-def update(name: str, vault: str, version: str, **options: Any) -> None:
+def update(
+    name: str,
+    vault: str,
+    version: str,
+    tags: dict[str, str],
+    clear_tags: bool,
+    enabled: bool | None,
+    request_id: str,
+    common: CommonOptions,
+) -> None:
     """Enable or disable a certificate version, or replace its tags."""
-    replace_tags = options["tags"] or options["clear_tags"]
-    if options["enabled"] is None and not replace_tags:
+    replace_tags = tags or clear_tags
+    if enabled is None and not replace_tags:
         raise click.UsageError("nothing to change: give at least one option")
-    with connect(options) as pool:
+    with common.connect() as pool:
         changed = pool.update_certificate(
             resource(vault, name, version),
-            enabled=options["enabled"],
-            tags=options["tags"] if replace_tags else None,
-            request_id=options["request_id"],
+            enabled=enabled,
+            tags=tags if replace_tags else None,
+            request_id=request_id,
         )
     next_steps = f"mhsm certificate show {name}"
-    show_certificate(changed, options, f"changed {changed.name}", next_steps)
+    show_certificate(changed, common, f"changed {changed.name}", next_steps)
 
 
 add_object_commands(

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from hsm_pool.cli.certificates import certificate_files
 from hsm_pool.cli.certificates.certificate_output import resource, show_certificate
 from hsm_pool.cli.certificates.certificate_policies import file_option, read_policy
+from hsm_pool.cli.common.attribute_options import tag_option
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_text
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, request_id_option
-from hsm_pool.cli.common.output import report
-from hsm_pool.cli.vaults.vault_objects import in_vault, tag_option, version_of, version_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, request_id_option
+from hsm_pool.cli.vaults.vault_objects import in_vault, version_of, version_option
 from hsm_pool.errors import InvalidField
 from hsm_pool.limits import CERTIFICATE_PASSWORD_LENGTH_MAX
 from security_domain import pem
@@ -44,18 +44,26 @@ _FORMAT_OF_SUFFIX: Final = {".pfx": "pfx", ".p12": "pfx", ".der": "der", ".cer":
 )
 @version_option
 @in_vault
-def download(name: str, vault: str, output: Path, with_key: bool, **options: Any) -> None:
+def download(
+    name: str,
+    vault: str,
+    output: Path,
+    with_key: bool,
+    password_file: Path | None,
+    file_format: str | None,
+    version: str,
+    common: CommonOptions,
+) -> None:
     """Write a certificate and its chain to a file. A DER file holds the certificate without its chain."""
-    file_format = options["file_format"] or _FORMAT_OF_SUFFIX.get(output.suffix.lower(), "pem")
-    password_file: Path | None = options["password_file"]
+    file_format = file_format or _FORMAT_OF_SUFFIX.get(output.suffix.lower(), "pem")
     if with_key and file_format == "der":
         raise click.UsageError("a DER file cannot hold a key: use pem or pfx")
     if password_file and file_format != "pfx":
         raise click.UsageError("--password-file can be used only when the output format is pfx")
     password = read_text(password_file, CERTIFICATE_PASSWORD_LENGTH_MAX) if password_file else ""
     refuse_existing(output)
-    with connect(options) as pool:
-        found = pool.get_certificate(resource(vault, name, options["version"]))
+    with common.connect() as pool:
+        found = pool.get_certificate(resource(vault, name, version))
         if not found.certificate_der:
             fail(
                 f"{name} is not issued yet",
@@ -72,9 +80,8 @@ def download(name: str, vault: str, output: Path, with_key: bool, **options: Any
     )
     write_new(output, content, 0o600 if key else 0o644)
     what = "the certificate and its private key" if key else "the certificate"
-    report(
+    common.report(
         {"output": str(output), "name": found.name, "with_key": bool(key)},
-        as_json=options["as_json"],
         text=f"wrote {what} to {output}",
     )
 
@@ -117,24 +124,34 @@ def _name_file_in_errors(file: Path, next_steps: str) -> Iterator[None]:
 @tag_option
 @request_id_option
 @in_vault
-def import_(name: str, vault: str, files: tuple[Path, ...], **options: Any) -> None:
+def import_(
+    name: str,
+    vault: str,
+    files: tuple[Path, ...],
+    policy_file: Path | None,
+    password_file: Path | None,
+    disabled: bool,
+    tags: dict[str, str],
+    request_id: str,
+    common: CommonOptions,
+) -> None:
     """Import a certificate with its private key. If the name exists, this adds a new version."""
-    policy = read_policy(options["policy_file"]) if options["policy_file"] else None
-    value, password = certificate_files.read_for_import(files, options["password_file"])
+    policy = read_policy(policy_file) if policy_file else None
+    value, password = certificate_files.read_for_import(files, password_file)
     hint = (
         ""
         if pem.pfx_of(value) or len(files) > 1
         else "certificate and key may be two files: --file FILE --file FILE"
     )
-    with connect(options) as pool, _name_file_in_errors(files[0], hint):
+    with common.connect() as pool, _name_file_in_errors(files[0], hint):
         imported = pool.import_certificate(
             resource(vault, name),
             value,
             password,
             policy=policy,
-            enabled=False if options["disabled"] else None,
-            tags=options["tags"],
-            request_id=options["request_id"],
+            enabled=False if disabled else None,
+            tags=tags,
+            request_id=request_id,
         )
     next_steps = f"mhsm certificate show {name}"
-    show_certificate(imported, options, f"imported {imported.name}", next_steps)
+    show_certificate(imported, common, f"imported {imported.name}", next_steps)

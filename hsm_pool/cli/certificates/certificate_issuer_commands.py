@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
-from hsm_pool.cli.common.options import connect, request_id_option
+from hsm_pool.cli.common.options import CommonOptions, request_id_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name
@@ -39,37 +37,46 @@ def issuer_group() -> None:
 )
 @request_id_option
 @in_vault
-def set_issuer(name: str, vault: str, provider: str, **options: Any) -> None:
+def set_issuer(
+    name: str,
+    vault: str,
+    provider: str,
+    account_id: str,
+    organization_id: str,
+    enabled: bool | None,
+    request_id: str,
+    common: CommonOptions,
+) -> None:
     """Create or update an issuer."""
-    with connect(options) as pool:
+    with common.connect() as pool:
         found = pool.set_certificate_issuer(
             f"vaults/{vault}/issuers/{name}",
             provider=provider,
-            account_id=options["account_id"],
-            organization_id=options["organization_id"],
-            enabled=options["enabled"],
-            request_id=options["request_id"],
+            account_id=account_id,
+            organization_id=organization_id,
+            enabled=enabled,
+            request_id=request_id,
         )
     next_steps = f"mhsm certificate create NAME --dns-name HOST --issuer {name}"
-    _show_issuer(found, options, next_steps)
+    _show_issuer(found, common, next_steps)
 
 
 @issuer_group.command("show")
 @click.argument("name")
 @in_vault
-def show_issuer(name: str, vault: str, **common: Any) -> None:
+def show_issuer(name: str, vault: str, common: CommonOptions) -> None:
     """Show an issuer."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         _show_issuer(pool.get_certificate_issuer(f"vaults/{vault}/issuers/{name}"), common, "")
 
 
 @issuer_group.command("list")
 @in_vault
-def list_issuers(vault: str, **common: Any) -> None:
+def list_issuers(vault: str, common: CommonOptions) -> None:
     """List the issuers."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = pool.list_certificate_issuers(vault)
-    if common["as_json"]:
+    if common.as_json:
         report({"issuers": [document(entry) for entry in found]}, as_json=True, text="")
         return
     print_table(("name", "provider"), [(plain_name(entry.name), entry.provider) for entry in found], "--json")
@@ -79,20 +86,20 @@ def list_issuers(vault: str, **common: Any) -> None:
 @click.argument("name")
 @request_id_option
 @in_vault
-def delete_issuer(name: str, vault: str, request_id: str, **common: Any) -> None:
+def delete_issuer(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
     """Remove an issuer. The certificates that it issued are unaffected."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         pool.delete_certificate_issuer(f"vaults/{vault}/issuers/{name}", request_id)
     next_steps = "mhsm certificate issuer list"
-    report({"deleted": name}, as_json=common["as_json"], text=f"removed {name}", next_steps=next_steps)
+    common.report({"deleted": name}, text=f"removed {name}", next_steps=next_steps)
 
 
-def _show_issuer(found: certificates_pb2.Issuer, common: dict[str, Any], next_steps: str) -> None:
+def _show_issuer(found: certificates_pb2.Issuer, common: CommonOptions, next_steps: str) -> None:
     lines = [plain_name(found.name), f"  provider {found.provider}"]
     lines += [] if found.enabled else ["  disabled"]
     lines += [f"  account {found.account_id}"] if found.account_id else []
     lines += [f"  organization {found.organization_id}"] if found.organization_id else []
-    report({"issuer": document(found)}, as_json=common["as_json"], text=lines, next_steps=next_steps)
+    common.report({"issuer": document(found)}, text=lines, next_steps=next_steps)
 
 
 @click.group("contact")
@@ -111,10 +118,10 @@ def contact_group() -> None:
 @request_id_option
 @in_vault
 def add_contact(
-    email: str, vault: str, person: str | None, phone: str | None, request_id: str, **common: Any
+    email: str, vault: str, person: str | None, phone: str | None, request_id: str, common: CommonOptions
 ) -> None:
     """Add a contact for certificate expiry notices, or update the contact that has this email address."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         known = pool.get_certificate_contacts(vault)
         before = next((entry for entry in known if entry.email == email), certificates_pb2.Contact())
         added = certificates_pb2.Contact(
@@ -131,9 +138,9 @@ def add_contact(
 
 @contact_group.command("list")
 @in_vault
-def list_contacts(vault: str, **common: Any) -> None:
+def list_contacts(vault: str, common: CommonOptions) -> None:
     """List the contacts."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         _show_contacts(pool.get_certificate_contacts(vault), common, "")
 
 
@@ -141,16 +148,16 @@ def list_contacts(vault: str, **common: Any) -> None:
 @click.argument("email")
 @request_id_option
 @in_vault
-def delete_contact(email: str, vault: str, request_id: str, **common: Any) -> None:
+def delete_contact(email: str, vault: str, request_id: str, common: CommonOptions) -> None:
     """Remove a contact."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         left = [entry for entry in pool.get_certificate_contacts(vault) if entry.email != email]
         found = pool.set_certificate_contacts(vault, left, request_id)
     _show_contacts(found, common, "")
 
 
-def _show_contacts(found: list[certificates_pb2.Contact], common: dict[str, Any], next_steps: str) -> None:
+def _show_contacts(found: list[certificates_pb2.Contact], common: CommonOptions, next_steps: str) -> None:
     lines = ["  ".join(filter(None, (entry.email, entry.name, entry.phone))) for entry in found]
     result = {"contacts": [document(entry) for entry in found]}
     text = lines or "there is no contact"
-    report(result, as_json=common["as_json"], text=text, next_steps=next_steps)
+    common.report(result, text=text, next_steps=next_steps)

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.vaults.vault_objects import document, plain_name, version_of
 
@@ -47,7 +47,7 @@ def show_certificate(
         lines.append("  disabled")
     lines.extend(f"  {name}={value}" for name, value in sorted(found.tags.items()))
     result = {"certificate": as_dict(found), **more}
-    report(result, as_json=common["as_json"], text=lines, next_steps=next_steps)
+    common.report(result, text=lines, next_steps=next_steps)
 
 
 def _names(certificate_der: bytes) -> str:
@@ -63,10 +63,10 @@ def _names(certificate_der: bytes) -> str:
 
 
 def show_certificates(
-    found: list[certificates_pb2.Certificate], common: dict[str, Any], *, versions: bool = False
+    found: list[certificates_pb2.Certificate], common: CommonOptions, *, versions: bool = False
 ) -> None:
     """Print a list of certificates or certificate versions."""
-    if common["as_json"]:
+    if common.as_json:
         click.echo(json.dumps({"certificates": [as_dict(entry) for entry in found]}))
         return
     named: Callable[[str], str] = version_of if versions else plain_name

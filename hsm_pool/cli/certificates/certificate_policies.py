@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
 from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
-from hsm_pool.cli.common.options import EXISTING_FILE
+from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
 from hsm_pool.partition.core.certificates.certificate_policy_fields import (
     AZ_NAMES,
     POLICY,
@@ -20,7 +21,6 @@ from hsm_pool.partition.core.certificates.certificate_policy_fields import (
     unknown_fields,
 )
 
-F = TypeVar("F", bound=Callable[..., Any])
 _FILE_BYTES_MAX: Final = 256 * 1024
 _KEY_TYPES: Final[Mapping[str, Mapping[str, Any]]] = {
     "RSA": {"kty": "RSA"},
@@ -48,65 +48,70 @@ file_option = click.option(
 )
 
 
-def policy_options(function: F) -> F:
-    """Add the options that describe an issuance policy."""
-    for option in (
-        file_option,
-        click.option(
-            "--key-type",
-            type=AnyCase(list(_KEY_TYPES)),
-            metavar="TYPE",
-            help=f"One of {', '.join(_KEY_TYPES)}; by default RSA, of 2048 bits.",
-        ),
-        click.option(
-            "--issuer",
-            help="Issuer of the certificate: Self, Unknown (an external CA), or a name from mhsm "
-            "certificate issuer list.",
-        ),
-        click.option(
-            "--valid-months",
-            type=click.IntRange(1),
-            metavar="MONTHS",
-            help="Validity period of the certificate; 12 months by default.",
-        ),
-        click.option(
-            "--dns-name",
-            "dns_names",
-            multiple=True,
-            help="Host name or address of a server; repeat it or separate names with commas.",
-        ),
-        click.option(
-            "--subject",
-            help="Subject name, such as CN=www.example.com. By default, the first --dns-name is the common "
-            "name.",
-        ),
-    ):
-        function = option(function)
-    return function
+@dataclass(frozen=True, slots=True)
+class PolicyOptions:
+    """The options that describe an issuance policy."""
+
+    subject: str | None = None
+    dns_names: Sequence[str] = ()
+    valid_months: int | None = None
+    issuer: str | None = None
+    key_type: str | None = None
+    policy_file: Path | None = None
 
 
-def policy_of(options: Mapping[str, Any], *, new: bool) -> dict[str, Any] | None:
+policy_options = combine(
+    click.option(
+        "--subject",
+        help="Subject name, such as CN=www.example.com. By default, the first --dns-name is the common name.",
+    ),
+    click.option(
+        "--dns-name",
+        "dns_names",
+        multiple=True,
+        help="Host name or address of a server; repeat it or separate names with commas.",
+    ),
+    click.option(
+        "--valid-months",
+        type=click.IntRange(1),
+        metavar="MONTHS",
+        help="Validity period of the certificate; 12 months by default.",
+    ),
+    click.option(
+        "--issuer",
+        help="Issuer of the certificate: Self, Unknown (an external CA), or a name from mhsm "
+        "certificate issuer list.",
+    ),
+    click.option(
+        "--key-type",
+        type=AnyCase(list(_KEY_TYPES)),
+        metavar="TYPE",
+        help=f"One of {', '.join(_KEY_TYPES)}; by default RSA, of 2048 bits.",
+    ),
+    file_option,
+    collect("issuance", PolicyOptions),
+)
+
+
+def policy_of(options: PolicyOptions, *, new: bool) -> dict[str, Any] | None:
     """Build a certificate policy from the command's options and the --policy file.
 
-    Return None if the user gave neither a policy option nor a file.
-
-    Args:
-        options: The command's options.
-        new: Whether to build a complete policy, with a default subject and issuer.
+    If ``new`` is true, the policy gets a default subject and issuer. Return None if the user gave neither a
+    policy option nor a file.
     """
-    file = options["policy_file"]
+    file = options.policy_file
     policy = read_policy(file) if file else {}
-    dns_names = [name.strip() for value in options["dns_names"] for name in value.split(",")]
+    dns_names = [name.strip() for value in options.dns_names for name in value.split(",")]
     if not all(dns_names):
         raise click.BadParameter("a name must not be empty", param_hint="--dns-name")
     overrides = {
-        "issuer": {"name": options["issuer"]} if options["issuer"] else {},
-        "key_props": _KEY_TYPES[options["key_type"]] if options["key_type"] else {},
+        "issuer": {"name": options.issuer} if options.issuer else {},
+        "key_props": _KEY_TYPES[options.key_type] if options.key_type else {},
         "x509_props": _x509_props(options, dns_names, _object(policy, "x509_props"), new=new),
     }
     if not file and not any(overrides.values()):
         return None
-    if new and not file and not options["subject"] and not options["dns_names"]:
+    if new and not file and not options.subject and not options.dns_names:
         raise click.UsageError(
             "--dns-name or --subject is needed for a new policy; "
             "to change single fields of the current policy, use mhsm certificate set-policy"
@@ -167,13 +172,13 @@ def _object(document: Mapping[str, Any], name: str) -> Mapping[str, Any]:
 
 
 def _x509_props(
-    options: Mapping[str, Any], dns_names: list[str], file_props: Mapping[str, Any], *, new: bool
+    options: PolicyOptions, dns_names: list[str], file_props: Mapping[str, Any], *, new: bool
 ) -> dict[str, Any]:
     props: dict[str, Any] = {}
-    if options["subject"] is not None:
-        props["subject"] = options["subject"]
-    if options["valid_months"]:
-        props["validity_months"] = options["valid_months"]
+    if options.subject is not None:
+        props["subject"] = options.subject
+    if options.valid_months:
+        props["validity_months"] = options.valid_months
     if dns_names:
         # The option replaces host names and addresses; email addresses, UPNs and URIs stay.
         sans = {

@@ -5,16 +5,15 @@ from __future__ import annotations
 import base64
 import textwrap
 from pathlib import Path
-from typing import Any
 
 import click
 
 from hsm_pool.cli.certificates import certificate_files
 from hsm_pool.cli.certificates.certificate_output import resource, show_certificate
+from hsm_pool.cli.common.attribute_options import tag_option
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, request_id_option
-from hsm_pool.cli.common.output import report
-from hsm_pool.cli.vaults.vault_objects import document, in_vault, tag_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, request_id_option
+from hsm_pool.cli.vaults.vault_objects import document, in_vault
 from mhsm.certificates.v1 import certificates_pb2
 
 _OUTCOMES = {
@@ -28,11 +27,11 @@ _OUTCOMES = {
 @click.argument("name")
 @click.option("--output", type=NEW_FILE, help="File to create. By default the request is printed.")
 @in_vault
-def request(name: str, vault: str, output: Path | None, **common: Any) -> None:
+def request(name: str, vault: str, output: Path | None, common: CommonOptions) -> None:
     """Write the certificate signing request (PKCS #10) for a CA."""
     if output:
         refuse_existing(output)
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = pool.get_certificate_operation(resource(vault, name))
     text = _pem(found.signing_request_der)
     next_steps = f"mhsm certificate merge {name} --file FILE"
@@ -43,7 +42,7 @@ def request(name: str, vault: str, output: Path | None, **common: Any) -> None:
         write_new(output, text.encode(), 0o644)
     result = {"operation": document(found)}
     lines = f"wrote {output}" if output else text.splitlines()
-    report(result, as_json=common["as_json"], text=lines, next_steps=next_steps)
+    common.report(result, text=lines, next_steps=next_steps)
 
 
 def _pem(request_der: bytes) -> str:
@@ -65,32 +64,39 @@ def _pem(request_der: bytes) -> str:
 @tag_option
 @request_id_option
 @in_vault
-def merge(name: str, vault: str, files: tuple[Path, ...], **options: Any) -> None:
+def merge(
+    name: str,
+    vault: str,
+    files: tuple[Path, ...],
+    disabled: bool,
+    tags: dict[str, str],
+    request_id: str,
+    common: CommonOptions,
+) -> None:
     """Complete a pending certificate request with the certificate that the CA issued."""
     issued = [certificate_files.read_issued(file) for file in files]
-    with connect(options) as pool:
+    with common.connect() as pool:
         merged = pool.merge_certificate(
             resource(vault, name),
             issued,
-            enabled=False if options["disabled"] else None,
-            tags=options["tags"],
-            request_id=options["request_id"],
+            enabled=False if disabled else None,
+            tags=tags,
+            request_id=request_id,
         )
     next_steps = f"mhsm certificate download {name} --with-key --output {name}.pem"
-    show_certificate(merged, options, f"merged {merged.name}", next_steps)
+    show_certificate(merged, common, f"merged {merged.name}", next_steps)
 
 
 @click.command("cancel")
 @click.argument("name")
 @request_id_option
 @in_vault
-def cancel(name: str, vault: str, request_id: str, **common: Any) -> None:
+def cancel(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
     """Cancel a pending certificate request."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = pool.cancel_certificate_operation(resource(vault, name), request_id)
-    report(
+    common.report(
         {"operation": document(found)},
-        as_json=common["as_json"],
         text=f"cancelled the request for {name}",
         next_steps=f"mhsm certificate create {name}",
     )

@@ -1,23 +1,32 @@
-"""Defines the options that commands share, and connects to the pool that those options select."""
+"""Defines the options that commands share, and connects to the pool that those options select.
+
+Related options reach a command as one dataclass: :func:`combine` joins their decorators, and :func:`collect`
+builds the dataclass from their values.
+"""
 
 from __future__ import annotations
 
+import functools
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from hsm_pool.cli.common.input_files import read_token
+from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.connection import default_data_directory
-from hsm_pool.limits import TOKEN_BYTES_MAX
+from hsm_pool.limits import PARTITIONS, TOKEN_BYTES_MAX
 
 if TYPE_CHECKING:
+    from _typeshed import DataclassInstance
+
     from hsm_pool.client.pool import Pool
 
-F = TypeVar("F", bound=Callable[..., Any])
+Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 NEW_FILE = click.Path(path_type=Path)
@@ -37,31 +46,86 @@ data_directory_option = click.option(
     help="Data directory of the pool.",
 )
 json_option = click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+partition_option = functools.partial(
+    click.option, "--partition", type=click.IntRange(0, PARTITIONS - 1), metavar="INDEX"
+)
+"""Call it with the help text, and with a default if there is one."""
 
 
-def common_options(function: F) -> F:
-    """Add the options of a command that calls the pool, and map its errors to exit codes."""
-    with_timeout = click.option(
+def combine(*decorators: Decorator) -> Decorator:
+    """Return one decorator with the effect of writing ``decorators`` above a function, in this order."""
+
+    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        for decorator in reversed(decorators):
+            function = decorator(function)
+        return function
+
+    return decorate
+
+
+def collect(parameter: str, group: type[DataclassInstance]) -> Decorator:
+    """Return a decorator that passes the options named like the fields of ``group`` as one ``parameter``.
+
+    A field keeps its default if the command has no such option.
+    """
+
+    def decorate(function: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(function)
+        def with_group(*arguments: object, **values: object) -> object:
+            names = [field.name for field in fields(group) if field.name in values]
+            values[parameter] = group(**{name: values.pop(name) for name in names})
+            return function(*arguments, **values)
+
+        return with_group
+
+    return decorate
+
+
+@dataclass(frozen=True, slots=True)
+class CommonOptions:
+    """The options of every command that calls the pool."""
+
+    data_dir: Path
+    as_json: bool = False
+    token_file: Path | None = None
+    timeout: float | None = None
+    client: str = "administrator"
+    """The value of --as. A command without that option runs as the administrator."""
+
+    def connect(self) -> Pool:
+        """Connect to the selected pool, with --token-file if given, otherwise with a client certificate."""
+        from hsm_pool.client.pool import Pool
+
+        token = read_token(self.token_file, TOKEN_BYTES_MAX) if self.token_file else None
+        return Pool.connect(self.data_dir, self.client, token=token, timeout_seconds=self.timeout)
+
+    def report(self, value: dict[str, Any], *, text: str | Sequence[str], next_steps: str = "") -> None:
+        """Print the command's result: ``value`` if --json was given, otherwise the text and next steps."""
+        report(value, as_json=self.as_json, text=text, next_steps=next_steps)
+
+
+common_options = combine(
+    json_option,
+    data_directory_option,
+    click.option(
+        "--token-file",
+        type=EXISTING_FILE,
+        help="File with a bearer token to use in place of a client certificate.",
+    ),
+    click.option(
         "--timeout",
         type=click.FloatRange(0.1, 600),
         metavar="SECONDS",
         help="Time limit for each call to the pool.",
-    )(typed_errors(function))
-    with_token = click.option(
-        "--token-file",
-        type=EXISTING_FILE,
-        help="File with a bearer token to use in place of a client certificate.",
-    )(with_timeout)
-    return json_option(data_directory_option(with_token))
+    ),
+    typed_errors,
+    collect("common", CommonOptions),
+)
 
 
-def _caller_options(default: str) -> Callable[[F], F]:
-    """Return a decorator that adds the common options and --as, which selects the client certificate.
-
-    Args:
-        default: The client to use if --as is not given.
-    """
-    as_client = click.option(
+def _client_option(default: str) -> Decorator:
+    return click.option(
         "--as",
         "client",
         metavar="NAME",
@@ -70,26 +134,6 @@ def _caller_options(default: str) -> Callable[[F], F]:
         help="Client whose certificate to authenticate with. To add a client, run mhsm client create.",
     )
 
-    def decorate(function: F) -> F:
-        return as_client(common_options(function))
 
-    return decorate
-
-
-as_administrator = _caller_options("administrator")
-as_application = _caller_options("application")
-
-
-def connect(common: dict[str, Any], client: str = "") -> Pool:
-    """Connect to the selected pool, with --token-file if given, otherwise with a client certificate.
-
-    Args:
-        common: The command's options.
-        client: The client name, or "" to use --as.
-    """
-    from hsm_pool.client.pool import Pool
-
-    file = common["token_file"]
-    token = read_token(file, TOKEN_BYTES_MAX) if file else None
-    caller = client or common["client"]
-    return Pool.connect(common["data_dir"], caller, token=token, timeout_seconds=common["timeout"])
+as_administrator = combine(_client_option("administrator"), common_options)
+as_application = combine(_client_option("application"), common_options)

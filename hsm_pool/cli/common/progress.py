@@ -4,27 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
 
 from rich.console import Console
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn
 
 
 @contextmanager
-def progress_bars(common: dict[str, Any]) -> Iterator[Callable[[str, int, int], None]]:
+def progress_bars(*, as_json: bool) -> Iterator[Callable[[str, int, int], None]]:
     """Yield a function ``progress(label, done, total)`` that creates or updates the bar with that label.
 
     The label is not escaped, so it must be a constant.
     """
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn())
     console = Console(stderr=True)
-    hidden = common["as_json"] or not console.is_terminal
+    hidden = as_json or not console.is_terminal
     with Progress(*columns, console=console, transient=True, disable=hidden) as shown:
-        tasks: dict[str, Any] = {}
+        tasks: dict[str, TaskID] = {}
 
-        def progress(what: str, done: int, total: int) -> None:
-            if what not in tasks:
-                tasks[what] = shown.add_task(what, total=total)
-            shown.update(tasks[what], completed=done, total=total)
+        def progress(label: str, done: int, total: int) -> None:
+            if label not in tasks:
+                tasks[label] = shown.add_task(label, total=total)
+            shown.update(tasks[label], completed=done, total=total)
 
         yield progress

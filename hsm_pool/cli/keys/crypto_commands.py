@@ -18,8 +18,7 @@ from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import fail_on_parse_error, read_bounded, read_value
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, as_application, connect
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, as_application
 from hsm_pool.cli.keys.key_output import argument, resource
 from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client.pool import Pool
@@ -130,22 +129,23 @@ def _adds_zeros(algorithm: str) -> bool:
     help="Write an ECDSA signature in DER, which openssl needs, instead of raw r and s.",
 )
 @using_keys
-def sign(name: str, algorithm: str, file: Path, output: Path, der: bool, **common: Any) -> None:
+def sign(
+    name: str, algorithm: str, file: Path, output: Path, der: bool, vault: str, common: CommonOptions
+) -> None:
     """Sign a file. The file is hashed locally and only the digest is sent."""
     refuse_existing(output)
-    key_name = resource(name, common["vault"])
-    with connect(common) as pool:
+    key_name = resource(name, vault)
+    with common.connect() as pool:
         signature = pool.sign(key_name, algorithm, _digest(pool, key_name, algorithm, file))
-    version = argument(signature.key_name, common["vault"])
+    version = argument(signature.key_name, vault)
     write_new(output, _to_der(signature) if der and _is_ecdsa(algorithm) else signature, 0o644)
-    report(
+    common.report(
         {
             "signature_file": str(output),
             "key": signature.key_name,
             "algorithm": algorithm,
             "bytes": output.stat().st_size,
         },
-        as_json=common["as_json"],
         text=f"signed {file}: {output}",
         # Name the version that signed, because the key may be rotated before verification.
         next_steps=f"mhsm crypto verify {version} --algorithm {algorithm} --file {file}"
@@ -160,7 +160,9 @@ def sign(name: str, algorithm: str, file: Path, output: Path, der: bool, **commo
 @click.option("--signature", type=EXISTING_FILE, required=True, help="File with the signature.")
 @click.option("--der", is_flag=True, help="Read an ECDSA signature in DER instead of raw r and s.")
 @using_keys
-def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **common: Any) -> None:
+def verify(
+    name: str, algorithm: str, file: Path, signature: Path, der: bool, vault: str, common: CommonOptions
+) -> None:
     """Verify a file's signature; exit code 6 when it does not verify."""
     data = read_bounded(signature, PAYLOAD_BYTES_MAX)
     if _is_ecdsa(algorithm):
@@ -168,10 +170,10 @@ def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **
             data = _from_der(data, algorithm)
         else:
             _check_raw(data, algorithm)
-    key_name = resource(name, common["vault"])
-    with connect(common) as pool:
+    key_name = resource(name, vault)
+    with common.connect() as pool:
         pool.verify(key_name, algorithm, _digest(pool, key_name, algorithm, file), data)
-    report({"valid": True}, as_json=common["as_json"], text="the signature verifies")
+    common.report({"valid": True}, text="the signature verifies")
 
 
 @crypto.command()
@@ -180,12 +182,12 @@ def verify(name: str, algorithm: str, file: Path, signature: Path, der: bool, **
 @click.option("--file", type=EXISTING_FILE, required=True, help="File to encrypt; at most 64 KiB.")
 @click.option("--output", type=NEW_FILE, required=True, help="JSON file to create for the ciphertext.")
 @using_keys
-def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
+def encrypt(name: str, algorithm: str, file: Path, output: Path, vault: str, common: CommonOptions) -> None:
     """Encrypt a small file. The output is a JSON file that mhsm crypto decrypt can read."""
     refuse_existing(output)
     plaintext = read_bounded(file, PAYLOAD_BYTES_MAX)
-    with connect(common) as pool:
-        key_name = pool.get_key(resource(name, common["vault"])).name
+    with common.connect() as pool:
+        key_name = pool.get_key(resource(name, vault)).name
         sealed = pool.encrypt(key_name, algorithm, plaintext)
     content = {
         "key": key_name,
@@ -195,9 +197,8 @@ def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) 
         "authentication_tag": base64.b64encode(sealed.authentication_tag).decode(),
     }
     write_new(output, json.dumps(content, indent=2).encode() + b"\n")
-    report(
+    common.report(
         {"output": str(output), "key": key_name},
-        as_json=common["as_json"],
         text=f"encrypted {file}: {output}",
         next_steps=f"mhsm crypto decrypt --file {output} --output FILE"
         + (f"\n{_ZEROS}" if _adds_zeros(algorithm) and len(plaintext) % _BLOCK_BYTES else ""),
@@ -208,7 +209,7 @@ def encrypt(name: str, algorithm: str, file: Path, output: Path, **common: Any) 
 @click.option("--file", type=EXISTING_FILE, required=True, help="File that mhsm crypto encrypt wrote.")
 @click.option("--output", type=NEW_FILE, required=True, help="File to create for the plaintext.")
 @as_application
-def decrypt(file: Path, output: Path, **common: Any) -> None:
+def decrypt(file: Path, output: Path, common: CommonOptions) -> None:
     """Decrypt a file that mhsm crypto encrypt wrote."""
     refuse_existing(output)
     with fail_on_parse_error(file, "was not written by mhsm crypto encrypt", ""):
@@ -219,11 +220,10 @@ def decrypt(file: Path, output: Path, **common: Any) -> None:
             authentication_tag=base64.b64decode(content["authentication_tag"]),
         )
         name, algorithm = str(content["key"]), str(content["algorithm"])
-    with connect(common) as pool:
+    with common.connect() as pool:
         write_new(output, pool.decrypt(name, algorithm, sealed))
-    report(
+    common.report(
         {"output": str(output)},
-        as_json=common["as_json"],
         text=f"decrypted: {output}",
         next_steps=_ZEROS if _adds_zeros(algorithm) else "",
     )
@@ -235,17 +235,16 @@ def decrypt(file: Path, output: Path, **common: Any) -> None:
 @click.option("--file", type=EXISTING_FILE, required=True, help="The raw key to wrap.")
 @click.option("--output", type=NEW_FILE, required=True, help="File to create for the wrapped key.")
 @using_keys
-def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
+def wrap(name: str, algorithm: str, file: Path, output: Path, vault: str, common: CommonOptions) -> None:
     """Wrap (encrypt) the raw key material in a file with the key NAME."""
     refuse_existing(output)
     data = read_bounded(file, PAYLOAD_BYTES_MAX)
-    with connect(common) as pool:
-        wrapped = pool.wrap_key(resource(name, common["vault"]), algorithm, data)
-    version = argument(wrapped.key_name, common["vault"])
+    with common.connect() as pool:
+        wrapped = pool.wrap_key(resource(name, vault), algorithm, data)
+    version = argument(wrapped.key_name, vault)
     write_new(output, wrapped)
-    report(
+    common.report(
         {"output": str(output), "key": wrapped.key_name},
-        as_json=common["as_json"],
         text=f"wrapped: {output}",
         next_steps=f"mhsm crypto unwrap {version} --algorithm {algorithm} --file {output} --output FILE",
     )
@@ -257,22 +256,22 @@ def wrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> 
 @click.option("--file", type=EXISTING_FILE, required=True, help="File with the wrapped key.")
 @click.option("--output", type=NEW_FILE, required=True, help="File to create for the raw key.")
 @using_keys
-def unwrap(name: str, algorithm: str, file: Path, output: Path, **common: Any) -> None:
+def unwrap(name: str, algorithm: str, file: Path, output: Path, vault: str, common: CommonOptions) -> None:
     """Unwrap (decrypt) the key material in a file with the key NAME."""
     refuse_existing(output)
     data = read_bounded(file, PAYLOAD_BYTES_MAX)
-    with connect(common) as pool:
-        write_new(output, pool.unwrap_key(resource(name, common["vault"]), algorithm, data))
-    report({"output": str(output)}, as_json=common["as_json"], text=f"unwrapped: {output}")
+    with common.connect() as pool:
+        write_new(output, pool.unwrap_key(resource(name, vault), algorithm, data))
+    common.report({"output": str(output)}, text=f"unwrapped: {output}")
 
 
 @crypto.command()
 @click.argument("count", type=click.IntRange(1, 128))
 @click.option("--output", type=NEW_FILE, required=True, help="File to create.")
 @as_application
-def random(count: int, output: Path, **common: Any) -> None:
+def random(count: int, output: Path, common: CommonOptions) -> None:
     """Write random bytes from the pool to a file."""
     refuse_existing(output)
-    with connect(common) as pool:
+    with common.connect() as pool:
         write_new(output, pool.random_bytes(count))
-    report({"output": str(output), "bytes": count}, as_json=common["as_json"], text=str(output))
+    common.report({"output": str(output), "bytes": count}, text=str(output))

@@ -6,18 +6,23 @@ import hashlib
 import json
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 import click
 from cryptography.hazmat.primitives import serialization
 
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, data_directory_option, json_option
+from hsm_pool.cli.common.options import (
+    EXISTING_FILE,
+    NEW_FILE,
+    CommonOptions,
+    data_directory_option,
+    json_option,
+)
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.keys.key_output import resource
-from hsm_pool.cli.security_domain.evidence_files import load_roots, root_options
+from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, load_roots, root_options
 from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.errors import EvidenceRefused
 from hsm_pool.partition.attestation.key_attestation import KeyAttestation, verify
@@ -30,15 +35,15 @@ _FILE_BYTES_MAX = 64 * 1024
 @click.argument("name")
 @click.option("--output", type=NEW_FILE, required=True, help="File for the attestation.")
 @using_keys
-def attestation(name: str, output: Path, **common: Any) -> None:
+def attestation(name: str, output: Path, vault: str, common: CommonOptions) -> None:
     """Save a key's attestation to a file.
 
     The attestation is a signed statement of the key's type and of the pool that holds the key. It contains no
     secrets.
     """
     refuse_existing(output)
-    with connect(common) as pool:
-        found = pool.get_key_attestation(resource(name, common["vault"]))
+    with common.connect() as pool:
+        found = pool.get_key_attestation(resource(name, vault))
     bundle = KeyAttestation(
         found.attestation.certificates_pem,
         found.attestation.private_key_attestation,
@@ -47,9 +52,8 @@ def attestation(name: str, output: Path, **common: Any) -> None:
     )
     content = {"attestation": bundle.to_json(), "name": found.key.name}
     write_new(output, json.dumps(content, indent=2).encode() + b"\n", 0o644)
-    report(
+    common.report(
         {"name": found.key.name, "output": str(output), "version": bundle.version},
-        as_json=common["as_json"],
         text=f"wrote {output}: an attestation of {found.key.name}",
         next_steps=f"mhsm key verify-attestation {output}",
     )
@@ -63,15 +67,10 @@ def attestation(name: str, output: Path, **common: Any) -> None:
 @data_directory_option
 @typed_errors
 def verify_attestation(
-    file: Path,
-    public_key: Path | None,
-    platform_root: Path | None,
-    owner_root: Path | None,
-    data_dir: Path,
-    as_json: bool,
+    file: Path, public_key: Path | None, trust: AnchorOptions, data_dir: Path, as_json: bool
 ) -> None:
     """Verify a key attestation offline, against the platform's and the pool owner's root certificates."""
-    roots = load_roots(data_dir, platform_root, owner_root)
+    roots = load_roots(data_dir, trust)
     with fail_on_parse_error(file, "holds no key attestation", "mhsm key attestation NAME --output FILE"):
         content = read_value(file, _FILE_BYTES_MAX)
         name, found = str(content["name"]), KeyAttestation.from_json(content["attestation"])

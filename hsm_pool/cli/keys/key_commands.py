@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from hsm_pool.cli.common.any_case import AnyCase
-from hsm_pool.cli.common.attribute_options import TIME, utc
+from hsm_pool.cli.common.attribute_options import Attributes, attribute_options
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_utf8
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import (
+    EXISTING_FILE,
+    NEW_FILE,
+    CommonOptions,
+    combine,
+    request_id_option,
+    yes_option,
+)
 from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.keys.key_output import (
@@ -30,60 +36,39 @@ from hsm_pool.cli.keys.key_output import (
     show_keys,
 )
 from hsm_pool.cli.keys.release_policy_options import (
+    ReleaseOptions,
     exportable_option,
     release_policy_of,
     release_policy_options,
 )
-from hsm_pool.cli.vaults.vault_objects import tag_option, using_keys
+from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client import key_material
 from hsm_pool.common.algorithms import AKP_SIZES_BITS, ALGORITHMS, RSA_EXPONENT, RSA_EXPONENTS
-from hsm_pool.common.key_kinds import Curve, KeyType
+from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.limits import IMPORT_BYTES_MAX, KEY_BACKUP_BYTES_MAX
+
+if TYPE_CHECKING:
+    from mhsm.keys.v1 import keys_pb2
 
 # Azure's defaults, except for AKP.
 _DEFAULT_SIZES = {KeyType.RSA: 2048, KeyType.OCT: 256, KeyType.EC: 0, KeyType.AKP: AKP_SIZES_BITS[1]}
 _DEFAULT_CURVES = {KeyType.EC: Curve.P256}
 _AKP_SIZES = ", ".join(f"{a.size_bits} {a.name}" for a in ALGORITHMS if a.preview)
-_CHANGES = (
-    "not_before",
-    "expires",
-    "operations",
-    "tags",
-    "clear_not_before",
-    "clear_expires",
-    "clear_tags",
+_attribute_options = combine(
+    click.option(
+        "--operation",
+        "operations",
+        type=AnyCase(list(OPERATIONS)),
+        multiple=True,
+        callback=lambda _context, _parameter, names: [OPERATIONS[name] for name in names],
+        help="Operation that the key allows; repeatable. A new key by default allows those that suit "
+        "its type.",
+    ),
+    attribute_options(
+        expires_help="Time (UTC) at which the key expires.",
+        not_before_help="Time (UTC) from which the key is valid, e.g. 2030-01-31T00:00:00Z.",
+    ),
 )
-
-
-def _attribute_options(function: Any) -> Any:
-    for option in (
-        tag_option,
-        click.option(
-            "--not-before",
-            type=TIME,
-            metavar="TIME",
-            help="Time (UTC) from which the key is valid, e.g. 2030-01-31T00:00:00Z.",
-        ),
-        click.option("--expires", type=TIME, metavar="TIME", help="Time (UTC) at which the key expires."),
-        click.option(
-            "--operation",
-            "operations",
-            type=AnyCase(list(OPERATIONS)),
-            multiple=True,
-            help="Operation that the key allows; repeatable. A new key by default allows those that suit "
-            "its type.",
-        ),
-    ):
-        function = option(function)
-    return function
-
-
-def _attributes(**given: Any) -> Any:
-    from hsm_pool.client import calls
-
-    return calls.attributes(**given)
-
-
 _DEFERRED = {
     "attestation": Deferred(
         "hsm_pool.cli.keys.key_attestation_commands:attestation", "Write an attestation of a key."
@@ -114,6 +99,16 @@ _DEFERRED = {
         "hsm_pool.cli.keys.secure_wrap_commands:secure_unwrap", "Unwrap a key to an attested environment."
     ),
 }
+
+
+def _key_attributes(
+    given: Attributes, *, enabled: bool | None = None, exportable: bool = False
+) -> keys_pb2.KeyAttributes:
+    from hsm_pool.client import calls
+
+    return calls.attributes(
+        enabled=enabled, not_before=given.not_before, expires=given.expires, exportable=exportable
+    )
 
 
 @click.group("key", cls=LazyGroup, deferred=_DEFERRED)
@@ -150,55 +145,64 @@ def key() -> None:
 @request_id_option
 @_attribute_options
 @using_keys
-def create(name: str, type_name: str, curve: str | None, size: int | None, **options: Any) -> None:
+def create(
+    name: str,
+    type_name: str,
+    curve: str | None,
+    size: int | None,
+    release: ReleaseOptions,
+    operations: list[KeyOperation],
+    attributes: Attributes,
+    disabled: bool,
+    exportable: bool,
+    new_only: bool,
+    public_exponent: str | None,
+    request_id: str,
+    vault: str,
+    common: CommonOptions,
+) -> None:
     """Create a key, or a new version of it."""
-    attributes = _attributes(
-        enabled=False if options["disabled"] else None,
-        not_before=utc(options["not_before"]),
-        expires=utc(options["expires"]),
-        exportable=options["exportable"],
-    )
-    policy = release_policy_of(options)
+    policy = release_policy_of(release)
     key_type = TYPES[type_name]
-    with connect(options) as pool:
+    key_attributes = _key_attributes(attributes, enabled=False if disabled else None, exportable=exportable)
+    with common.connect() as pool:
         created = pool.create_key(
             name,
-            vault=options["vault"],
+            vault=vault,
             key_type=key_type,
             curve=CURVES[curve] if curve else _DEFAULT_CURVES.get(key_type, Curve.NONE),
             size_bits=_DEFAULT_SIZES[key_type] if size is None else size,
-            key_operations=[OPERATIONS[operation] for operation in options["operations"]],
-            key_attributes=attributes,
-            tags=options["tags"],
-            must_not_exist=options["new_only"],
-            public_exponent=int(options["public_exponent"] or 0),
+            key_operations=operations,
+            key_attributes=key_attributes,
+            tags=attributes.tags,
+            must_not_exist=new_only,
+            public_exponent=int(public_exponent or 0),
             release_policy=policy,
-            request_id=options["request_id"],
+            request_id=request_id,
         )
     next_steps = (
         f"mhsm key public-key {name} --output {name}.pem" if created.public_key_der else "mhsm key list"
     )
     if has_expired(created.attributes):
         next_steps = f"the key has expired: it can only verify, decrypt, unwrap and be released\n{next_steps}"
-    show_key(created, options, f"created {created.name}", next_steps)
+    show_key(created, common, f"created {created.name}", next_steps)
 
 
-def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict[str, bytes]:
-    """Read the key material to import from a file.
-
-    If the file is a JWK and --operation was not given, also set ``options["operations"]`` from its key_ops.
-    """
+def _read_key_file(
+    file: Path, encoding: str | None, operations: list[KeyOperation]
+) -> tuple[dict[str, bytes], list[KeyOperation]]:
+    """Return the key material in a file, and ``operations`` or, if there are none, the key_ops of a JWK."""
     content = read_bounded(file, 4 * IMPORT_BYTES_MAX)  # allows for PEM and UTF-16 encoding
     with errors_for_file(file):
-        found = key_material.material_of(content, encoding)
-        if found.is_jwk and not options["operations"]:
+        parsed = key_material.material_of(content, encoding)
+        if parsed.is_jwk and not operations:
             from hsm_pool.client import jwk
 
-            options["operations"] = [operation.azure_name for operation in jwk.operations(content)]
-    if found.written_as:
-        bits = len(found.material["octets"]) * 8
-        echo(f"{file} is read as {found.written_as}: a key of {bits} bits", err=True)
-    return found.material
+            operations = list(jwk.operations(content))
+    if parsed.written_as:
+        bits = len(parsed.material["octets"]) * 8
+        echo(f"{file} is read as {parsed.written_as}: a key of {bits} bits", err=True)
+    return parsed.material, operations
 
 
 @key.command("import")
@@ -225,59 +229,66 @@ def _material(file: Path, encoding: str | None, options: dict[str, Any]) -> dict
 @request_id_option
 @_attribute_options
 @using_keys
-def import_(name: str, file: Path | None, encoding: str | None, byok: Path | None, **options: Any) -> None:
+def import_(
+    name: str,
+    file: Path | None,
+    encoding: str | None,
+    byok: Path | None,
+    release: ReleaseOptions,
+    operations: list[KeyOperation],
+    attributes: Attributes,
+    exportable: bool,
+    request_id: str,
+    vault: str,
+    common: CommonOptions,
+) -> None:
     """Import key material as a key, or as a new version of it."""
     if byok is not None and file is None:
         material: dict[str, Any] = {"key_transfer_blob": read_utf8(byok, IMPORT_BYTES_MAX)}
     elif file is not None and byok is None:
-        material = _material(file, encoding, options)
+        material, operations = _read_key_file(file, encoding, operations)
     else:
         raise click.UsageError("give --file or --byok, and not both")
-    attributes = _attributes(
-        not_before=utc(options["not_before"]),
-        expires=utc(options["expires"]),
-        exportable=options["exportable"],
-    )
-    policy = release_policy_of(options)
-    with connect(options) as pool:
+    policy = release_policy_of(release)
+    with common.connect() as pool:
         created = pool.import_key(
             name,
-            vault=options["vault"],
+            vault=vault,
             **material,
-            key_operations=[OPERATIONS[operation] for operation in options["operations"]],
-            key_attributes=attributes,
-            tags=options["tags"],
+            key_operations=operations,
+            key_attributes=_key_attributes(attributes, exportable=exportable),
+            tags=attributes.tags,
             release_policy=policy,
-            request_id=options["request_id"],
+            request_id=request_id,
         )
-    show_key(created, options, f"imported {created.name}", f"mhsm key show {name}")
+    show_key(created, common, f"imported {created.name}", f"mhsm key show {name}")
 
 
 @key.command()
 @click.argument("name")
 @using_keys
-def show(name: str, **common: Any) -> None:
+def show(name: str, vault: str, common: CommonOptions) -> None:
     """Show a key's newest version. To show another version, give keys/NAME/versions/VERSION."""
-    with connect(common) as pool:
-        found = pool.get_key(resource(name, common["vault"]))
+    with common.connect() as pool:
+        found = pool.get_key(resource(name, vault))
     show_key(found, common, "", "")
 
 
 @key.command("list")
 @using_keys
-def list_(**common: Any) -> None:
+def list_(vault: str, common: CommonOptions) -> None:
     """List the keys."""
-    with connect(common) as pool:
-        show_keys(list(pool.list_keys(vault=common["vault"])), common)
+    with common.connect() as pool:
+        show_keys(list(pool.list_keys(vault=vault)), common)
 
 
 @key.command()
 @click.argument("name")
 @using_keys
-def versions(name: str, **common: Any) -> None:
+def versions(name: str, vault: str, common: CommonOptions) -> None:
     """List the versions of a key, oldest first."""
-    with connect(common) as pool:
-        show_keys(list(pool.list_key_versions(resource(name, common["vault"]))), common)
+    with common.connect() as pool:
+        show_keys(list(pool.list_key_versions(resource(name, vault))), common)
 
 
 @key.command()
@@ -290,56 +301,67 @@ def versions(name: str, **common: Any) -> None:
 @request_id_option
 @_attribute_options
 @using_keys
-def update(name: str, enabled: bool | None, **options: Any) -> None:
+def update(
+    name: str,
+    enabled: bool | None,
+    release: ReleaseOptions,
+    operations: list[KeyOperation],
+    attributes: Attributes,
+    clear_not_before: bool,
+    clear_expires: bool,
+    clear_tags: bool,
+    request_id: str,
+    vault: str,
+    common: CommonOptions,
+) -> None:
     """Update a key's attributes, operations or tags. Omitted fields are unchanged."""
-    attributes = _attributes(
-        enabled=enabled, not_before=utc(options["not_before"]), expires=utc(options["expires"])
-    )
-    policy = release_policy_of(options)
-    if enabled is None and policy is None and not any(options[name] for name in _CHANGES):
+    policy = release_policy_of(release)
+    sets = operations or attributes.not_before or attributes.expires or attributes.tags
+    clears = clear_not_before or clear_expires or clear_tags
+    if enabled is None and policy is None and not sets and not clears:
         raise click.UsageError("nothing to change: give at least one option")
-    with connect(options) as pool:
+    with common.connect() as pool:
         changed = pool.update_key(
-            resource(name, options["vault"]),
-            key_attributes=attributes,
-            key_operations=[OPERATIONS[operation] for operation in options["operations"]],
-            tags=options["tags"] if options["tags"] or options["clear_tags"] else None,
-            clear_not_before=options["clear_not_before"],
-            clear_expires=options["clear_expires"],
+            resource(name, vault),
+            key_attributes=_key_attributes(attributes, enabled=enabled),
+            key_operations=operations,
+            tags=attributes.tags if attributes.tags or clear_tags else None,
+            clear_not_before=clear_not_before,
+            clear_expires=clear_expires,
             release_policy=policy,
-            request_id=options["request_id"],
+            request_id=request_id,
         )
-    show_key(changed, options, f"changed {changed.name}", f"mhsm key show {name}")
+    show_key(changed, common, f"changed {changed.name}", f"mhsm key show {name}")
 
 
 @key.command()
 @click.argument("name")
 @request_id_option
 @using_keys
-def delete(name: str, request_id: str, **common: Any) -> None:
+def delete(name: str, request_id: str, vault: str, common: CommonOptions) -> None:
     """Soft-delete a key with all its versions."""
-    with connect(common) as pool:
-        deleted = pool.delete_key(resource(name, common["vault"]), request_id)
+    with common.connect() as pool:
+        deleted = pool.delete_key(resource(name, vault), request_id)
     show_deleted_key(deleted, common, f"mhsm key recover {name}")
 
 
 @key.command("show-deleted")
 @click.argument("name")
 @using_keys
-def show_deleted(name: str, **common: Any) -> None:
+def show_deleted(name: str, vault: str, common: CommonOptions) -> None:
     """Show a soft-deleted key."""
-    with connect(common) as pool:
-        deleted = pool.get_deleted_key(resource(name, common["vault"]))
+    with common.connect() as pool:
+        deleted = pool.get_deleted_key(resource(name, vault))
     show_deleted_key(deleted, common, f"mhsm key recover {name}")
 
 
 @key.command("list-deleted")
 @using_keys
-def list_deleted(**common: Any) -> None:
+def list_deleted(vault: str, common: CommonOptions) -> None:
     """List soft-deleted keys."""
-    with connect(common) as pool:
-        found = list(pool.list_deleted_keys(vault=common["vault"]))
-    if common["as_json"]:
+    with common.connect() as pool:
+        found = list(pool.list_deleted_keys(vault=vault))
+    if common.as_json:
         click.echo(json.dumps({"deleted_keys": [as_dict(deleted) for deleted in found]}))
         return
     if not found:
@@ -352,39 +374,39 @@ def list_deleted(**common: Any) -> None:
 @click.argument("name")
 @request_id_option
 @using_keys
-def recover(name: str, request_id: str, **common: Any) -> None:
+def recover(name: str, request_id: str, vault: str, common: CommonOptions) -> None:
     """Recover a soft-deleted key."""
-    with connect(common) as pool:
-        recovered = pool.recover_deleted_key(resource(name, common["vault"]), request_id)
+    with common.connect() as pool:
+        recovered = pool.recover_deleted_key(resource(name, vault), request_id)
     show_key(recovered, common, f"recovered {recovered.name}", f"mhsm key show {name}")
 
 
 @key.command()
 @click.argument("name")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @request_id_option
 @using_keys
-def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:
+def purge(name: str, yes: bool, request_id: str, vault: str, common: CommonOptions) -> None:
     """Permanently delete a soft-deleted key."""
     prompt = "type the key's name to destroy it permanently"
     if not yes:
         confirm_by_name(prompt, name, f"mhsm key purge {name} --yes")
-    with connect(common) as pool:
-        pool.purge_deleted_key(resource(name, common["vault"]), request_id)
-    report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", next_steps="mhsm key list")
+    with common.connect() as pool:
+        pool.purge_deleted_key(resource(name, vault), request_id)
+    common.report({"purged": name}, text=f"purged {name}", next_steps="mhsm key list")
 
 
 @key.command("public-key")
 @click.argument("name")
 @click.option("--output", type=NEW_FILE, required=True, help="PEM file to create, or - for standard output.")
 @using_keys
-def public_key(name: str, output: Path, **common: Any) -> None:
+def public_key(name: str, output: Path, vault: str, common: CommonOptions) -> None:
     """Write a key's public key as PEM."""
-    in_json = str(output) == "-" and common["as_json"]
+    in_json = str(output) == "-" and common.as_json
     if not in_json:
         refuse_existing(output)
-    with connect(common) as pool:
-        found = pool.get_key(resource(name, common["vault"]))
+    with common.connect() as pool:
+        found = pool.get_key(resource(name, vault))
     if not found.public_key_der:
         fail(f"{found.name} is a symmetric key and has no public key")
     from cryptography.hazmat.primitives import serialization
@@ -396,9 +418,8 @@ def public_key(name: str, output: Path, **common: Any) -> None:
         click.echo(json.dumps({"name": found.name, "public_key": pem.decode()}))
         return
     write_new(output, pem, 0o644)
-    report(
+    common.report(
         {"name": found.name, "public_key_file": str(output)},
-        as_json=common["as_json"],
         text=f"wrote the public key of {found.name} to {output}",
         next_steps=("openssl 3.5 or newer reads it\n" if KeyType(found.key_type) is KeyType.AKP else "")
         + f"openssl pkey -pubin -in {output} -text -noout",
@@ -409,14 +430,13 @@ def public_key(name: str, output: Path, **common: Any) -> None:
 @click.argument("name")
 @click.option("--output", type=NEW_FILE, required=True, help="File to create for the backup.")
 @using_keys
-def backup(name: str, output: Path, **common: Any) -> None:
+def backup(name: str, output: Path, vault: str, common: CommonOptions) -> None:
     """Back up a key with all its versions, encrypted to the security domain."""
     refuse_existing(output)
-    with connect(common) as pool:
-        write_new(output, pool.backup_key(resource(name, common["vault"])))
-    report(
+    with common.connect() as pool:
+        write_new(output, pool.backup_key(resource(name, vault)))
+    common.report(
         {"output": str(output)},
-        as_json=common["as_json"],
         text=f"wrote {output}",
         next_steps="it can be restored in any pool of this security domain that has no key of this name",
     )
@@ -426,13 +446,13 @@ def backup(name: str, output: Path, **common: Any) -> None:
 @click.option("--file", type=EXISTING_FILE, required=True, help="File that mhsm key backup wrote.")
 @request_id_option
 @using_keys
-def restore(file: Path, request_id: str, **common: Any) -> None:
+def restore(file: Path, request_id: str, vault: str, common: CommonOptions) -> None:
     """Restore a key from a backup file.
 
     The pool must have the same security domain as the pool that made the backup, and must not already have
     the key.
     """
     blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
-    with connect(common) as pool:
-        found = pool.restore_key(blob, request_id, vault=common["vault"])
+    with common.connect() as pool:
+        found = pool.restore_key(blob, request_id, vault=vault)
     show_key(found, common, f"restored {found.name}", f"mhsm key show {found.name}")

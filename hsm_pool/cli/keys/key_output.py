@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.common import algorithms
 from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
@@ -70,7 +70,7 @@ def has_expired(attributes: keys_pb2.KeyAttributes) -> bool:
     return attributes.HasField("expires") and attributes.expires.ToDatetime(UTC) <= datetime.now(UTC)
 
 
-def show_key(found: keys_pb2.Key, options: dict[str, Any], text: str, next_steps: str) -> None:
+def show_key(found: keys_pb2.Key, common: CommonOptions, text: str, next_steps: str) -> None:
     """Print a key version."""
     attributes = found.attributes
     content: dict[str, Any] = {"key": as_dict(found)}
@@ -89,23 +89,22 @@ def show_key(found: keys_pb2.Key, options: dict[str, Any], text: str, next_steps
         content["release_policy"] = json.loads(found.release_policy.data)
         lines.append(f"  {json.dumps(content['release_policy'])}")
     lines.extend(f"  {name}={value}" for name, value in sorted(found.tags.items()))
-    report(content, as_json=options["as_json"], text=lines, next_steps=next_steps)
+    common.report(content, text=lines, next_steps=next_steps)
 
 
-def show_deleted_key(deleted: keys_pb2.DeletedKey, common: dict[str, Any], next_steps: str) -> None:
+def show_deleted_key(deleted: keys_pb2.DeletedKey, common: CommonOptions, next_steps: str) -> None:
     """Print a soft-deleted key."""
-    report(
+    common.report(
         {"deleted_key": as_dict(deleted)},
-        as_json=common["as_json"],
         text=f"{deleted.key.name} is soft-deleted; it will be purged at "
         f"{deleted.scheduled_purge_time.ToJsonString()}",
         next_steps=next_steps,
     )
 
 
-def show_keys(found: list[keys_pb2.Key], common: dict[str, Any]) -> None:
+def show_keys(found: list[keys_pb2.Key], common: CommonOptions) -> None:
     """Print a list of key versions."""
-    if common["as_json"]:
+    if common.as_json:
         click.echo(json.dumps({"keys": [as_dict(entry) for entry in found]}))
         return
     rows = [

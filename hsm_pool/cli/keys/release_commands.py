@@ -12,10 +12,17 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_token
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, data_directory_option, json_option
+from hsm_pool.cli.common.options import (
+    EXISTING_FILE,
+    NEW_FILE,
+    CommonOptions,
+    data_directory_option,
+    json_option,
+)
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.keys.key_output import resource
+from hsm_pool.cli.keys.release_policy_options import attestation_token_option, response_output_option
 from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.tokens import NoIssuer, development_attestation, development_authority
@@ -157,12 +164,7 @@ def _nest_claims(claims: dict[str, Any]) -> dict[str, Any]:
 
 @click.command()
 @click.argument("name")
-@click.option(
-    "--attestation-token",
-    type=EXISTING_FILE,
-    required=True,
-    help="File with a token (JWT) from an attestation authority.",
-)
+@attestation_token_option
 @click.option(
     "--encryption-algorithm",
     type=click.Choice(ENCRYPTION_ALGORITHMS),
@@ -171,12 +173,7 @@ def _nest_claims(claims: dict[str, Any]) -> dict[str, Any]:
     help="Algorithm that wraps the released key.",
 )
 @click.option("--nonce", default="", help="Value to echo in the response.")
-@click.option(
-    "--output",
-    type=NEW_FILE,
-    required=True,
-    help="File to create for the signed response (JWS), which holds the encrypted key.",
-)
+@response_output_option
 @using_keys
 def release(
     name: str,
@@ -184,18 +181,18 @@ def release(
     encryption_algorithm: str,
     nonce: str,
     output: Path,
-    **common: Any,
+    vault: str,
+    common: CommonOptions,
 ) -> None:
     """Release an exportable key, encrypted so that only the attested environment can decrypt it."""
     refuse_existing(output)
     token = read_token(attestation_token, TOKEN_BYTES_MAX)
-    key_name = resource(name, common["vault"])
-    with connect(common) as pool:
+    key_name = resource(name, vault)
+    with common.connect() as pool:
         response = pool.release_key(key_name, token, encryption_algorithm, nonce)
     write_new(output, response.encode())
-    report(
+    common.report(
         {"output": str(output), "encryption_algorithm": encryption_algorithm},
-        as_json=common["as_json"],
         text=f"wrote {output}: {key_name}, encrypted to the attested environment",
         next_steps="to decrypt it in the environment, see mhsm help key-release",
     )

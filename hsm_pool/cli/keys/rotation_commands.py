@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 from google.protobuf.json_format import MessageToDict
 
-from hsm_pool.cli.common.options import connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import CommonOptions, request_id_option
 from hsm_pool.cli.keys.key_output import resource, show_key
 from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.partition.core.objects.rotation import duration_days
@@ -19,10 +16,10 @@ from mhsm.keys.v1 import keys_pb2
 @click.argument("name")
 @request_id_option
 @using_keys
-def rotate(name: str, request_id: str, **common: Any) -> None:
+def rotate(name: str, request_id: str, vault: str, common: CommonOptions) -> None:
     """Rotate a key: create a new version with the same key type. The key must have a rotation policy."""
-    with connect(common) as pool:
-        rotated = pool.rotate_key(resource(name, common["vault"]), request_id)
+    with common.connect() as pool:
+        rotated = pool.rotate_key(resource(name, vault), request_id)
     show_key(rotated, common, f"created {rotated.name}", f"mhsm key versions {name}")
 
 
@@ -34,14 +31,14 @@ def rotation_policy() -> None:
 @rotation_policy.command("show")
 @click.argument("name")
 @using_keys
-def show_policy(name: str, **common: Any) -> None:
+def show_policy(name: str, vault: str, common: CommonOptions) -> None:
     """Show a key's rotation policy."""
-    with connect(common) as pool:
-        policy = pool.get_key_rotation_policy(resource(name, common["vault"]))
+    with common.connect() as pool:
+        policy = pool.get_key_rotation_policy(resource(name, vault))
     changing = f"mhsm key rotation-policy update {name} --help"
     known = policy.expiry_time or policy.lifetime_actions
     next_steps = f"mhsm key rotate {name}" if known else changing
-    _show_policy(resource(name, common["vault"]), policy, common, next_steps)
+    _show_policy(resource(name, vault), policy, common, next_steps)
 
 
 @rotation_policy.command("update")
@@ -57,25 +54,32 @@ def show_policy(name: str, **common: Any) -> None:
 @request_id_option
 @using_keys
 def update_policy(
-    name: str, time_after_create: str, time_before_expiry: str, expiry_time: str, remove: bool, **options: Any
+    name: str,
+    time_after_create: str,
+    time_before_expiry: str,
+    expiry_time: str,
+    remove: bool,
+    request_id: str,
+    vault: str,
+    common: CommonOptions,
 ) -> None:
     """Replace a key's entire rotation policy. No setting of the previous policy is kept."""
     if time_after_create and time_before_expiry:
         raise click.UsageError("give --time-after-create or --time-before-expiry, not both")
     if remove == bool(time_after_create or time_before_expiry or expiry_time):
         raise click.UsageError("give either policy options (such as --expiry-time) or --remove, but not both")
-    with connect(options) as pool:
+    with common.connect() as pool:
         policy = pool.update_key_rotation_policy(
-            resource(name, options["vault"]),
+            resource(name, vault),
             time_after_create=time_after_create,
             time_before_expiry=time_before_expiry,
             expiry_time=expiry_time,
-            request_id=options["request_id"],
+            request_id=request_id,
         )
     next_steps = f"mhsm key rotation-policy show {name}"
     if expires_before_it_is_rotated(time_after_create, expiry_time):
         next_steps = f"each version expires before the next one is created\n{next_steps}"
-    _show_policy(resource(name, options["vault"]), policy, options, next_steps)
+    _show_policy(resource(name, vault), policy, common, next_steps)
 
 
 def expires_before_it_is_rotated(time_after_create: str, expiry_time: str) -> bool:
@@ -86,7 +90,7 @@ def expires_before_it_is_rotated(time_after_create: str, expiry_time: str) -> bo
 
 
 def _show_policy(
-    key_name: str, policy: keys_pb2.KeyRotationPolicy, options: dict[str, Any], next_steps: str
+    key_name: str, policy: keys_pb2.KeyRotationPolicy, common: CommonOptions, next_steps: str
 ) -> None:
     lines = [
         f"  rotated {action.time_after_create} after creation"
@@ -97,9 +101,4 @@ def _show_policy(
     if policy.expiry_time:
         lines.append(f"  a new version expires after {policy.expiry_time}")
     head = f"rotation policy of {key_name}" if lines else f"{key_name} has no rotation policy"
-    report(
-        {"rotation_policy": MessageToDict(policy)},
-        as_json=options["as_json"],
-        text=[head, *lines],
-        next_steps=next_steps,
-    )
+    common.report({"rotation_policy": MessageToDict(policy)}, text=[head, *lines], next_steps=next_steps)

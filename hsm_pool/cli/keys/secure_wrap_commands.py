@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import click
 
 from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded, read_token
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions
 from hsm_pool.cli.keys.key_output import argument, resource
+from hsm_pool.cli.keys.release_policy_options import attestation_token_option, response_output_option
 from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.common import algorithms
 from hsm_pool.common.key_kinds import KeyOperation
@@ -31,20 +30,19 @@ _algorithm_option = click.option(
 @_algorithm_option
 @click.option("--output", type=NEW_FILE, required=True, help="File for the wrapped key.")
 @using_keys
-def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
+def secure_wrap(name: str, algorithm: str, output: Path, vault: str, common: CommonOptions) -> None:
     """Generate a 256-bit AES key whose plaintext only an attested environment can get.
 
     The new key is wrapped with the key NAME and written to a file. To deliver it to the environment, use mhsm
     key secure-unwrap.
     """
     refuse_existing(output)
-    with connect(common) as pool:
-        wrapped = pool.secure_wrap_key(resource(name, common["vault"]), algorithm)
-    version = argument(wrapped.key_name, common["vault"])
+    with common.connect() as pool:
+        wrapped = pool.secure_wrap_key(resource(name, vault), algorithm)
+    version = argument(wrapped.key_name, vault)
     write_new(output, wrapped)
-    report(
+    common.report(
         {"output": str(output), "key": wrapped.key_name, "algorithm": algorithm},
-        as_json=common["as_json"],
         text=f"wrote {output}: a new key, wrapped with {wrapped.key_name}",
         next_steps=f"mhsm key secure-unwrap {version} --algorithm {algorithm}"
         f" --file {output} --attestation-token FILE --output FILE",
@@ -55,32 +53,27 @@ def secure_wrap(name: str, algorithm: str, output: Path, **common: Any) -> None:
 @click.argument("name")
 @_algorithm_option
 @click.option("--file", type=EXISTING_FILE, required=True, help="A file written by secure-wrap.")
-@click.option(
-    "--attestation-token",
-    type=EXISTING_FILE,
-    required=True,
-    help="File with a token (JWT) from an attestation authority.",
-)
-@click.option(
-    "--output",
-    type=NEW_FILE,
-    required=True,
-    help="File to create for the signed response (JWS), which holds the encrypted key.",
-)
+@attestation_token_option
+@response_output_option
 @using_keys
 def secure_unwrap(
-    name: str, algorithm: str, file: Path, attestation_token: Path, output: Path, **common: Any
+    name: str,
+    algorithm: str,
+    file: Path,
+    attestation_token: Path,
+    output: Path,
+    vault: str,
+    common: CommonOptions,
 ) -> None:
     """Unwrap a key made by secure-wrap, and encrypt it for the environment in the attestation token."""
     refuse_existing(output)
     wrapped = read_bounded(file, PAYLOAD_BYTES_MAX)
     token = read_token(attestation_token, TOKEN_BYTES_MAX)
-    with connect(common) as pool:
-        response = pool.secure_unwrap_key(resource(name, common["vault"]), algorithm, wrapped, token)
+    with common.connect() as pool:
+        response = pool.secure_unwrap_key(resource(name, vault), algorithm, wrapped, token)
     write_new(output, response.encode())
-    report(
+    common.report(
         {"output": str(output), "algorithm": algorithm},
-        as_json=common["as_json"],
         text=f"wrote {output}: the key in {file}, encrypted to the attested environment",
         next_steps="to decrypt it in the environment, see mhsm help key-release",
     )

@@ -7,24 +7,28 @@ module also has helpers for the commands that make such proposals.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 from google.protobuf.json_format import MessageToDict
+from google.protobuf.message import Message
 
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.failures import failure_of
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.options import (
     EXISTING_FILE,
+    CommonOptions,
     as_administrator,
-    connect,
+    collect,
+    combine,
     request_id_option,
+    yes_option,
 )
-from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.payment import components
@@ -35,17 +39,15 @@ from hsm_pool.partition.payment import approvals
 from hsm_pool.partition.payment.ceremonies import state_name
 from mhsm.payment.v1.payment_pb2 import CEREMONY_STATE_PENDING, Ceremony, Proposal
 
-F = TypeVar("F", bound=Callable[..., Any])
-
 
 @contextmanager
-def connect_admin(common: dict[str, Any]) -> Iterator[PaymentAdmin]:
+def connect_admin(common: CommonOptions) -> Iterator[PaymentAdmin]:
     """Yield an administration client for the Payment HSM.
 
     If the ``with`` block raises a key or ceremony error, exit and suggest a Payment HSM command as the next
     step. This replaces the usual suggestions for those errors, which apply only to the Managed HSM.
     """
-    with connect(common) as pool:
+    with common.connect() as pool:
         try:
             yield PaymentAdmin(pool)
         except (CeremonyState, KeyExists, KeyNotFound, OperationNotPermitted, ShareRefused) as error:
@@ -53,25 +55,31 @@ def connect_admin(common: dict[str, Any]) -> Iterator[PaymentAdmin]:
             fail(error.message, hint, failure_of(error).exit_code, reason=error.reason)
 
 
-def proposal_options(function: F) -> F:
-    """Add the options that every command for proposing a Payment HSM change accepts."""
-    own_officers = click.option(
-        "--own-officers",
-        is_flag=True,
-        help="For testing: approve the change at once, with the officer keys that mhsm up --activate "
-        "generated.",
-    )
-    return own_officers(request_id_option(as_administrator(function)))
+@dataclass(frozen=True, slots=True)
+class ProposalOptions:
+    """The options of a command that proposes a change to the Payment HSM."""
+
+    common: CommonOptions
+    request_id: str
+    own_officers: bool = False
 
 
-def propose(proposal: Proposal, common: dict[str, Any], next_steps: str = "mhsm payment status") -> None:
+proposal_options = combine(request_id_option, as_administrator, collect("options", ProposalOptions))
+own_officers_option = click.option(
+    "--own-officers",
+    is_flag=True,
+    help="For testing: approve the change at once, with the officer keys that mhsm up --activate generated.",
+)
+
+
+def propose(proposal: Proposal, options: ProposalOptions, next_steps: str = "mhsm payment status") -> None:
     """Propose a change to the Payment HSM, and print how many officers have approved it.
 
     The proposal starts a ceremony, in which the officers approve the change. If the ceremony needs no further
     approvals, ``next_steps`` is printed as the suggested next command.
     """
     keys = []
-    if common.get("own_officers"):
+    if options.own_officers:
         from hsm_pool.tools import development_officers  # cannot be imported on Windows
 
         if approvals.component_algorithm(proposal):
@@ -79,14 +87,14 @@ def propose(proposal: Proposal, common: dict[str, Any], next_steps: str = "mhsm 
                 "--own-officers cannot be used when officers enter key components; "
                 "each officer must run mhsm payment approve"
             )
-        keys = sorted((common["data_dir"] / development_officers.DIRECTORY).glob("officer-*.key"))
+        keys = sorted((options.common.data_dir / development_officers.DIRECTORY).glob("officer-*.key"))
         if not keys:
             fail("the pool was not activated with mhsm up --activate", "omit --own-officers", QUORUM)
-    with connect_admin(common) as admin:
-        ceremony = admin.begin(proposal, common["request_id"])
+    with connect_admin(options.common) as admin:
+        ceremony = admin.begin(proposal, options.request_id)
         for file in keys[: ceremony.required]:
             ceremony = admin.approve(ceremony.ceremony_id, approvals.sign(private_key(file), ceremony))
-    _report(ceremony, common, next_steps)
+    _report(ceremony, options.common, next_steps)
 
 
 @click.command()
@@ -96,7 +104,7 @@ def propose(proposal: Proposal, common: dict[str, Any], next_steps: str = "mhsm 
 )
 @click.option("--component", "component_file", type=EXISTING_FILE, help="The officer's component file.")
 @click.option("--check-value", metavar="HEX", help="The component's check value; required with --component.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @as_administrator
 def approve(
     ceremony_id: str | None,
@@ -104,7 +112,7 @@ def approve(
     component_file: Path | None,
     check_value: str | None,
     yes: bool,
-    **common: Any,
+    common: CommonOptions,
 ) -> None:
     """Approve the pending Payment HSM change (a ceremony), as an officer of the security domain.
 
@@ -140,7 +148,7 @@ def approve(
 
 @click.command()
 @as_administrator
-def cancel(**common: Any) -> None:
+def cancel(common: CommonOptions) -> None:
     """Cancel the pending ceremony, and discard the key components that officers have entered."""
     with connect_admin(common) as admin:
         ceremony = admin.cancel(_pending(admin).ceremony_id)
@@ -155,7 +163,7 @@ def cancel(**common: Any) -> None:
     help="Write the transcript to this file as JSON.",
 )
 @as_administrator
-def transcript(ceremony_id: str | None, output: Path | None, **common: Any) -> None:
+def transcript(ceremony_id: str | None, output: Path | None, common: CommonOptions) -> None:
     """Show the record of a Payment HSM change and its approvals. The default is the latest ceremony.
 
     The transcript contains the officers' signatures and the key check values. It contains no plaintext key or
@@ -172,7 +180,7 @@ def transcript(ceremony_id: str | None, output: Path | None, **common: Any) -> N
     _report(found[-1], common, "")
 
 
-def to_json(message: Any) -> dict[str, Any]:
+def to_json(message: Message) -> dict[str, Any]:
     """Convert a protobuf message to a JSON object that uses the field names of the .proto file.
 
     Scalar fields are included even if they have their default value.
@@ -200,7 +208,7 @@ def _pending(admin: PaymentAdmin) -> Ceremony:
     fail("no payment ceremony is pending", "mhsm payment status")
 
 
-def _report(ceremony: Ceremony, common: dict[str, Any], next_steps: str) -> None:
+def _report(ceremony: Ceremony, common: CommonOptions, next_steps: str) -> None:
     lines = [describe(ceremony), f"  ceremony {ceremony.ceremony_id}, proposed by {ceremony.proposer}"]
     for approval in ceremony.approvals:
         component = (
@@ -213,4 +221,4 @@ def _report(ceremony: Ceremony, common: dict[str, Any], next_steps: str) -> None
     lines += [f"  result {ceremony.result}"] if ceremony.result else []
     if ceremony.state == CEREMONY_STATE_PENDING:
         next_steps = approval_hint(ceremony)
-    report({"ceremony": to_json(ceremony)}, as_json=common["as_json"], text=lines, next_steps=next_steps)
+    common.report({"ceremony": to_json(ceremony)}, text=lines, next_steps=next_steps)

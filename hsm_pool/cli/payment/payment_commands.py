@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
-from hsm_pool.cli.common.options import as_administrator, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import CommonOptions, as_administrator
 from hsm_pool.cli.payment import ceremony_commands, components, send_command
-from hsm_pool.cli.payment.ceremony_commands import connect_admin, proposal_options, propose
+from hsm_pool.cli.payment.ceremony_commands import (
+    ProposalOptions,
+    connect_admin,
+    own_officers_option,
+    proposal_options,
+    propose,
+)
 from hsm_pool.partition.payment import limits
 from mhsm.payment.v1 import payment_pb2
 from mhsm.payment.v1.payment_pb2 import Proposal
@@ -48,7 +51,7 @@ def lmk_group() -> None:
 
 @payment_group.command()
 @as_administrator
-def status(**common: Any) -> None:
+def status(common: CommonOptions) -> None:
     """Show the Payment HSM's endpoints, local master keys (LMKs) and any change that awaits approval.
 
     For each LMK, the output also lists the sensitive activities that are currently authorized.
@@ -78,9 +81,7 @@ def status(**common: Any) -> None:
             lines.append(ceremony_commands.describe(ceremony))
             next_steps = f"{ceremony_commands.approval_hint(ceremony)}\nmhsm payment cancel"
     value = {"endpoint": payment.endpoint, "plain_endpoint": payment.plain_endpoint}
-    report(
-        value | ceremony_commands.to_json(found), as_json=common["as_json"], text=lines, next_steps=next_steps
-    )
+    common.report(value | ceremony_commands.to_json(found), text=lines, next_steps=next_steps)
 
 
 @lmk_group.command("create")
@@ -94,40 +95,43 @@ def status(**common: Any) -> None:
     help="Install the publicly known test LMK of the variant scheme; implies --test.",
 )
 @_lmk_components
+@own_officers_option
 @proposal_options
-def create_lmk(lmk_id: int, test: bool, variant: bool, count: int | None, **common: Any) -> None:
+def create_lmk(lmk_id: int, test: bool, variant: bool, count: int | None, options: ProposalOptions) -> None:
     """Generate a local master key (LMK), or form it from key components that officers enter.
 
     Officers must approve the new LMK. The only exception is a test LMK that the pool generates.
     """
     wanted = payment_pb2.CreateLmk(test=test or variant, variant=variant, components=count or 0)
-    propose(Proposal(lmk_id=lmk_id, create_lmk=wanted), common)
+    propose(Proposal(lmk_id=lmk_id, create_lmk=wanted), options)
 
 
 @lmk_group.command("change")
 @_lmk_id
 @_lmk_components
+@own_officers_option
 @proposal_options
-def change_lmk(lmk_id: int, count: int | None, **common: Any) -> None:
+def change_lmk(lmk_id: int, count: int | None, options: ProposalOptions) -> None:
     """Replace a local master key (LMK) with a new one.
 
     Keys that are encrypted under the old LMK stop working until host applications re-encrypt them with the BW
     host command.
     """
-    with connect_admin(common) as admin:
+    with connect_admin(options.common) as admin:
         test = any(lmk.test for lmk in admin.status().lmks)
     wanted = payment_pb2.CreateLmk(test=test, components=count or 0, replace=True)
     next_steps = f"translate each key with BW\nmhsm payment lmk delete --old --lmk {lmk_id}"
-    propose(Proposal(lmk_id=lmk_id, create_lmk=wanted), common, next_steps)
+    propose(Proposal(lmk_id=lmk_id, create_lmk=wanted), options, next_steps)
 
 
 @lmk_group.command("delete")
 @_lmk_id
 @click.option("--old", is_flag=True, help="Delete only the old LMK that this one replaced.")
+@own_officers_option
 @proposal_options
-def delete_lmk(lmk_id: int, old: bool, **common: Any) -> None:
+def delete_lmk(lmk_id: int, old: bool, options: ProposalOptions) -> None:
     """Delete a local master key (LMK). All keys that are encrypted under it become unusable."""
-    propose(Proposal(lmk_id=lmk_id, delete_lmk=payment_pb2.DeleteLmk(old_only=old)), common)
+    propose(Proposal(lmk_id=lmk_id, delete_lmk=payment_pb2.DeleteLmk(old_only=old)), options)
 
 
 @payment_group.command()
@@ -141,8 +145,9 @@ def delete_lmk(lmk_id: int, old: bool, **common: Any) -> None:
     metavar="MINUTES",
     help="How long the authorization lasts.",
 )
+@own_officers_option
 @proposal_options
-def authorize(activities: tuple[str, ...], lmk_id: int, minutes: int, **common: Any) -> None:
+def authorize(activities: tuple[str, ...], lmk_id: int, minutes: int, options: ProposalOptions) -> None:
     """Allow all host applications to use sensitive payment commands for a limited time.
 
     Each activity enables the host commands with these command codes. "generate" enables A0 (generate a key)
@@ -153,19 +158,18 @@ def authorize(activities: tuple[str, ...], lmk_id: int, minutes: int, **common: 
     To limit an activity to one kind of key, append the kind, as in export.ZPK.
     """
     wanted = payment_pb2.Authorize(activities=activities, seconds=60 * minutes)
-    propose(Proposal(lmk_id=lmk_id, authorize=wanted), common)
+    propose(Proposal(lmk_id=lmk_id, authorize=wanted), options)
 
 
 @payment_group.command()
 @_lmk_id
-@request_id_option
-@as_administrator
-def deauthorize(lmk_id: int, **common: Any) -> None:
+@proposal_options
+def deauthorize(lmk_id: int, options: ProposalOptions) -> None:
     """Revoke all permissions that mhsm payment authorize granted for a local master key (LMK).
 
     This does not need the approval of officers.
     """
-    propose(Proposal(lmk_id=lmk_id, end_authorization=payment_pb2.EndAuthorization()), common)
+    propose(Proposal(lmk_id=lmk_id, end_authorization=payment_pb2.EndAuthorization()), options)
 
 
 @payment_group.command("load-key")
@@ -195,8 +199,7 @@ def deauthorize(lmk_id: int, **common: Any) -> None:
     metavar="N",
     help="Number of officers who each enter a key component.",
 )
-@request_id_option
-@as_administrator
+@proposal_options
 def load_key(
     lmk_id: int,
     usage: str,
@@ -204,7 +207,7 @@ def load_key(
     mode_of_use: str,
     exportability: str | None,
     count: int,
-    **common: Any,
+    options: ProposalOptions,
 ) -> None:
     """Combine plaintext key components, each entered by an officer, into a key.
 
@@ -215,7 +218,7 @@ def load_key(
     type 000.
     """
     if exportability is None:
-        with connect_admin(common) as admin:
+        with connect_admin(options.common) as admin:
             is_variant = any(lmk.variant and lmk.lmk_id == lmk_id for lmk in admin.status().lmks)
         exportability = "S" if is_variant else "N"
     wanted = payment_pb2.LoadKey(
@@ -225,26 +228,28 @@ def load_key(
         exportability=exportability,
         components=count,
     )
-    propose(Proposal(lmk_id=lmk_id, load_key=wanted), common)
+    propose(Proposal(lmk_id=lmk_id, load_key=wanted), options)
 
 
 @payment_group.command("encrypt-table")
 @click.argument("table")
 @_lmk_id
+@own_officers_option
 @proposal_options
-def encrypt_table(table: str, lmk_id: int, **common: Any) -> None:
+def encrypt_table(table: str, lmk_id: int, options: ProposalOptions) -> None:
     """Encrypt a 16-digit PIN decimalization table under a local master key (LMK).
 
     Host commands that use a live (non-test) LMK accept only encrypted tables.
     """
-    propose(Proposal(lmk_id=lmk_id, encrypt_table=payment_pb2.EncryptTable(table=table)), common, "")
+    propose(Proposal(lmk_id=lmk_id, encrypt_table=payment_pb2.EncryptTable(table=table)), options, "")
 
 
 @payment_group.command("reset-fraud-detection")
+@own_officers_option
 @proposal_options
-def reset_fraud_detection(**common: Any) -> None:
+def reset_fraud_detection(options: ProposalOptions) -> None:
     """Unblock PIN verification after too many failed attempts have blocked it (host error code 39)."""
-    propose(Proposal(reset_fraud_detection=payment_pb2.ResetFraudDetection()), common)
+    propose(Proposal(reset_fraud_detection=payment_pb2.ResetFraudDetection()), options)
 
 
 for _command in (

@@ -10,12 +10,11 @@ import click
 
 from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
 from hsm_pool.cli.common.input_files import read_text
-from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.options import data_directory_option, json_option, partition_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.connection import load_running
 from hsm_pool.client.payment import PaymentHost
-from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.payment import limits
 from hsm_pool.partition.payment.error_codes import Code
 from hsm_pool.partition.payment.protocol import messages
@@ -47,12 +46,7 @@ _KSN_HINT = "check the KSN's length: it must have 20 digits, or as many as its d
     default="",
     help="Client to send the command as; by default payment-host.",
 )
-@click.option(
-    "--partition",
-    type=click.IntRange(0, PARTITIONS - 1),
-    metavar="INDEX",
-    help="Send the command to this partition.",
-)
+@partition_option(help="Send the command to this partition.")
 @json_option
 @data_directory_option
 @typed_errors

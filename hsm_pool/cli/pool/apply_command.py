@@ -61,7 +61,7 @@ def _apply(target: Path | Connection, loaded: Seed, baseline: Baseline, *, as_js
     from hsm_pool import seed
     from hsm_pool.cli.common.progress import progress_bars
 
-    with progress_bars({"as_json": as_json}) as bars:
+    with progress_bars(as_json=as_json) as bars:
         try:
             return seed.apply(
                 target,

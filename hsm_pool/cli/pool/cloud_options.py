@@ -7,16 +7,16 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 from click.core import ParameterSource
 
 from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
+from hsm_pool.cli.common.options import Decorator, combine
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
@@ -25,12 +25,11 @@ from hsm_pool.cloud import settings as cloud_settings
 if TYPE_CHECKING:
     from hsm_pool.cloud.environment import Environment
 
-F = TypeVar("F", bound=Callable[..., Any])
 _RETRY_SECONDS = 0.2
 
 
-def identity_options(function: F) -> F:
-    """Add --as, --identity and --credential, which choose a program's principal and sign-in method."""
+def identity_options() -> Decorator:
+    """Return --as, --identity and --credential, which choose a program's principal and sign-in method."""
     from hsm_pool.cloud import environment  # slow, and mhsm up does not need it
 
     credential = click.option(
@@ -46,21 +45,7 @@ def identity_options(function: F) -> F:
         help="Sign in as the user-assigned managed identity with this name or resource id, or as the "
         "system-assigned identity of the resource that has it (mhsm help identities).",
     )
-    return principal_option(identity(credential(function)))
-
-
-def principal_option(function: F) -> F:
-    """Add --as, which chooses the principal that signs in."""
-    return click.option(
-        "--as",
-        "principal",
-        metavar="NAME",
-        default=development_client.NAME,
-        show_default=True,
-        callback=_checked_principal,
-        help="Sign in as this principal. A principal other than the default has only the roles that "
-        "you assign to it.",
-    )(function)
+    return combine(principal_option, identity, credential)
 
 
 def check_identity(identity: str | None) -> None:
@@ -73,7 +58,7 @@ def check_identity(identity: str | None) -> None:
         raise click.UsageError("--identity and --as cannot be combined")
 
 
-def allow_host_option(scope: str) -> Callable[[F], F]:
+def allow_host_option(scope: str) -> Decorator:
     """Return a decorator that adds --allow-host; ``scope`` is appended to the option's help text."""
     return click.option(
         "--allow-host",
@@ -98,6 +83,18 @@ def _checked_principal(_context: click.Context, _parameter: click.Parameter, nam
             "the principal's name must have 1 to 64 letters, digits and hyphens, and not start with a hyphen"
         )
     return name
+
+
+principal_option = click.option(
+    "--as",
+    "principal",
+    metavar="NAME",
+    default=development_client.NAME,
+    show_default=True,
+    callback=_checked_principal,
+    help="Sign in as this principal. A principal other than the default has only the roles that "
+    "you assign to it.",
+)
 
 
 def checked_patterns(_context: click.Context, _: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:

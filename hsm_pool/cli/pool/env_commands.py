@@ -59,7 +59,7 @@ def _load_rest_connection(data_dir: Path) -> tuple[Connection, RestConnection]:
     is_flag=True,
     help="Print the variables that mhsm run sets, which route Azure's production URLs to the pool.",
 )
-@cloud_options.identity_options
+@cloud_options.identity_options()
 @json_option
 @data_directory_option
 @typed_errors

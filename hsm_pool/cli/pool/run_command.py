@@ -47,7 +47,7 @@ _NOT_EXECUTABLE, _NOT_FOUND, _SIGNALED = 126, 127, 128
     help="YAML or JSON file to apply to the temporary pool (mhsm help seed).",
 )
 @strict_options.options
-@cloud_options.identity_options
+@cloud_options.identity_options()
 @cloud_options.allow_host_option("Applies to this command only.")
 @click.option(
     "--isolate",

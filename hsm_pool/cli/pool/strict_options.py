@@ -5,32 +5,28 @@ In strict mode, a pool rejects the requests that Azure would reject, instead of 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
-from typing import Any, TypeVar
+from collections.abc import Collection, Sequence
 
 import click
 
+from hsm_pool.cli.common.options import combine
 from hsm_pool.common.compat_rules import RULES
 
-F = TypeVar("F", bound=Callable[..., Any])
-
-
-def options(function: F) -> F:
-    """Add the --strict and --strict-except options to a command."""
-    strict = click.option(
+options = combine(
+    click.option(
         "--strict/--no-strict",
         default=None,
         help="Reject the REST requests that Azure rejects, instead of only reporting them "
         "(mhsm help compatibility).",
-    )
-    exceptions = click.option(
+    ),
+    click.option(
         "--strict-except",
         type=click.Choice(list(RULES)),
         metavar="RULE",
         multiple=True,
         help="Like --strict, but requests that violate this rule are reported and not rejected; repeatable.",
-    )
-    return strict(exceptions(function))
+    ),
+)
 
 
 def is_strict(strict: bool | None, exceptions: Collection[str]) -> bool:

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.cli.common.exit_codes import QUORUM, USAGE, fail
 from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, partition_option
 from hsm_pool.cli.common.prompts import has_terminal
 from hsm_pool.cli.common.terminal import echo, escape
 from hsm_pool.cli.security_domain import evidence_files
@@ -46,12 +46,9 @@ attempt_option = click.option(
     help="Attempt file written by the command that started the ceremony.",
 )
 
-partition_option = click.option(
-    "--partition",
-    type=click.IntRange(0, PARTITIONS - 1),
+ceremony_partition_option = partition_option(
     default=0,
     show_default=True,
-    metavar="INDEX",
     help="Partition to send the request to. A ceremony runs on the partition that started it.",
 )
 azure_output_option = click.option(

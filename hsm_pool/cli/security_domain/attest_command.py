@@ -9,16 +9,20 @@ from __future__ import annotations
 import json
 import os
 from pathlib import Path
-from typing import Any
 
 import click
 
 from hsm_pool import limits
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import fail_on_parse_error, read_value
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, common_options, connect
-from hsm_pool.cli.common.output import report
-from hsm_pool.cli.security_domain.evidence_files import Anchors, anchor_options, decode, encode
+from hsm_pool.cli.common.options import (
+    EXISTING_FILE,
+    NEW_FILE,
+    CommonOptions,
+    common_options,
+    partition_option,
+)
+from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options, decode, encode
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.attestation.claims import Claims
 from hsm_pool.partition.attestation.evidence import client_report_data
@@ -31,9 +35,7 @@ _FILE_BYTES_MAX = 64 * 1024
 
 
 @click.command()
-@click.option(
-    "--partition", type=click.IntRange(0, PARTITIONS - 1), metavar="INDEX", help="Attest only this partition."
-)
+@partition_option(help="Attest only this partition.")
 @click.option("--output", type=NEW_FILE, help="Write the evidence to this new file.")
 @click.option(
     "--verify", "evidence_file", type=EXISTING_FILE, help="Verify a file written by --output, offline."
@@ -46,11 +48,8 @@ def attest(
     output: Path | None,
     evidence_file: Path | None,
     nonce_text: str,
-    platform_root: Path | None,
-    owner_root: Path | None,
-    policy: Path | None,
-    firmware_repository: Path | None,
-    **common: Any,
+    trust: AnchorOptions,
+    common: CommonOptions,
 ) -> None:
     """Show and verify each partition's attestation evidence: its identity, code and keys."""
     if evidence_file and (output or partition is not None or not nonce_text):
@@ -63,9 +62,9 @@ def attest(
     else:
         indexes = range(PARTITIONS) if partition is None else [partition]
         # Connect before loading the roots, so that a missing pool is the error that gets reported.
-        with connect(common, client="administrator") as pool:
+        with common.connect() as pool:
             found = {index: pool.evidence(index, nonce) for index in indexes}
-    anchors = Anchors.load(common["data_dir"], platform_root, owner_root, policy, firmware_repository)
+    anchors = Anchors.load(common.data_dir, trust)
     data = client_report_data(nonce)
     verified = [
         anchors.verifier.verify(evidence, Expected(nonce, data, partition_index=index))
@@ -74,7 +73,7 @@ def attest(
     if output:
         content = [{"partition": index, **encode(evidence)} for index, evidence in found.items()]
         write_new(output, json.dumps({"evidence": content}, indent=2).encode() + b"\n", 0o644)
-    report(
+    common.report(
         {
             "verified": True,
             "nonce": nonce.hex(),
@@ -88,7 +87,6 @@ def attest(
                 for claims in verified
             ],
         },
-        as_json=common["as_json"],
         text=[
             f"platform root: {anchors.words['platform']}",
             f"owner root:    {anchors.words['owner']}",

@@ -11,22 +11,21 @@ import shlex
 import uuid
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any
 
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, common_options, connect, json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain.attempts import (
     azure_output_option,
+    ceremony_partition_option,
     exchange_certificate,
     new_officers,
-    partition_option,
     to_document,
     write_attempt,
 )
@@ -130,7 +129,7 @@ def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> N
 )
 @azure_output_option
 @click.option("--request-id", default="", help="Retry an interrupted download with its request id.")
-@partition_option
+@ceremony_partition_option
 @common_options
 def download(
     certificate_files: tuple[Path, ...],
@@ -140,7 +139,7 @@ def download(
     azure_output: Path | None,
     request_id: str,
     partition: int,
-    **common: Any,
+    common: CommonOptions,
 ) -> None:
     """Create the security domain. The pool becomes active when every officer has submitted a share."""
     refuse_existing(output)
@@ -150,7 +149,7 @@ def download(
     found = _certificates(certificate_files, required)
     request_id = request_id or str(uuid.uuid4())
     echo(f"request id {request_id} (retry with it if the response is lost)", err=True)
-    with connect(common, client="administrator") as pool:
+    with common.connect() as pool:
         require_no_ceremony(pool, set(range(PARTITIONS)) - {partition})
         with report_interruption(partition, f"or retry the download with --request-id {request_id}"):
             ceremony = pool.download_security_domain(found, required, request_id, partition)
@@ -158,8 +157,8 @@ def download(
             if azure_output:
                 write_new(azure_output, ceremony.azure_security_domain_file)
             if not ceremony.complete:
-                write_attempt(attempt_output, ceremony, common["data_dir"])
-    report(
+                write_attempt(attempt_output, ceremony, common.data_dir)
+    common.report(
         {
             "output": str(output),
             "attempt": str(attempt_output),
@@ -172,7 +171,6 @@ def download(
             "words": words(ceremony.security_domain_file),
             "exchange_key_words": words(ceremony.exchange_public_key) if not ceremony.complete else "",
         },
-        as_json=common["as_json"],
         text=[
             f"wrote {output}: any {required} of {len(found)} officers open it",
             f"security-domain file: {words(ceremony.security_domain_file)}",
@@ -199,14 +197,14 @@ def download(
     type=NEW_FILE,
     help="Where to write the exchange certificate (PEM), for az keyvault security-domain restore-blob.",
 )
-@partition_option
+@ceremony_partition_option
 @common_options
 def init_recovery(
     domain_file: Path | None,
     partition: int,
     output: Path,
     exchange_certificate_output: Path | None,
-    **common: Any,
+    common: CommonOptions,
 ) -> None:
     """Start a ceremony that unlocks a locked pool, or that recovers a lost pool's security domain."""
     file = read_json(domain_file, DOCUMENT_BYTES_MAX) if domain_file else b""
@@ -226,9 +224,9 @@ def init_recovery(
 
 @click.command("verify")
 @_attempt_output
-@partition_option
+@ceremony_partition_option
 @common_options
-def verify(partition: int, output: Path, **common: Any) -> None:
+def verify(partition: int, output: Path, common: CommonOptions) -> None:
     """Start a read-only ceremony that tests whether a quorum of officers can decrypt the security domain."""
     _begin(common, partition, output, lambda pool: pool.verify_security_domain(partition))
 
@@ -237,10 +235,10 @@ def verify(partition: int, output: Path, **common: Any) -> None:
 @_officers
 @_required
 @_attempt_output
-@partition_option
+@ceremony_partition_option
 @common_options
 def rotate_shares(
-    certificate_files: tuple[Path, ...], required: int, partition: int, output: Path, **common: Any
+    certificate_files: tuple[Path, ...], required: int, partition: int, output: Path, common: CommonOptions
 ) -> None:
     """Start a ceremony that splits the existing security domain secret among new officers.
 
@@ -256,10 +254,10 @@ def rotate_shares(
 @_officers
 @_required
 @_attempt_output
-@partition_option
+@ceremony_partition_option
 @common_options
 def new_generation(
-    certificate_files: tuple[Path, ...], required: int, partition: int, output: Path, **common: Any
+    certificate_files: tuple[Path, ...], required: int, partition: int, output: Path, common: CommonOptions
 ) -> None:
     """Start replacing the security domain. This is the only ceremony that revokes old shares.
 
@@ -279,7 +277,7 @@ def _certificates(paths: tuple[Path, ...], required: int) -> list[bytes]:
 
 
 def _begin(
-    common: dict[str, Any],
+    common: CommonOptions,
     partition: int,
     output: Path,
     begin: Callable[[Pool], security_domain_pb2.Ceremony],
@@ -287,20 +285,19 @@ def _begin(
     domain_file: Path | None = None,
 ) -> security_domain_pb2.Ceremony:
     refuse_existing(output)
-    with connect(common, client="administrator") as pool:
+    with common.connect() as pool:
         require_no_ceremony(pool, range(PARTITIONS))
         with report_interruption(partition):
             ceremony = begin(pool)
-            write_attempt(output, ceremony, common["data_dir"])
+            write_attempt(output, ceremony, common.data_dir)
     keys = {
         "exchange key": ceremony.exchange_public_key,
         "exchange certificate": exchange_certificate(ceremony),
     }
     if not next_steps and not ceremony.required:
         next_steps = _restore_blob(output)
-    report(
+    common.report(
         {"attempt": str(output), **to_document(ceremony)},
-        as_json=common["as_json"],
         text=[
             f"partition {partition} waits for {_awaited(ceremony)} until {ceremony.expires.ToJsonString()}",
             *(f"{name}: {words(key)}" for name, key in keys.items() if key),

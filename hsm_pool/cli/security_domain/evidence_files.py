@@ -5,10 +5,9 @@ from __future__ import annotations
 import base64
 import re
 import tempfile
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 from cryptography import x509
@@ -16,7 +15,7 @@ from cryptography.hazmat.primitives import serialization
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded
-from hsm_pool.cli.common.options import EXISTING_FILE
+from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
 from hsm_pool.client import data_directory
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.errors import EvidenceRefused
@@ -28,31 +27,48 @@ from mhsm.evidence.v1 import evidence_pb2
 from security_domain import certificates
 from security_domain.fingerprints import words
 
-F = TypeVar("F", bound=Callable[..., Any])
 _ROOT_NAME = re.compile(r"CN=pool ([0-9a-f]{8}) ")
 _ROOTS_HINT = "--platform-root and --owner-root"
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 
 
-def anchor_options(function: F) -> F:
-    """Add --platform-root, --owner-root, --policy and --firmware-repository."""
-    text = "A copy of the publisher's firmware repository; the images in it are also trusted."
-    function = click.option("--firmware-repository", type=_DIRECTORY, help=text)(function)
-    text = (
-        "JSON admission policy, which says what code a partition may run. By default the data directory's "
-        "policy is used; if it has none, only the installed code is accepted."
-    )
-    return root_options(click.option("--policy", type=EXISTING_FILE, help=text)(function))
+@dataclass(frozen=True, slots=True)
+class AnchorOptions:
+    """The options that replace the data directory's trust anchors."""
+
+    platform_root: Path | None = None
+    owner_root: Path | None = None
+    policy: Path | None = None
+    firmware_repository: Path | None = None
 
 
-def root_options(function: F) -> F:
-    """Add --platform-root and --owner-root."""
-    for option, text in (
-        ("--owner-root", "Pool owner's root certificate (PEM); by default the one in the data directory."),
-        ("--platform-root", "Platform's root certificate (PEM); by default the one in the data directory."),
-    ):
-        function = click.option(option, type=EXISTING_FILE, help=text)(function)
-    return function
+root_options = combine(
+    click.option(
+        "--platform-root",
+        type=EXISTING_FILE,
+        help="Platform's root certificate (PEM); by default the one in the data directory.",
+    ),
+    click.option(
+        "--owner-root",
+        type=EXISTING_FILE,
+        help="Pool owner's root certificate (PEM); by default the one in the data directory.",
+    ),
+    collect("trust", AnchorOptions),
+)
+anchor_options = combine(
+    root_options,
+    click.option(
+        "--policy",
+        type=EXISTING_FILE,
+        help="JSON admission policy, which says what code a partition may run. By default the data "
+        "directory's policy is used; if it has none, only the installed code is accepted.",
+    ),
+    click.option(
+        "--firmware-repository",
+        type=_DIRECTORY,
+        help="A copy of the publisher's firmware repository; the images in it are also trusted.",
+    ),
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,35 +117,29 @@ class Anchors:
         return "; the roots may be swapped: check --platform-root and --owner-root"
 
     @staticmethod
-    def load(
-        data_dir: Path,
-        platform_root: Path | None,
-        owner_root: Path | None,
-        policy: Path | None,
-        firmware_repository: Path | None = None,
-    ) -> Anchors:
+    def load(data_dir: Path, trust: AnchorOptions) -> Anchors:
         """Load the root certificates and policy, by default from the data directory. Exit on failure."""
-        directory, roots = _directory(data_dir), load_roots(data_dir, platform_root, owner_root)
+        directory, roots = _directory(data_dir), load_roots(data_dir, trust)
         images: frozenset[bytes] = frozenset()
-        floor = 0
-        if owner_root is None:
+        floor, policy = 0, trust.policy
+        if trust.owner_root is None:
             floor = security_version_floor(directory)
             if policy is None:
                 policy, images = directory / data_directory.ADMISSION_POLICY, _images(directory, floor)
-        versions = _published_versions(firmware_repository) if firmware_repository else {}
+        versions = _published_versions(trust.firmware_repository) if trust.firmware_repository else {}
         loaded = admission.load(policy, measurements=images.union(versions))
         verifier = Verifier(roots, loaded, security_version_floor=floor)
         swapped = Verifier(TrustAnchors(roots.owner_root, roots.platform_root), loaded)
-        pool_id = _pool_of(roots) if platform_root or owner_root else _pool_id(directory)
+        pool_id = _pool_of(roots) if trust.platform_root or trust.owner_root else _pool_id(directory)
         return Anchors(verifier, _root_words(roots), pool_id, swapped, versions)
 
 
-def load_roots(data_dir: Path, platform_root: Path | None, owner_root: Path | None) -> TrustAnchors:
+def load_roots(data_dir: Path, trust: AnchorOptions) -> TrustAnchors:
     """Load the root certificates, by default from the data directory. Exit on failure."""
     directory = _directory(data_dir)
     files = (
-        platform_root or directory / data_directory.PLATFORM_ROOT,
-        owner_root or directory / data_directory.OWNER_ROOT,
+        trust.platform_root or directory / data_directory.PLATFORM_ROOT,
+        trust.owner_root or directory / data_directory.OWNER_ROOT,
     )
     for file in files:
         if not file.is_file():

@@ -6,15 +6,13 @@ In that procedure, a quorum of officers' private keys is used on a single workst
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
 import click
 
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, common_options, connect
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options
 from hsm_pool.cli.security_domain.attempts import (
     attempt_option,
     certificates,
@@ -26,7 +24,7 @@ from hsm_pool.cli.security_domain.attempts import (
     to_document,
 )
 from hsm_pool.cli.security_domain.ceremony_progress import await_unlocked, completion_hints, describe_result
-from hsm_pool.cli.security_domain.evidence_files import Anchors, anchor_options
+from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options
 from security_domain.azure import document as azure_document
 from security_domain.azure.items import DOCUMENT_BYTES_MAX
 from security_domain.azure.restore_blob import make_restore_blob
@@ -57,11 +55,8 @@ def restore_blob(
     attempt_file: Path,
     officer_files: tuple[tuple[Path, Path], ...],
     output: Path,
-    platform_root: Path | None,
-    owner_root: Path | None,
-    policy: Path | None,
-    firmware_repository: Path | None,
-    **common: Any,
+    trust: AnchorOptions,
+    common: CommonOptions,
 ) -> None:
     """Create a restore blob offline from an Azure-format security domain file and a quorum of keys.
 
@@ -76,7 +71,7 @@ def restore_blob(
     click.echo("warning: a quorum of officers' keys is on this machine; prefer submit-share", err=True)
     attempt = read_attempt(attempt_file)
     exchange = attempt.exchange_certificate_der
-    anchors = Anchors.load(common["data_dir"], platform_root, owner_root, policy, firmware_repository)
+    anchors = Anchors.load(common.data_dir, trust)
     require_evidence(attempt_file, attempt, anchors, exchange)
     document = read_json(azure_file, DOCUMENT_BYTES_MAX)
     with errors_for_file(azure_file):
@@ -97,9 +92,8 @@ def restore_blob(
             QUORUM,
         )
     write_new(output, blob)
-    report(
+    common.report(
         {"output": str(output)},
-        as_json=common["as_json"],
         text=f"wrote {output}: the security domain, encrypted to the exchange certificate",
         next_steps=f"mhsm security-domain upload --restore-blob {output} --attempt {attempt_file}",
     )
@@ -111,17 +105,16 @@ def restore_blob(
     "--restore-blob", "blob_file", type=EXISTING_FILE, required=True, help="File with the restore blob."
 )
 @common_options
-def upload(attempt_file: Path, blob_file: Path, **common: Any) -> None:
+def upload(attempt_file: Path, blob_file: Path, common: CommonOptions) -> None:
     """Complete a security domain recovery by uploading a restore blob made by mhsm or an Azure client."""
     attempt = read_attempt(attempt_file)
     blob = read_json(blob_file, DOCUMENT_BYTES_MAX)
-    require_own_pool(attempt_file, attempt, common["data_dir"])
-    with connect(common, client="administrator") as pool, errors_for_file(blob_file):
+    require_own_pool(attempt_file, attempt, common.data_dir)
+    with common.connect() as pool, errors_for_file(blob_file):
         ceremony = pool.upload_restore_blob(attempt.partition, attempt.attempt_id, blob)
         await_unlocked(pool, ceremony)
-    report(
+    common.report(
         to_document(ceremony),
-        as_json=common["as_json"],
         text=describe_result(ceremony),
         next_steps=completion_hints(ceremony),
     )

@@ -9,14 +9,19 @@ import click
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, common_options, connect
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import (
+    EXISTING_FILE,
+    NEW_FILE,
+    CommonOptions,
+    common_options,
+    partition_option,
+)
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain import begin_ceremony_commands, ceremony_progress, restore_blob_commands
 from hsm_pool.cli.security_domain.attempts import (
     azure_output_option,
+    ceremony_partition_option,
     exchange_certificate,
-    partition_option,
     read_attempt,
     require_own_pool,
     to_document,
@@ -39,23 +44,18 @@ def security_domain_group() -> None:
 
 
 @security_domain_group.command("rotate-kek")
-@partition_option
+@ceremony_partition_option
 @common_options
-def rotate_kek(partition: int, **common: Any) -> None:
+def rotate_kek(partition: int, common: CommonOptions) -> None:
     """Rotate the key that encrypts the pool's stored records. No officers are needed.
 
     Records that are written afterwards use the new key. The command is rejected while a ceremony is in
     progress, because changing the key would make that ceremony fail when its last share is submitted.
     """
-    with connect(common, client="administrator") as pool:
+    with common.connect() as pool:
         begin_ceremony_commands.require_no_ceremony(pool, range(PARTITIONS))
         epoch = pool.rotate_key_encryption_key(partition)
-    report(
-        {"epoch": epoch},
-        as_json=common["as_json"],
-        text=f"epoch {epoch} is in force",
-        next_steps="mhsm status",
-    )
+    common.report({"epoch": epoch}, text=f"epoch {epoch} is in force", next_steps="mhsm status")
 
 
 @security_domain_group.command("fetch-file")
@@ -66,10 +66,14 @@ def rotate_kek(partition: int, **common: Any) -> None:
     type=NEW_FILE,
     help="Also write the ceremony's attempt file, in case the original was lost.",
 )
-@partition_option
+@ceremony_partition_option
 @common_options
 def fetch_file(
-    output: Path, azure_output: Path | None, attempt_output: Path | None, partition: int, **common: Any
+    output: Path,
+    azure_output: Path | None,
+    attempt_output: Path | None,
+    partition: int,
+    common: CommonOptions,
 ) -> None:
     """Write the security-domain file from which officers decrypt their shares in the ongoing ceremony.
 
@@ -79,7 +83,7 @@ def fetch_file(
     for path in (output, azure_output, attempt_output):
         if path:
             refuse_existing(path)
-    with connect(common, client="administrator") as pool:
+    with common.connect() as pool:
         ceremony = pool.get_ceremony(partition)
     if ceremony is None:
         fail(
@@ -98,7 +102,7 @@ def fetch_file(
     if azure_output:
         write_new(azure_output, ceremony.azure_security_domain_file)
     if attempt_output:
-        write_attempt(attempt_output, ceremony, common["data_dir"])
+        write_attempt(attempt_output, ceremony, common.data_dir)
     file = "new" if ceremony.new_file else "in force"
     fingerprint = words(ceremony.security_domain_file)
     if stage(ceremony) == "old quorum":
@@ -106,9 +110,8 @@ def fetch_file(
             "warning: this is the current file; the new one is created when the old quorum is complete",
             err=True,
         )
-    report(
+    common.report(
         {"output": str(output), "file": file, "words": fingerprint},
-        as_json=common["as_json"],
         text=[f"wrote {output} ({file})", f"security-domain file: {fingerprint}"],
         next_steps=ceremony_progress.submit_share(attempt_output or ceremony_progress.ATTEMPT_FILE, output),
     )
@@ -116,12 +119,12 @@ def fetch_file(
 
 @security_domain_group.command("status")
 @common_options
-def status(**common: Any) -> None:
+def status(common: CommonOptions) -> None:
     """Show the ceremonies in progress, the accepted shares, and the next step.
 
     The exit code is 5 if a partition did not respond, because the output may then be missing a ceremony.
     """
-    with connect(common, client="administrator") as pool:
+    with common.connect() as pool:
         found = ceremony_progress.active_ceremonies(pool)
     entries: list[dict[str, Any]] = []
     lines: list[str] = []
@@ -137,9 +140,8 @@ def status(**common: Any) -> None:
         lines += [f"  {name}: {words(data)}" for name, data in _fingerprint_inputs(ceremony).items()]
         lines += [f"  accepted: officer {officer}" for officer in ceremony.accepted_officers]
         next_steps = ceremony_progress.next_command(ceremony)
-    report(
+    common.report(
         {"ceremonies": entries},
-        as_json=common["as_json"],
         text=lines or "no ceremony is under way",  # ceremony plans, including users' copies, expect this text
         next_steps=next_steps or "mhsm status",
     )
@@ -164,14 +166,9 @@ def _fingerprint_inputs(ceremony: security_domain_pb2.Ceremony) -> dict[str, byt
 
 @security_domain_group.command("cancel")
 @click.option("--attempt", "attempt_file", type=EXISTING_FILE, help="Attempt file of the ceremony.")
-@click.option(
-    "--partition",
-    type=click.IntRange(0, PARTITIONS - 1),
-    metavar="INDEX",
-    help="Cancel this partition's ceremony, if the attempt file is lost.",
-)
+@partition_option(help="Cancel this partition's ceremony, if the attempt file is lost.")
 @common_options
-def cancel(attempt_file: Path | None, partition: int | None, **common: Any) -> None:
+def cancel(attempt_file: Path | None, partition: int | None, common: CommonOptions) -> None:
     """Cancel a ceremony. All submitted shares are discarded and nothing changes."""
     if attempt_file is not None and partition is not None:
         raise click.UsageError("give --attempt or --partition, not both")
@@ -179,8 +176,8 @@ def cancel(attempt_file: Path | None, partition: int | None, **common: Any) -> N
         raise click.UsageError("one of --attempt and --partition is needed")
     attempt = read_attempt(attempt_file) if attempt_file else None
     if attempt_file and attempt:
-        require_own_pool(attempt_file, attempt, common["data_dir"])
-    with connect(common, client="administrator") as pool:
+        require_own_pool(attempt_file, attempt, common.data_dir)
+    with common.connect() as pool:
         if attempt:
             pool.cancel_ceremony(attempt.partition, attempt.attempt_id)
         else:
@@ -188,7 +185,7 @@ def cancel(attempt_file: Path | None, partition: int | None, **common: Any) -> N
             if ceremony is None:
                 fail("no ceremony is in progress at this partition", "mhsm security-domain status")
             pool.cancel_ceremony(ceremony.partition_index, ceremony.attempt_id)
-    report({"cancelled": True}, as_json=common["as_json"], text="the ceremony is cancelled")
+    common.report({"cancelled": True}, text="the ceremony is cancelled")
 
 
 for _command in (

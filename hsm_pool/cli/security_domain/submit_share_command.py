@@ -5,14 +5,13 @@ from __future__ import annotations
 import shlex
 import sys
 from pathlib import Path
-from typing import Any
 
 import click
 
 from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, common_options, connect
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
@@ -28,7 +27,7 @@ from hsm_pool.cli.security_domain.attempts import (
     require_share,
     to_document,
 )
-from hsm_pool.cli.security_domain.evidence_files import Anchors, anchor_options
+from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, submission
 from security_domain.azure import document as azure_document
@@ -86,11 +85,8 @@ def submit_share(
     output: Path | None,
     submission_file: Path | None,
     yes: bool,
-    platform_root: Path | None,
-    owner_root: Path | None,
-    policy: Path | None,
-    firmware_repository: Path | None,
-    **common: Any,
+    trust: AnchorOptions,
+    common: CommonOptions,
 ) -> None:
     """Decrypt one officer's share, encrypt it to the ceremony's exchange key, then sign and submit it.
 
@@ -111,7 +107,7 @@ def submit_share(
                 "--officer-certificate or --output"
             )
         submitted = read_json(submission_file, submission.SUBMISSION_BYTES_MAX)
-        require_own_pool(attempt_file, attempt, common["data_dir"])
+        require_own_pool(attempt_file, attempt, common.data_dir)
         echo(f"exchange key: {words(attempt.exchange_public_key)}", err=True)
         _confirm_purpose(attempt, attempt.new_officers, attempt.new_required, yes=yes)
     else:
@@ -119,19 +115,18 @@ def submit_share(
             raise click.UsageError("give both --security-domain and --officer-key, or give --submission")
         if output:
             refuse_existing(output)
-        anchors = Anchors.load(common["data_dir"], platform_root, owner_root, policy, firmware_repository)
+        anchors = Anchors.load(common.data_dir, trust)
         require_evidence(attempt_file, attempt, anchors, attempt.exchange_public_key)
         submitted = _make_submission(attempt, domain_file, key_file, certificate_file, yes=yes)
     if output:
         write_new(output, submitted)
-        report(
+        common.report(
             {"output": str(output)},
-            as_json=common["as_json"],
             text=f"wrote {output}: the share, encrypted to the exchange key and signed",
             next_steps=f"mhsm security-domain submit-share --attempt {attempt_file} --submission {output}",
         )
         return
-    with connect(common, client="administrator") as pool:
+    with common.connect() as pool:
         ceremony = pool.submit_share(attempt.partition, attempt.attempt_id, submitted)
         ceremony_progress.await_unlocked(pool, ceremony)
     if submission_file:
@@ -139,9 +134,9 @@ def submit_share(
     else:
         next_steps = ceremony_progress.submit_share(attempt_file, domain_file or "")
         next_steps += " --officer-certificate OFFICER.crt" if certificate_file else ""
-        for option, root in (("--platform-root", platform_root), ("--owner-root", owner_root)):
+        for option, root in (("--platform-root", trust.platform_root), ("--owner-root", trust.owner_root)):
             next_steps += f" {option} {shlex.quote(str(root))}" if root else ""
-    _report_progress(ceremony, common["as_json"], next_steps)
+    _report_progress(ceremony, common.as_json, next_steps)
 
 
 def _make_submission(

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
 
-from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.common import durations
 
@@ -25,9 +24,9 @@ def clock_group() -> None:
 
 @clock_group.command("show")
 @as_administrator
-def show(**common: Any) -> None:
+def show(common: CommonOptions) -> None:
     """Show the clock's time, and how far it is ahead of real time."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         _report(pool.get_clock(), common)
 
 
@@ -35,22 +34,22 @@ def show(**common: Any) -> None:
 @click.argument("duration")
 @request_id_option
 @as_administrator
-def advance(duration: str, **options: Any) -> None:
+def advance(duration: str, request_id: str, common: CommonOptions) -> None:
     """Move the clock forward, and wait for the rotations, renewals and purges that become due.
 
     DURATION has the units y (365 days), w, d, h, m (minutes) and s, such as 31d or 1h30m.
     """
 
     def on_progress(pending_actions: int) -> None:
-        if not options["as_json"]:
+        if not common.as_json:
             echo(f"due actions remaining: {pending_actions}", err=True)
 
-    with connect(options) as pool:
-        _report(pool.advance_clock(duration, options["request_id"], on_progress), options)
+    with common.connect() as pool:
+        _report(pool.advance_clock(duration, request_id, on_progress), common)
 
 
-def _report(clock: testing_pb2.Clock, common: dict[str, Any]) -> None:
+def _report(clock: testing_pb2.Clock, common: CommonOptions) -> None:
     now, offset = f"{clock.now.ToDatetime():%Y-%m-%dT%H:%M:%S}Z", clock.offset_seconds
     ahead = f"{durations.format_ms(1000 * offset)} ahead of real time" if offset else "real time"
     document = {"now": now, "offset_seconds": offset}
-    report(document, as_json=common["as_json"], text=f"{now} ({ahead})")
+    common.report(document, text=f"{now} ({ahead})")

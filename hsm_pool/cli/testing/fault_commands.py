@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
-from hsm_pool.cli.common.output import format_count, report
+from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
+from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.common import durations
@@ -65,32 +65,50 @@ def fault_group() -> None:
 @click.option("--vault", metavar="NAME", default="", help="Affect only requests to this vault.")
 @request_id_option
 @as_administrator
-def add(**options: Any) -> None:
+def add(
+    status: str | None,
+    retry_after: int | None,
+    latency: str | None,
+    connection_reset: str | None,
+    count: int | None,
+    rate: float | None,
+    seed: int,
+    operations: tuple[str, ...],
+    request_id: str,
+    vault: str,
+    common: CommonOptions,
+) -> None:
     """Add a fault to inject into requests. If several faults select a request, only the oldest applies."""
-    fields = ("latency", "connection_reset", "count", "rate", "seed", "operations", "vault", "request_id")
-    with connect(options) as pool:
+    with common.connect() as pool:
         # Checked first, because the new fault could select this request.
-        is_missing = bool(options["vault"]) and _is_missing(pool, options["vault"])
+        is_missing = bool(vault) and _is_missing(pool, vault)
         fault = pool.add_fault(
-            status=int(options["status"] or 0),
-            retry_after_seconds=options["retry_after"] or 0,
-            **{name: options[name] for name in fields},
+            status=int(status or 0),
+            retry_after_seconds=retry_after or 0,
+            latency=latency,
+            connection_reset=connection_reset,
+            count=count,
+            rate=rate,
+            seed=seed,
+            operations=operations,
+            vault=vault,
+            request_id=request_id,
         )
     if is_missing:
         echo(f"mhsm: warning: vault {fault.vault} does not exist; the fault applies once it does", err=True)
     text = f"added fault {fault.id}: {describe_effect(fault)}"
-    report(_document(fault), as_json=options["as_json"], text=text, next_steps="mhsm fault list")
+    common.report(_document(fault), text=text, next_steps="mhsm fault list")
 
 
 @fault_group.command("list")
 @as_administrator
-def list_(**common: Any) -> None:
+def list_(common: CommonOptions) -> None:
     """List the faults, and how many requests each has affected."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         faults = pool.list_faults()
-    if common["as_json"] or not faults:
+    if common.as_json or not faults:
         document = {"faults": [_document(fault) for fault in faults]}
-        report(document, as_json=common["as_json"], text="no faults", next_steps="mhsm fault add --help")
+        common.report(document, text="no faults", next_steps="mhsm fault add --help")
         return
     print_table(
         ("id", "effect", "operations", "vault", "rate", "injected"),
@@ -103,13 +121,13 @@ def list_(**common: Any) -> None:
 @click.argument("fault_id", metavar="[ID]", type=click.IntRange(1), required=False)
 @request_id_option
 @as_administrator
-def clear(fault_id: int | None, **options: Any) -> None:
+def clear(fault_id: int | None, request_id: str, common: CommonOptions) -> None:
     """Remove all faults, or the one with this ID."""
-    with connect(options) as pool:
-        removed = pool.clear_faults(fault_id, options["request_id"])
+    with common.connect() as pool:
+        removed = pool.clear_faults(fault_id, request_id)
     text = f"removed {format_count(len(removed), 'fault')}"
     document = {"faults": [_document(fault) for fault in removed]}
-    report(document, as_json=options["as_json"], text=text)
+    common.report(document, text=text)
 
 
 def describe_effect(fault: testing_pb2.Fault) -> str:

@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option, yes_option
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.terminal import echo
 
 
 @click.command("reset")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @request_id_option
 @as_administrator
-def reset(yes: bool, request_id: str, **common: Any) -> None:
+def reset(yes: bool, request_id: str, common: CommonOptions) -> None:
     """Return a pool that was created with --testing to the state that its seed files declare.
 
     If no seed file was applied, the pool is emptied. Vaults, objects and role assignments that the seed files
@@ -27,12 +24,12 @@ def reset(yes: bool, request_id: str, **common: Any) -> None:
     """
 
     def on_progress(remaining_objects: int) -> None:
-        if not common["as_json"]:
+        if not common.as_json:
             echo(f"objects remaining: {remaining_objects}", err=True)
 
     prompt = f"destroy everything in {common['data_dir']} that was not seeded?"
     if not yes and not confirmed(prompt, "mhsm reset --yes"):
         fail("nothing was done")
-    with connect(common) as pool:
+    with common.connect() as pool:
         pool.reset(request_id, on_progress)
-    report({"reset": True}, as_json=common["as_json"], text="reset the pool to its seeded state")
+    common.report({"reset": True}, text="reset the pool to its seeded state")

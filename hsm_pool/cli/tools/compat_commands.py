@@ -8,8 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
-from hsm_pool.cli.common.options import as_administrator, connect
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import CommonOptions, as_administrator
 from hsm_pool.client.compat_summary import no_response_from, summary_lines
 
 if TYPE_CHECKING:
@@ -28,9 +27,9 @@ def compat_group() -> None:
     help="Exit with 1 if Azure would have rejected any request, or with 5 if the report may be incomplete.",
 )
 @as_administrator
-def report_(check: bool, **options: Any) -> None:
+def report_(check: bool, common: CommonOptions) -> None:
     """List the requests that Azure would have rejected, with how often each occurred and how to fix it."""
-    with connect(options) as pool:
+    with common.connect() as pool:
         found = pool.compat_report()
     lines = summary_lines(found.findings, per_rule_max=None) or ["no findings"]
     if found.discarded:
@@ -44,20 +43,20 @@ def report_(check: bool, **options: Any) -> None:
         "discarded": found.discarded,
     }
     next_steps = "mhsm help compatibility\nmhsm compat clear" if found.findings else ""
-    report(document, as_json=options["as_json"], text=lines, next_steps=next_steps)
+    common.report(document, text=lines, next_steps=next_steps)
     if check and (found.findings or found.missing_partitions):
         click.get_current_context().exit(FAILED if found.findings else UNREACHABLE)
 
 
 @compat_group.command("clear")
 @as_administrator
-def clear(**options: Any) -> None:
+def clear(common: CommonOptions) -> None:
     """Clear the record of requests that Azure would have rejected."""
-    with connect(options) as pool:
+    with common.connect() as pool:
         missing = pool.clear_compat_findings()
     if missing:
         fail(f"some findings may remain: {no_response_from(missing)}", "mhsm status", UNREACHABLE)
-    report({"cleared": True}, as_json=options["as_json"], text="cleared the findings")
+    common.report({"cleared": True}, text="cleared the findings")
 
 
 def _document(finding: compat_pb2.Finding) -> dict[str, Any]:

@@ -11,8 +11,7 @@ import click
 
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, request_id_option, yes_option
 from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name
 from hsm_pool.limits import KEY_BACKUP_BYTES_MAX
@@ -26,7 +25,7 @@ class ObjectType:
     """Either "secret" or "certificate". It names the command group and client methods like delete_secret."""
     show_command: str
     """The command that shows one object."""
-    show: Callable[[Any, dict[str, Any], str, str], None]
+    show: Callable[[Any, CommonOptions, str, str], None]
     """Prints an object, given the common options, a headline and the suggested next command."""
     show_list: Callable[..., None]
     """Prints a list of objects. If called with ``versions=True``, it prints one object's versions."""
@@ -55,16 +54,16 @@ def _add_listing(group: click.Group, kind: ObjectType) -> None:
 
     @group.command("list", help=kind.help["list"])
     @in_vault
-    def list_(vault: str, **common: Any) -> None:
-        with connect(common) as pool:
+    def list_(vault: str, common: CommonOptions) -> None:
+        with common.connect() as pool:
             found = list(getattr(pool, f"list_{word}s")(vault, **kind.list_options))
         kind.show_list(found, common)
 
     @group.command("versions", help=kind.help["versions"])
     @click.argument("name")
     @in_vault
-    def versions(name: str, vault: str, **common: Any) -> None:
-        with connect(common) as pool:
+    def versions(name: str, vault: str, common: CommonOptions) -> None:
+        with common.connect() as pool:
             found = list(getattr(pool, f"list_{word}_versions")(kind.resource(vault, name)))
         kind.show_list(found, common, versions=True)
 
@@ -76,15 +75,15 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     @click.argument("name")
     @request_id_option
     @in_vault
-    def delete(name: str, vault: str, request_id: str, **common: Any) -> None:
-        with connect(common) as pool:
+    def delete(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
+        with common.connect() as pool:
             deleted = getattr(pool, f"delete_{word}")(kind.resource(vault, name), request_id)
         _show_deleted(kind, [deleted], common, f"mhsm {word} recover {name}")
 
     @group.command("list-deleted", help=kind.help["list-deleted"])
     @in_vault
-    def list_deleted(vault: str, **common: Any) -> None:
-        with connect(common) as pool:
+    def list_deleted(vault: str, common: CommonOptions) -> None:
+        with common.connect() as pool:
             found = list(getattr(pool, f"list_deleted_{word}s")(vault))
         _show_deleted(kind, found, common, "")
 
@@ -92,23 +91,23 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     @click.argument("name")
     @request_id_option
     @in_vault
-    def recover(name: str, vault: str, request_id: str, **common: Any) -> None:
-        with connect(common) as pool:
+    def recover(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
+        with common.connect() as pool:
             found = getattr(pool, f"recover_deleted_{word}")(kind.resource(vault, name), request_id)
         kind.show(found, common, f"recovered {found.name}", f"mhsm {word} {kind.show_command} {name}")
 
     @group.command("purge", help=f"Permanently delete a soft-deleted {word}.")
     @click.argument("name")
-    @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+    @yes_option
     @request_id_option
     @in_vault
-    def purge(name: str, vault: str, yes: bool, request_id: str, **common: Any) -> None:
+    def purge(name: str, vault: str, yes: bool, request_id: str, common: CommonOptions) -> None:
         if not yes:
             confirm_by_name(kind.purge_question, name, f"mhsm {word} purge {name} --yes")
-        with connect(common) as pool:
+        with common.connect() as pool:
             getattr(pool, f"purge_deleted_{word}")(kind.resource(vault, name), request_id)
         next_steps = f"mhsm {word} list"
-        report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", next_steps=next_steps)
+        common.report({"purged": name}, text=f"purged {name}", next_steps=next_steps)
 
 
 def _add_backup(group: click.Group, kind: ObjectType) -> None:
@@ -118,25 +117,25 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
     @click.argument("name")
     @click.option("--output", type=NEW_FILE, required=True, help="File to create for the backup.")
     @in_vault
-    def backup(name: str, vault: str, output: Path, **common: Any) -> None:
+    def backup(name: str, vault: str, output: Path, common: CommonOptions) -> None:
         refuse_existing(output)
-        with connect(common) as pool:
+        with common.connect() as pool:
             write_new(output, getattr(pool, f"backup_{word}")(kind.resource(vault, name)))
         text, next_steps = f"wrote {output}", f"mhsm {word} restore --file {output}"
-        report({"output": str(output)}, as_json=common["as_json"], text=text, next_steps=next_steps)
+        common.report({"output": str(output)}, text=text, next_steps=next_steps)
 
     @group.command("restore", help="Restore a backup into any vault of the pool.")
     @click.option("--file", type=EXISTING_FILE, required=True, help="File with the backup.")
     @request_id_option
     @in_vault
-    def restore(vault: str, file: Path, request_id: str, **common: Any) -> None:
+    def restore(vault: str, file: Path, request_id: str, common: CommonOptions) -> None:
         blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
-        with connect(common) as pool:
+        with common.connect() as pool:
             found = getattr(pool, f"restore_{word}")(vault, blob, request_id)
         kind.show(found, common, f"restored {found.name}", f"mhsm {word} list")
 
 
-def _show_deleted(kind: ObjectType, found: list[Any], common: dict[str, Any], next_steps: str) -> None:
+def _show_deleted(kind: ObjectType, found: list[Any], common: CommonOptions, next_steps: str) -> None:
     word = kind.word
     lines = [
         f"{plain_name(getattr(entry, word).name)} is soft-deleted; it will be purged at "
@@ -145,4 +144,4 @@ def _show_deleted(kind: ObjectType, found: list[Any], common: dict[str, Any], ne
     ]
     result = [{**document(entry), word: kind.as_dict(getattr(entry, word))} for entry in found]
     text = lines or f"no {word} is soft-deleted"
-    report({f"deleted_{word}s": result}, as_json=common["as_json"], text=text, next_steps=next_steps)
+    common.report({f"deleted_{word}s": result}, text=text, next_steps=next_steps)

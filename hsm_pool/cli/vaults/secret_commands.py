@@ -3,63 +3,38 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
-from hsm_pool.cli.common.attribute_options import TIME, utc
+from hsm_pool.cli.common.attribute_options import Attributes, attribute_options
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
-from hsm_pool.cli.common.options import NEW_FILE, connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import NEW_FILE, CommonOptions, combine, request_id_option
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.terminal import write_exact
 from hsm_pool.cli.vaults.object_commands import ObjectType, add_object_commands
-from hsm_pool.cli.vaults.vault_objects import (
-    document,
-    in_vault,
-    plain_name,
-    tag_option,
-    version_of,
-    version_option,
-)
+from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name, version_of, version_option
 from hsm_pool.limits import SECRET_BYTES_MAX
 
 if TYPE_CHECKING:
     from mhsm.secrets.v1 import secrets_pb2
 
-F = TypeVar("F", bound=Callable[..., Any])
 
 _DEFERRED = {
     "import": Deferred(
         "hsm_pool.cli.vaults.secret_import_command:import_", "Set secrets from a dotenv, JSON or YAML file."
     ),
 }
-_CHANGES = ("content_type", "enabled", "not_before", "expires")
-
-
-def _attribute_options(function: F) -> F:
-    for option in (
-        tag_option,
-        click.option(
-            "--not-before",
-            type=TIME,
-            metavar="TIME",
-            help="Time (UTC) from which the secret is valid. It is stored but not enforced.",
-        ),
-        click.option(
-            "--expires",
-            type=TIME,
-            metavar="TIME",
-            help="Time (UTC) at which the secret expires. It is stored but not enforced.",
-        ),
-        click.option("--content-type", help="Type of the value, e.g. text/plain."),
-    ):
-        function = option(function)
-    return function
+_attribute_options = combine(
+    click.option("--content-type", help="Type of the value, e.g. text/plain."),
+    attribute_options(
+        expires_help="Time (UTC) at which the secret expires. It is stored but not enforced.",
+        not_before_help="Time (UTC) from which the secret is valid. It is stored but not enforced.",
+    ),
+)
 
 
 def _name(vault: str, name: str, version: str = "") -> str:
@@ -83,23 +58,33 @@ def secret_group() -> None:
 @request_id_option
 @_attribute_options
 @in_vault
-def set_(name: str, vault: str, value: str | None, file: Path | None, **options: Any) -> None:
+def set_(
+    name: str,
+    vault: str,
+    value: str | None,
+    file: Path | None,
+    content_type: str | None,
+    attributes: Attributes,
+    disabled: bool,
+    request_id: str,
+    common: CommonOptions,
+) -> None:
     """Create a secret, or a new version of it."""
     if (value is None) == (file is None):
         raise click.UsageError("give --value or --file, and not both")
     text = read_text(file, SECRET_BYTES_MAX) if file else value or ""
-    with connect(options) as pool:
+    with common.connect() as pool:
         created = pool.set_secret(
             _name(vault, name),
             text,
-            content_type=options["content_type"] or "",
-            enabled=False if options["disabled"] else None,
-            not_before=utc(options["not_before"]),
-            expires=utc(options["expires"]),
-            tags=options["tags"],
-            request_id=options["request_id"],
+            content_type=content_type or "",
+            enabled=False if disabled else None,
+            not_before=attributes.not_before,
+            expires=attributes.expires,
+            tags=attributes.tags,
+            request_id=request_id,
         )
-    _report(created, options, f"set {created.name}", f"mhsm secret get {name}")
+    _report(created, common, f"set {created.name}", f"mhsm secret get {name}")
 
 
 @secret_group.command("get")
@@ -107,19 +92,19 @@ def set_(name: str, vault: str, value: str | None, file: Path | None, **options:
 @version_option
 @click.option("--output", type=NEW_FILE, help="New file for the value.")
 @in_vault
-def get(name: str, vault: str, version: str, output: Path | None, **common: Any) -> None:
+def get(name: str, vault: str, version: str, output: Path | None, common: CommonOptions) -> None:
     """Print the value of a secret.
 
     With --json, its attributes are included.
     """
     if output:
         refuse_existing(output)
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = pool.get_secret(_name(vault, name, version))
     if output:
         write_new(output, found.value)
         _report(found.secret, common, f"wrote the value of {found.secret.name} to {output}", "")
-    elif common["as_json"]:
+    elif common.as_json:
         click.echo(json.dumps({"secret": document(found.secret), "value": found.value.decode()}))
     else:
         write_exact(found.value + b"\n")
@@ -133,25 +118,36 @@ def get(name: str, vault: str, version: str, output: Path | None, **common: Any)
 @request_id_option
 @_attribute_options
 @in_vault
-def update(name: str, vault: str, version: str, **options: Any) -> None:
+def update(
+    name: str,
+    vault: str,
+    version: str,
+    content_type: str | None,
+    attributes: Attributes,
+    clear_tags: bool,
+    enabled: bool | None,
+    request_id: str,
+    common: CommonOptions,
+) -> None:
     """Update the attributes of a secret version. The secret's value cannot be changed."""
-    replace_tags = options["tags"] or options["clear_tags"]
-    if not replace_tags and all(options[field] is None for field in _CHANGES):
+    replace_tags = attributes.tags or clear_tags
+    changes = (content_type, enabled, attributes.not_before, attributes.expires)
+    if not replace_tags and all(change is None for change in changes):
         raise click.UsageError("nothing to change: give at least one option")
-    with connect(options) as pool:
+    with common.connect() as pool:
         changed = pool.update_secret(
             _name(vault, name, version),
-            content_type=options["content_type"],
-            enabled=options["enabled"],
-            not_before=utc(options["not_before"]),
-            expires=utc(options["expires"]),
-            tags=options["tags"] if replace_tags else None,
-            request_id=options["request_id"],
+            content_type=content_type,
+            enabled=enabled,
+            not_before=attributes.not_before,
+            expires=attributes.expires,
+            tags=attributes.tags if replace_tags else None,
+            request_id=request_id,
         )
-    _report(changed, options, f"changed {changed.name}", "mhsm secret list")
+    _report(changed, common, f"changed {changed.name}", "mhsm secret list")
 
 
-def _report(found: secrets_pb2.Secret, common: dict[str, Any], text: str, next_steps: str) -> None:
+def _report(found: secrets_pb2.Secret, common: CommonOptions, text: str, next_steps: str) -> None:
     lines = [text]
     if found.content_type:
         lines.append(f"  {found.content_type}")
@@ -159,11 +155,11 @@ def _report(found: secrets_pb2.Secret, common: dict[str, Any], text: str, next_s
         lines.append("  disabled")
     lines.extend(f"  {name}={value}" for name, value in sorted(found.tags.items()))
     result = {"secret": document(found)}
-    report(result, as_json=common["as_json"], text=lines, next_steps=next_steps)
+    common.report(result, text=lines, next_steps=next_steps)
 
 
-def _report_list(found: list[secrets_pb2.Secret], common: dict[str, Any], *, versions: bool = False) -> None:
-    if common["as_json"]:
+def _report_list(found: list[secrets_pb2.Secret], common: CommonOptions, *, versions: bool = False) -> None:
+    if common.as_json:
         click.echo(json.dumps({"secrets": [document(entry) for entry in found]}))
         return
     rows = [

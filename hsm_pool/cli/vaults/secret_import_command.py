@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import uuid
 from pathlib import Path
-from typing import Any
 
 import click
 
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
-from hsm_pool.cli.common.options import connect, request_id_option
-from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.options import CommonOptions, request_id_option
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.runner import failure_of
@@ -48,7 +46,13 @@ from security_domain.errors import UnreadableFile
 @request_id_option
 @in_vault
 def import_(
-    file: Path, file_format: str | None, no_shell_check: bool, dry_run: bool, vault: str, **options: Any
+    file: Path,
+    file_format: str | None,
+    no_shell_check: bool,
+    dry_run: bool,
+    vault: str,
+    request_id: str,
+    common: CommonOptions,
 ) -> None:
     """Set one secret for each entry of a file; an existing secret gets a new version.
 
@@ -64,14 +68,16 @@ def import_(
         fail(f"{source}: {error}; nothing was written", error.remedy)
     for message in mistakes.limit_warnings(secret_files.warnings_of(entries, source), source):
         echo(f"warning: {message}", err=True)
-    with connect(options) as pool:
+    with common.connect() as pool:
         try:
             existing = _check_names(pool, vault, entries, source)
         except PermissionDenied:
             if dry_run:
                 raise
             existing = None  # the caller may be allowed to set secrets but not to list them
-        versions = [None] * len(entries) if dry_run else _write(pool, vault, entries, source, options)
+        versions: list[str | None] = [None] * len(entries)
+        if not dry_run:
+            versions = _write(pool, vault, entries, source, request_id, as_json=common.as_json)
     secrets = [
         {
             "name": entry.name,
@@ -84,9 +90,8 @@ def import_(
     states: dict[object, str] = {True: "new version", False: "new secret", None: ""}
     rows = [(f"  {secret['name']}", states[secret["existed"]]) for secret in secrets]
     count = f"{len(entries)} secret{'s' if len(entries) > 1 else ''}"
-    report(
+    common.report(
         {"vault": vault, "format": file_format, "dry_run": dry_run, "secrets": secrets},
-        as_json=options["as_json"],
         text=[f"{'would import' if dry_run else 'imported'} {count} into {vault}", *align(rows)],
         next_steps="" if dry_run else f"mhsm secret get {entries[0].name}",
     )
@@ -115,12 +120,11 @@ def _check_names(pool: Pool, vault: str, entries: list[Entry], source: str) -> s
 
 
 def _write(
-    pool: Pool, vault: str, entries: list[Entry], source: str, options: dict[str, Any]
+    pool: Pool, vault: str, entries: list[Entry], source: str, request_id: str, *, as_json: bool
 ) -> list[str | None]:
     """Set the secrets in file order and return their versions; stop at the first failure."""
-    request_id = options["request_id"]
     versions: list[str | None] = []
-    with interruptible(), progress_bars(options) as progress:
+    with interruptible(), progress_bars(as_json=as_json) as progress:
         for entry in entries:
             name = f"vaults/{vault}/secrets/{entry.name}"
             # Derived from the command's id, so that a retry adds no second version of what was written.

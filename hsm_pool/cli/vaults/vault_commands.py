@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
-from hsm_pool.cli.common.options import as_administrator, connect, request_id_option
+from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option, yes_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.prompts import confirm_by_name
@@ -24,6 +24,11 @@ _DEFERRED = {
         "hsm_pool.cli.vaults.vault_run_command:run", "Run a program that finds vaults by their names."
     ),
 }
+_purge_protection_option = click.option(
+    "--purge-protection",
+    is_flag=True,
+    help="Forbid purging before the scheduled purge date. Cannot be turned off.",
+)
 
 
 @click.group("vault", cls=LazyGroup, deferred=_DEFERRED)
@@ -49,11 +54,7 @@ def vault_group() -> None:
     metavar="DAYS",
     help="Days for which deleted objects can be recovered.",
 )
-@click.option(
-    "--purge-protection",
-    is_flag=True,
-    help="Forbid purging before the scheduled purge date. Cannot be turned off.",
-)
+@_purge_protection_option
 @click.option(
     "--sku",
     type=click.Choice(["standard", "premium"]),
@@ -62,39 +63,48 @@ def vault_group() -> None:
 )
 @request_id_option
 @as_administrator
-def create(name: str, administrators: tuple[str, ...], **options: Any) -> None:
+def create(
+    name: str,
+    administrators: tuple[str, ...],
+    recoverable_days: int,
+    sku: str | None,
+    purge_protection: bool,
+    access_policies: bool,
+    request_id: str,
+    common: CommonOptions,
+) -> None:
     """Create a vault."""
     from hsm_pool.seed import default_administrators
 
-    with connect(options) as pool:
+    with common.connect() as pool:
         created = pool.create_vault(
             name,
             administrators=administrators or default_administrators(pool.connection),
-            recoverable_days=options["recoverable_days"],
-            sku=options["sku"] or "",
-            purge_protection=options["purge_protection"],
-            uses_access_policies=options["access_policies"],
-            request_id=options["request_id"],
+            recoverable_days=recoverable_days,
+            sku=sku or "",
+            purge_protection=purge_protection,
+            uses_access_policies=access_policies,
+            request_id=request_id,
         )
     next_steps = (
         f'eval "$(mhsm env --vault {created.name})"\nmhsm secret set NAME --vault {created.name} --file FILE'
     )
     if pool.connection.gateway:
         azure_url = azure_hosts.vault_url(created.name)
-        if _document(created, options)["url"] != azure_url:
+        if _document(created, common)["url"] != azure_url:
             next_steps = f"under mhsm run, or through the pool's proxy, the URL is {azure_url}\n{next_steps}"
-    _report(created, options, f"created {created.name}", next_steps)
+    _report(created, common, f"created {created.name}", next_steps)
 
 
 @vault_group.command("list")
 @click.option("--deleted", is_flag=True, help="List the soft-deleted vaults.")
 @as_administrator
-def list_(deleted: bool, **common: Any) -> None:
+def list_(deleted: bool, common: CommonOptions) -> None:
     """List the vaults."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = list(pool.list_vaults(deleted))
     documents = [_document(entry, common) for entry in found]
-    if common["as_json"]:
+    if common.as_json:
         report({"vaults": documents}, as_json=True, text="")
         return
     if not found:
@@ -107,9 +117,9 @@ def list_(deleted: bool, **common: Any) -> None:
 @vault_group.command("show")
 @click.argument("name")
 @as_administrator
-def show(name: str, **common: Any) -> None:
+def show(name: str, common: CommonOptions) -> None:
     """Show a vault, even if it is soft-deleted."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = pool.get_vault(name)
     next_steps = "" if found.HasField("deleted_time") else f"mhsm secret list --vault {found.name}"
     _report(found, common, found.name, next_steps)
@@ -123,11 +133,7 @@ def show(name: str, **common: Any) -> None:
     default=None,
     help="Authorize with access policies or RBAC.",
 )
-@click.option(
-    "--purge-protection",
-    is_flag=True,
-    help="Forbid purging before the scheduled purge date. Cannot be turned off.",
-)
+@_purge_protection_option
 @click.option(
     "--allow-network",
     "networks",
@@ -137,24 +143,32 @@ def show(name: str, **common: Any) -> None:
 @click.option("--allow-all-networks", is_flag=True, help="Allow REST requests from any network.")
 @request_id_option
 @as_administrator
-def update(name: str, networks: tuple[str, ...], **options: Any) -> None:
+def update(
+    name: str,
+    networks: tuple[str, ...],
+    access_policies: bool | None,
+    purge_protection: bool,
+    allow_all_networks: bool,
+    request_id: str,
+    common: CommonOptions,
+) -> None:
     """Update a vault's access settings. Omitted settings are unchanged."""
     changes = (
-        options["access_policies"] is not None,
-        options["purge_protection"],
-        options["allow_all_networks"],
+        access_policies is not None,
+        purge_protection,
+        allow_all_networks,
     )
     if not networks and not any(changes):
         raise click.UsageError("nothing to change: give at least one option")
-    with connect(options) as pool:
+    with common.connect() as pool:
         changed = pool.update_vault(
             name,
-            uses_access_policies=options["access_policies"],
-            purge_protection=options["purge_protection"],
-            allowed_networks=networks if networks or options["allow_all_networks"] else None,
-            request_id=options["request_id"],
+            uses_access_policies=access_policies,
+            purge_protection=purge_protection,
+            allowed_networks=networks if networks or allow_all_networks else None,
+            request_id=request_id,
         )
-    _report(changed, options, f"changed {changed.name}", f"mhsm vault show {changed.name}")
+    _report(changed, common, f"changed {changed.name}", f"mhsm vault show {changed.name}")
 
 
 @vault_group.command("set-policy")
@@ -173,27 +187,27 @@ def update(name: str, networks: tuple[str, ...], **options: Any) -> None:
 )
 @request_id_option
 @as_administrator
-def set_policy(name: str, assignee: str, permissions: tuple[str, ...], **options: Any) -> None:
+def set_policy(
+    name: str, assignee: str, permissions: tuple[str, ...], request_id: str, common: CommonOptions
+) -> None:
     """Set a principal's access policy."""
-    with connect(options) as pool:
-        changed = pool.update_vault(
-            name, access_policies={assignee: permissions}, request_id=options["request_id"]
-        )
+    with common.connect() as pool:
+        changed = pool.update_vault(name, access_policies={assignee: permissions}, request_id=request_id)
     what = f"may do {', '.join(permissions)}" if permissions else "has no policy"
     text, next_steps = f"{assignee} {what} in {changed.name}", f"mhsm vault show {changed.name}"
     if not changed.uses_access_policies:
         text = f"stored, but without effect: {changed.name} uses RBAC"
         next_steps = f"mhsm vault update {changed.name} --access-policies\nmhsm role assignment create --help"
-    _report(changed, options, text, next_steps)
+    _report(changed, common, text, next_steps)
 
 
 @vault_group.command("delete")
 @click.argument("name")
 @request_id_option
 @as_administrator
-def delete(name: str, request_id: str, **common: Any) -> None:
+def delete(name: str, request_id: str, common: CommonOptions) -> None:
     """Soft-delete a vault with all it holds."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         deleted = pool.delete_vault(name, request_id)
     _report(deleted, common, f"deleted {deleted.name}", f"mhsm vault recover {deleted.name}")
 
@@ -202,9 +216,9 @@ def delete(name: str, request_id: str, **common: Any) -> None:
 @click.argument("name")
 @request_id_option
 @as_administrator
-def recover(name: str, request_id: str, **common: Any) -> None:
+def recover(name: str, request_id: str, common: CommonOptions) -> None:
     """Recover a soft-deleted vault."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         found = pool.recover_deleted_vault(name, request_id)
     _report(found, common, f"recovered {found.name}", f"mhsm vault show {found.name}")
 
@@ -213,13 +227,12 @@ def recover(name: str, request_id: str, **common: Any) -> None:
 @click.argument("name")
 @request_id_option
 @as_administrator
-def failover(name: str, request_id: str, **common: Any) -> None:
+def failover(name: str, request_id: str, common: CommonOptions) -> None:
     """Make a vault read-only, as in a regional failover. Requires a testing pool."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         name = pool.fail_over_vault(name, request_id).vault
-    report(
+    common.report(
         {"name": name, "failed_over": True},
-        as_json=common["as_json"],
         text=f"failed over {name}: it is read-only",
         next_steps=f"mhsm vault failback {name}",
     )
@@ -228,41 +241,41 @@ def failover(name: str, request_id: str, **common: Any) -> None:
 @vault_group.command("failback")
 @click.argument("name")
 @as_administrator
-def failback(name: str, **common: Any) -> None:
+def failback(name: str, common: CommonOptions) -> None:
     """Make a failed-over vault writable again."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         was_failed_over = pool.fail_back_vault(name)
         name = pool.get_vault(name).name
     text = f"failed back {name}" if was_failed_over else f"{name} is not failed over"
-    report({"name": name, "failed_over": False}, as_json=common["as_json"], text=text)
+    common.report({"name": name, "failed_over": False}, text=text)
 
 
 @vault_group.command("purge")
 @click.argument("name")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@yes_option
 @request_id_option
 @as_administrator
-def purge(name: str, yes: bool, request_id: str, **common: Any) -> None:
+def purge(name: str, yes: bool, request_id: str, common: CommonOptions) -> None:
     """Destroy a soft-deleted vault and all it holds."""
     prompt = "type the vault's name to destroy it permanently"
     if not yes:
         confirm_by_name(prompt, name, f"mhsm vault purge {name} --yes")
-    with connect(common) as pool:
+    with common.connect() as pool:
         pool.purge_deleted_vault(name, request_id)
-    report({"purged": name}, as_json=common["as_json"], text=f"purged {name}", next_steps="mhsm vault list")
+    common.report({"purged": name}, text=f"purged {name}", next_steps="mhsm vault list")
 
 
-def _document(found: vaults_pb2.Vault, common: dict[str, Any]) -> dict[str, Any]:
+def _document(found: vaults_pb2.Vault, common: CommonOptions) -> dict[str, Any]:
     from hsm_pool.cloud.vault_urls import url_for_programs
 
     return {
         **document(found),
         "object_count": found.object_count,
-        "url": url_for_programs(load_connection(common["data_dir"]), found.name),
+        "url": url_for_programs(load_connection(common.data_dir), found.name),
     }
 
 
-def _report(found: vaults_pb2.Vault, common: dict[str, Any], text: str, next_steps: str) -> None:
+def _report(found: vaults_pb2.Vault, common: CommonOptions, text: str, next_steps: str) -> None:
     result = _document(found, common)
     lines = [text, *([f"  {result['url']}"] if result["url"] else [])]
     lines.append(f"  {found.recoverable_days} days to recover what is deleted")
@@ -277,4 +290,4 @@ def _report(found: vaults_pb2.Vault, common: dict[str, Any], text: str, next_ste
         lines.append(f"  reachable from {', '.join(found.allowed_networks)} only")
     if found.HasField("deleted_time"):
         lines.append(f"  soft-deleted; it will be purged at {found.scheduled_purge_time.ToJsonString()}")
-    report({"vault": result}, as_json=common["as_json"], text=lines, next_steps=next_steps)
+    common.report({"vault": result}, text=lines, next_steps=next_steps)

@@ -2,38 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from hsm_pool.cli.common.attribute_options import tags_of
-from hsm_pool.cli.common.options import as_application
+from hsm_pool.cli.common.options import as_application, combine
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
 
-F = TypeVar("F", bound=Callable[..., Any])
-tag_option = click.option(
-    "--tag", "tags", multiple=True, callback=tags_of, help="Tag as NAME=VALUE; repeatable."
-)
 version_option = click.option("--version", default="", help="Version to use; by default the newest.")
-
-
-def in_vault(function: F) -> F:
-    """Add --vault and the common options of a secret or certificate command."""
-    return _vault_option(required=True, help="Name of the vault.")(as_application(function))
-
-
-def using_keys(function: F) -> F:
-    """Add the common options of a key command. --vault is optional; the default is the Managed HSM."""
-    return _vault_option(default="", help="Name of the vault; by default the Managed HSM.")(
-        as_application(function)
-    )
-
-
-def _vault_option(**settings: Any) -> Callable[[F], F]:
-    return click.option("--vault", envvar="MHSM_VAULT", show_envvar=True, **settings)
+_vault_option = partial(click.option, "--vault", envvar="MHSM_VAULT", show_envvar=True)
+in_vault = combine(_vault_option(required=True, help="Name of the vault."), as_application)
+"""The options of a secret or certificate command."""
+using_keys = combine(
+    _vault_option(default="", help="Name of the vault; by default the Managed HSM."), as_application
+)
+"""The options of a key command."""
 
 
 def plain_name(resource: str) -> str:

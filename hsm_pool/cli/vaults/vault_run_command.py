@@ -14,12 +14,12 @@ import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
-from hsm_pool.cli.common.options import as_administrator, connect
+from hsm_pool.cli.common.options import CommonOptions, as_administrator
 from hsm_pool.client.azure_environment import VAULT_DOMAIN
 
 _HOSTS: Final = Path("/etc/hosts")
@@ -33,9 +33,9 @@ _PROBE_SECONDS: Final = 30.0
 )
 @as_administrator
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
-def run(names: tuple[str, ...], command: tuple[str, ...], **common: Any) -> None:
+def run(names: tuple[str, ...], command: tuple[str, ...], common: CommonOptions) -> None:
     """Run a program so that it can resolve vault host names. Example: mhsm vault run -- terraform apply."""
-    with connect(common) as pool:
+    with common.connect() as pool:
         hosts = [f"{name}.{VAULT_DOMAIN}" for name in (*(vault.name for vault in pool.list_vaults()), *names)]
     if not hosts:
         fail("there is no vault", "mhsm vault create NAME")

@@ -150,14 +150,12 @@ def _create_certificate(visit: Visit) -> Form:
         name = valid_name(values["name"], "name")
         if not values["subject"] and not values["dns_names"]:
             raise InvalidField("a subject or a DNS name is required", field="subject")
-        options = {
-            "policy_file": None,
-            "issuer": None,
-            "subject": values["subject"] or None,
-            "dns_names": lines(values["dns_names"]),
-            "key_type": values["key_type"],
-            "valid_months": valid_number(values["months"], "validity", _VALID_MONTHS_MAX, minimum=1),
-        }
+        options = certificate_policies.PolicyOptions(
+            subject=values["subject"] or None,
+            dns_names=lines(values["dns_names"]),
+            key_type=values["key_type"],
+            valid_months=valid_number(values["months"], "validity", _VALID_MONTHS_MAX, minimum=1),
+        )
         policy = certificate_policies.policy_of(options, new=True)
         visit.pool(APPLICATION).create_certificate(
             CERTIFICATE.resource(vault, name), policy, tags=parse_tags(values)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.cli.security_domain.evidence_files import Anchors
+from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors
 from hsm_pool.client import data_directory
 from hsm_pool.errors import EvidenceRefused, FirmwareRefused
 from hsm_pool.partition.attestation import admission_policy as admission
@@ -67,16 +67,16 @@ def test_firmware_below_the_floor_of_any_node_is_refused(
     document = {"version": "1.0.0", "anyOf": [{"authority": admission.AUTHORITY, "allOf": conditions}]}
     policy = tmp_path / "policy.json"
     policy.write_text(json.dumps(document))
-    assert admitted(pool, Anchors.load(directory, None, None, None)) == [1, 2]
+    assert admitted(pool, Anchors.load(directory, AnchorOptions())) == [1, 2]
     Slots(directory / "nodes/2/firmware").raise_floor(2)
     for given in (None, policy):
-        assert admitted(pool, Anchors.load(directory, None, None, given)) == [2]
+        assert admitted(pool, Anchors.load(directory, AnchorOptions(policy=given))) == [2]
     roots = (directory / data_directory.PLATFORM_ROOT, directory / data_directory.OWNER_ROOT)
-    elsewhere = Anchors.load(tmp_path / "elsewhere", *roots, policy)
+    elsewhere = Anchors.load(tmp_path / "elsewhere", AnchorOptions(*roots, policy))
     assert admitted(pool, elsewhere) == [1, 2], "without the directory the policy says it all"
 
 
 def test_an_unreadable_firmware_floor_is_reported(directory: Path) -> None:
     (directory / "nodes/1/firmware/floor").write_text("two")
     with pytest.raises(FirmwareRefused, match="must contain an integer"):
-        Anchors.load(directory, None, None, None)
+        Anchors.load(directory, AnchorOptions())

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.cli.common.runner import failure_of
-from hsm_pool.cli.security_domain.evidence_files import Anchors
+from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors
 from hsm_pool.errors import EvidenceRefused, FirmwareRefused
 from hsm_pool.partition.attestation.verifier import Expected
 from mhsm.evidence.v1 import evidence_pb2
@@ -29,7 +29,7 @@ class Elsewhere:
 
     def anchors(self, repository: Path | None) -> Anchors:
         roots = (self.directory / "platform.crt", self.directory / "owner.crt")
-        return Anchors.load(self.directory / "no-pool", *roots, None, repository)
+        return Anchors.load(self.directory / "no-pool", AnchorOptions(*roots, None, repository))
 
 
 @pytest.fixture

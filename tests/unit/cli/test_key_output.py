@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
+from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.keys.key_output import show_key
 from mhsm.keys.v1 import keys_pb2
 
@@ -25,7 +27,7 @@ KEY = keys_pb2.Key(
 @pytest.mark.parametrize("as_json", [True, False])
 def test_a_release_policy_can_be_read(capsys: pytest.CaptureFixture[str], *, as_json: bool) -> None:
     """The owner sees who the key is released to; the policy cannot inject terminal escapes."""
-    show_key(KEY, {"as_json": as_json}, "", "mhsm key list")
+    show_key(KEY, CommonOptions(Path(), as_json=as_json), "", "mhsm key list")
     shown = capsys.readouterr().out
     if as_json:
         assert json.loads(shown)["release_policy"] == POLICY
@@ -37,5 +39,5 @@ def test_a_release_policy_can_be_read(capsys: pytest.CaptureFixture[str], *, as_
 
 def test_a_key_without_a_policy_shows_none(capsys: pytest.CaptureFixture[str]) -> None:
     plain = keys_pb2.Key(name="keys/k/versions/0", key_type=keys_pb2.KEY_TYPE_OCT, size_bits=256)
-    show_key(plain, {"as_json": True}, "", "mhsm key list")
+    show_key(plain, CommonOptions(Path(), as_json=True), "", "mhsm key list")
     assert "release_policy" not in json.loads(capsys.readouterr().out)
