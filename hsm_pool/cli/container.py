@@ -62,13 +62,13 @@ def _check_programs() -> None:
 
 def _start_console() -> None:
     """Start ``mhsm console`` if MHSM_CONSOLE_SECRET is set. The console exits when this process does."""
-    from hsm_pool.cli.pool import up_variables
+    from hsm_pool.cli.pool import up_options
     from hsm_pool.node.supervision.processes import with_parent_death_signal
 
     if not os.environ.get("MHSM_CONSOLE_SECRET"):
         return
-    port = up_variables.read("MHSM_CONSOLE_PORT") or _CONSOLE_PORT
-    address = up_variables.read("MHSM_LISTEN") or str(_DEFAULTS["listen"])
+    port = up_options.read_variable("MHSM_CONSOLE_PORT") or _CONSOLE_PORT
+    address = up_options.read_variable("MHSM_LISTEN") or str(_DEFAULTS["listen"])
     console = ["console", "--no-browser", "--listen", address, "--port", port]
     subprocess.Popen(
         with_parent_death_signal([sys.executable, "-P", "-m", "hsm_pool.cli", *console]),

@@ -134,7 +134,7 @@ _MOVED: Final = {
 }
 """Modules that moved to another package without being renamed, keyed by (former package, current package)."""
 _RENAMED: Final = {
-    "cli.begun_ceremony": "cli.security_domain.interrupted_ceremony",
+    "cli.begun_ceremony": "cli.security_domain.begin_ceremony_commands",
     "cli.ending": "cli.common.exit_codes",
     "cli.given_files": "cli.common.input_files",
     "cli.keys.key_options": "cli.common.attribute_options",

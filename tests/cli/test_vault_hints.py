@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from hsm_pool.cli.main import mhsm
-from hsm_pool.cli.pool import run_denials
+from hsm_pool.cli.pool import run_report
 from hsm_pool.client.connection import load_connection
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
@@ -37,7 +37,7 @@ def explanation(pool: InProcessPool, vault: str, capsys: pytest.CaptureFixture[s
     began_ms = time.time_ns() // 1_000_000
     assert VaultClient(RestClient(pool, name="program"), vault)("GET", "/secrets/one").status == 403
     capsys.readouterr()
-    run_denials.explain(load_connection(pool.directory), began_ms, temporary=False)
+    run_report.explain_denials(load_connection(pool.directory), began_ms, temporary=False)
     printed = capsys.readouterr()
     assert printed.out == ""
     return printed.err.splitlines()

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.pool.up_payment import store_choices
+from hsm_pool.cli.pool.pool_settings import store_payment_options
+from hsm_pool.cli.pool.up_options import PaymentOptions
 from hsm_pool.node.provisioning import payment_settings, ports
 from hsm_pool.node.provisioning.layout import NewPool, provision
 
@@ -16,26 +17,26 @@ def test_the_options_are_stored_changed_and_rejected(tmp_path):
     before = ports.own_ports(directory)
     (free,) = ports.free_ports(1, before)
     for given, message in (
-        ({"payment_port": free}, "need --payment"),
-        ({"payment": True, "payment_port": min(before)}, "already uses"),
-        ({"payment": True, "payment_port": free, "payment_plain_port": free}, "already uses"),
+        (PaymentOptions(payment_port=free), "need --payment"),
+        (PaymentOptions(payment=True, payment_port=min(before)), "already uses"),
+        (PaymentOptions(payment=True, payment_port=free, payment_plain_port=free), "already uses"),
     ):
         with pytest.raises(Failure, match=message):
-            store_choices(directory, given)
+            store_payment_options(directory, given)
     assert payment_settings.stored(directory) == [None] * 3
 
-    store_choices(directory, {"payment": True, "payment_plain_port": free})
+    store_payment_options(directory, PaymentOptions(payment=True, payment_plain_port=free))
     first, certificate = (
         payment_settings.stored(directory),
         (directory / "clients/payment-host.crt").read_bytes(),
     )
     assert len(ports.own_ports(directory) - before) == 5
-    store_choices(directory, {"payment_header_bytes": 0, "payment_plain_port": 0})
+    store_payment_options(directory, PaymentOptions(payment_header_bytes=0, payment_plain_port=0))
     changed = payment_settings.stored(directory)
     assert [(entry.endpoints, entry.header_bytes) for entry in changed] == [
         (entry.endpoints[:2], 0) for entry in first
     ]
     assert (directory / "clients/payment-host.crt").read_bytes() == certificate
 
-    store_choices(directory, {"payment": False})
+    store_payment_options(directory, PaymentOptions(payment=False))
     assert ports.own_ports(directory) == before

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import reject_stdout
-from hsm_pool.cli.common.options import json_option
+from hsm_pool.cli.common.options import collect, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.pool.pool_settings import new_pool
 from hsm_pool.cli.pool.up_command import up
+from hsm_pool.cli.pool.up_options import PoolOptions
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.machines import FIRST_PORT, FIRST_PORT_MAX, Machines
 
@@ -41,15 +42,7 @@ def machines_group() -> None:
     """Set up a pool that runs on three machines."""
 
 
-def _new_pool_options(function: Any) -> Any:
-    """Add the pool creation options of ``mhsm up``."""
-    shared = [parameter for parameter in up.params if parameter.name in _NEW_POOL_OPTIONS]
-    function.__click_params__ = [*reversed(shared), *function.__click_params__]
-    return function
-
-
 @machines_group.command("create")
-@_new_pool_options
 @click.option(
     "--address",
     "addresses",
@@ -77,8 +70,9 @@ def _new_pool_options(function: Any) -> Any:
 )
 @json_option
 @typed_errors
+@collect("pool", PoolOptions)
 def create(
-    addresses: tuple[str, ...], output_dir: Path, name: str, first_port: int, as_json: bool, **options: Any
+    addresses: tuple[str, ...], output_dir: Path, name: str, first_port: int, as_json: bool, pool: PoolOptions
 ) -> None:
     """Create the certificates and settings of a pool for three machines.
 
@@ -93,7 +87,7 @@ def create(
         fail(str(refused), "mhsm machines create --help")
     if output_dir.exists() and any(output_dir.iterdir()):
         fail(f"{output_dir} already exists", "choose another --output-dir")
-    pool_id = layout.provision(output_dir, new_pool(options, set(options)), machines)
+    pool_id = layout.provision(output_dir, new_pool(pool, find_etcd=False), machines)
     directories = [output_dir / f"machine-{index}" for index in range(PARTITIONS)]
     operator = output_dir / "operator"
     moves = [f"{directory} to {host}" for directory, host in zip(directories, addresses, strict=True)]
@@ -111,3 +105,6 @@ def create(
         next_steps=f"move {'; '.join(moves)}\nthen on each machine: mhsm up --data-dir DIRECTORY\n"
         f"mhsm status --data-dir {operator}",
     )
+
+
+create.params += [parameter for parameter in up.params if parameter.name in _NEW_POOL_OPTIONS]

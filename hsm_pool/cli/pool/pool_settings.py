@@ -1,9 +1,9 @@
-"""Builds a pool's settings from the options of ``mhsm up`` and from the files that those options name."""
+"""Turns the options of ``mhsm up`` into the settings of a new pool, or into changes to an existing pool."""
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable
+from collections.abc import Collection
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -11,44 +11,183 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.suggestions import command_line_with
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import strict_options
+from hsm_pool.cli.pool import start_failures, strict_options
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
+from hsm_pool.cli.pool.up_options import PaymentOptions, PoolOptions
+from hsm_pool.client import data_directory
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
-from hsm_pool.common.settings import AttestationAuthority, TraceSettings, check_external_key_manager
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.settings import (
+    AttestationAuthority,
+    PaymentSettings,
+    TraceSettings,
+    check_external_key_manager,
+)
 from hsm_pool.limits import ATTESTATION_AUTHORITIES_MAX
 from hsm_pool.node.etcd import etcd_binary
+from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 if TYPE_CHECKING:
     from hsm_pool.node.provisioning import layout
 
+NO_REST_PORT = "--rest-port needs a pool that runs on one machine and has a token issuer"
 _DESCRIPTION_BYTES_MAX = 64 * 1024
 """Maximum size of a file that describes a store, token issuer or attestation authority."""
 
 
-def new_pool(options: dict[str, Any], explicit: set[str]) -> layout.NewPool:
-    """Build the settings of a new pool from the options of ``mhsm up``.
-
-    ``explicit`` holds the names of the options that the user set. The other settings keep their defaults.
-    """
+def new_pool(options: PoolOptions, *, find_etcd: bool) -> layout.NewPool:
+    """Return the settings that the options describe. The etcd binary is "" unless ``find_etcd`` is true."""
     from hsm_pool.node.provisioning import layout
 
-    chosen = {name: value for name, value in options.items() if name in explicit}
-    readers: dict[str, Callable[[Any], Any]] = {
-        "external_store": _external_store,
-        "tokens": _token_issuer,
-        "administrators": lambda object_ids: tuple(map(str, object_ids)),
-        "traces": _traces,
-        "external_key_manager": _external_key_manager,
-        "attestation_authorities": _authorities,
+    return layout.NewPool(
+        attended=options.attended,
+        recoverable_days=options.recoverable_days,
+        purge_protection=options.purge_protection,
+        testing=options.testing,
+        keys_max=options.keys_max,
+        versions_per_key_max=options.versions_per_key_max,
+        audit_failure=options.audit_failure,
+        external_store=_external_store(options.external_store),
+        tokens=_token_issuer(options.tokens),
+        administrators=tuple(map(str, options.administrators)),
+        attestation_authorities=_authorities(options.attestation_authorities),
+        firmware_repository=options.firmware_repository,
+        first_user_id=options.first_user_id,
+        traces=_traces(options.traces),
+        external_key_manager=_external_key_manager(options.external_key_manager),
+        rest_port=options.rest_port,
+        strict=strict_options.is_strict(options.strict, options.strict_except),
+        strict_except=tuple(sorted(set(options.strict_except))),
+        pool_id=options.pool_id,
+        etcd_binary=usable_etcd(options.etcd_binary) if find_etcd and not options.external_store else "",
+    )
+
+
+def store_options(directory: Path, options: PoolOptions, explicit: Collection[str]) -> None:
+    """Save the options that the user gave for an existing pool. Exit if an option cannot be changed."""
+    try:
+        pool = data_directory.pool_settings(directory)
+    except (OSError, ValueError, data_directory.DirectoryRefused) as refused:
+        fail(str(refused), "choose another --data-dir")
+    nodes = data_directory.local_nodes(pool)
+    if not nodes:
+        fail(
+            f"{directory} is an operator directory: start each machine from its own directory", "mhsm status"
+        )
+    if pool["format"] == data_directory.MACHINE_FORMAT and "etcd_binary" not in explicit:
+        usable_etcd(None)  # the machine that created the directory may have had another etcd, or none
+    for index in nodes:
+        for file in data_directory.NODE_SETTINGS:
+            missing = directory / "nodes" / str(index) / file
+            if not missing.is_file():
+                fail(
+                    f"{missing} is missing",
+                    "restore the node's directory, or its pki, platform, owner and *.json: "
+                    "everything else in it can be recreated",
+                )
+    rest_port = _changed_rest_port(directory, options.rest_port)
+    if not explicit:
+        return
+    from hsm_pool.node.provisioning import stored_options  # slow: it imports the X.509 library
+
+    wanted = new_pool(options, find_etcd="etcd_binary" in explicit)
+    try:
+        files = stored_options.changed_files(directory, wanted, explicit)
+    except stored_options.ImmutableOption as fixed:
+        fail(str(fixed), "omit the option, or choose another --data-dir")
+    if not files and not rest_port:
+        return
+    require_stopped(directory)
+    stored_options.store(files)
+    if rest_port:
+        ports.set_rest_port(directory, rest_port)
+
+
+def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
+    """Return the new REST port, or None if it is unchanged. Exit if the pool cannot use it."""
+    try:
+        if wanted in (ports.rest_port(directory), None):
+            return None
+    except data_directory.DirectoryRefused as damaged:
+        if wanted is None:
+            fail(str(damaged), "mhsm up --rest-port PORT")
+    if not ports.has_shared_port(directory):
+        fail(NO_REST_PORT, "mhsm up")
+    if wanted in ports.own_ports(directory):
+        fail(f"--rest-port: the pool already uses port {wanted} for something else", "choose another port")
+    if taken := ports.first_taken([f"127.0.0.1:{wanted}"]):
+        fail(f"--rest-port: {start_failures.explain_port_in_use(taken)[0]}", "choose another port")
+    return wanted
+
+
+def store_payment_options(directory: Path, options: PaymentOptions) -> None:
+    """Save the Payment HSM options that the user gave. Exit with an error if the pool cannot use them."""
+    if options == PaymentOptions():
+        return
+    from hsm_pool.node.provisioning import payment_settings  # only a pool with a Payment HSM loads its code
+
+    if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
+        if options == PaymentOptions(payment=False):
+            return
+        fail("--payment is for a pool on one machine", "mhsm help payment")
+    current, changes = payment_settings.stored(directory), _payment_changes(options)
+    chosen: list[PaymentSettings | None] = [None] * len(current)
+    is_enabled = any(current) if options.payment is None else options.payment
+    if is_enabled:
+        chosen = payment_settings.wanted(directory, changes)
+    elif changes:
+        fail("the --payment-... options need --payment", "mhsm help payment")
+    if chosen == current:
+        return
+    require_stopped(directory)
+    if chosen[0]:
+        _check_payment_ports(directory, chosen[0], current[0])
+    payment_settings.store(directory, chosen)
+
+
+def _payment_changes(options: PaymentOptions) -> dict[str, int | str | None]:
+    numbers = {
+        "header_bytes": options.payment_header_bytes,
+        "pin_failures_max": options.payment_pin_failures_max,
     }
-    read = {name: readers[name](value) if name in readers else value for name, value in chosen.items()}
-    read["strict_except"] = tuple(sorted(set(chosen.get("strict_except", ()))))
-    read["strict"] = strict_options.is_strict(chosen.get("strict"), read["strict_except"])
-    read["etcd_binary"] = ""
-    if "etcd_binary" in explicit and read.get("external_store") is None:
-        read["etcd_binary"] = usable_etcd(options["etcd_binary"])
-    return layout.NewPool(**{"attended": False, "recoverable_days": options["recoverable_days"], **read})
+    changes: dict[str, int | str | None] = {
+        name: value for name, value in numbers.items() if value is not None
+    }
+    for name, port in (
+        ("shared_endpoint", options.payment_port),
+        ("plain_endpoint", options.payment_plain_port),
+    ):
+        if port is not None:
+            changes[name] = f"127.0.0.1:{port}" if port else None
+    return changes
+
+
+def _check_payment_ports(directory: Path, chosen: PaymentSettings, current: PaymentSettings | None) -> None:
+    released = {current.shared_endpoint, current.plain_endpoint} if current else set()
+    used = {*ports.endpoints_in(directory), f"127.0.0.1:{ports.rest_port(directory)}"} - released
+    for endpoint in filter(None, (chosen.shared_endpoint, chosen.plain_endpoint)):
+        if endpoint in used:
+            fail(f"the pool already uses {endpoint} for something else", "choose another port")
+        if taken := ports.first_taken([endpoint]):
+            fail(start_failures.explain_port_in_use(taken)[0], "choose another port")
+        used.add(endpoint)
+
+
+def store_credentials(directory: Path, chosen: dict[str, str]) -> None:
+    """Save the client id and secret that the user chose, or exit if the pool cannot use them.
+
+    ``chosen`` maps the names of the token issuer's files to their contents.
+    """
+    issuer = directory / "token-issuer"
+    if chosen and not (issuer.is_dir() and (directory / "clients" / "administrator.crt").is_file()):
+        fail("client credentials need a pool that runs on one machine and has the development issuer")
+    for name, value in chosen.items():
+        file = issuer / name
+        if file.is_file() and file.read_text(encoding="utf-8") == value:
+            continue
+        require_stopped(directory, "credentials")
+        write_atomically(file, value.encode())
 
 
 def usable_etcd(configured: str | None) -> str:

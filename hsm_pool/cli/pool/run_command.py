@@ -23,15 +23,18 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import cloud_options, run_denials, run_findings, run_network, strict_options
+from hsm_pool.cli.pool import cloud_options, run_report, strict_options
 from hsm_pool.cli.pool.temporary_pool import temporary_pool
 from hsm_pool.cloud import app_settings, private_network, rejections, routes
+from hsm_pool.cloud.environment import Environment
 from hsm_pool.cloud.isolation import destinations
+from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.node.supervision.processes import with_parent_death_signal
 
 _FORWARDED: Final = frozenset(
     {signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2}
 )
+_AZ_SIGN_IN_FILES: Final = ("config", "azureProfile.json", "service_principal_entries.json")
 _NOT_EXECUTABLE, _NOT_FOUND, _SIGNALED = 126, 127, 128
 """The exit codes that a shell uses for a command that cannot be run."""
 
@@ -55,7 +58,14 @@ _NOT_EXECUTABLE, _NOT_FOUND, _SIGNALED = 126, 127, 128
     help="Run the program in its own network, where it reaches only the pool and the allowed hosts, even if "
     "it ignores HTTPS_PROXY (mhsm help isolation).",
 )
-@run_network.option
+@click.option(
+    "--network",
+    type=click.Choice(["public", "private"]),
+    default="public",
+    show_default=True,
+    help="With private, vaults that have a private endpoint admit the program even if public access is "
+    "disabled.",
+)
 @click.argument("command", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.pass_context
 @typed_errors
@@ -116,7 +126,7 @@ def run(
             endpoint = url + routes.MANAGED_IDENTITY_PATH if private else gateway.identity_endpoint
             gateway = replace(gateway, proxy_url=url, identity_endpoint=endpoint)
         changes = cloud_options.prepared_environment(connection, gateway, principal, credential, "", identity)
-        changes = run_network.on_private_network(changes, private) if private else changes
+        changes = _on_private_network(changes, private) if private else changes
         variables = changes.applied_to(os.environ)
         variables = app_settings.for_identity(variables, connection, gateway, identity, _warn)
         # Blocked before a thread starts, so that only _run receives them.
@@ -128,12 +138,29 @@ def run(
         began_ms = time.time_ns() // 1_000_000
         code = _run(command, variables, {signal.Signals(number) for number in mask})
         cloud_options.report_recorded_types(connection, began_ms)
-        if lines := run_findings.summary(connection, began_ms):
+        if lines := run_report.summarize_findings(connection, began_ms):
             with suppress(OSError):
                 echo(f"mhsm: {lines[0]}", *lines[1:], err=True)
         if 0 < code < _SIGNALED:
-            run_denials.explain(connection, began_ms, temporary=temporary)
+            run_report.explain_denials(connection, began_ms, temporary=temporary)
     context.exit(code)
+
+
+def _on_private_network(changes: Environment, credential_file: Path) -> Environment:
+    """Return the environment for a program on the private network, or exit if there is no credential.
+
+    The Azure CLI caches tokens on disk. It gets a separate directory, so that runs on one network do not use
+    the tokens of the other.
+    """
+    if not os.access(credential_file, os.R_OK):
+        fail(f"--network private must read {credential_file}, which mhsm up creates", "mhsm down\nmhsm up")
+    public = Path(changes.variables["AZURE_CONFIG_DIR"])
+    private = public.with_name(f"{public.name}-private")
+    private.mkdir(mode=0o700, exist_ok=True)
+    for name in _AZ_SIGN_IN_FILES:
+        if (public / name).is_file():
+            write_atomically(private / name, (public / name).read_bytes())
+    return replace(changes, variables={**changes.variables, "AZURE_CONFIG_DIR": str(private)})
 
 
 def _watch_gateway(stack: ExitStack, proxy_url: str) -> None:

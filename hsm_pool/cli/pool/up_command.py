@@ -6,57 +6,72 @@ slow imports then overlap with the start of the pool's processes.
 
 from __future__ import annotations
 
+import importlib
+import os
+import re
 import sys
+import threading
 import time
+import uuid
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from hsm_pool.cli.common import programs
-from hsm_pool.cli.common.exit_codes import INTERRUPTED, UNREACHABLE, fail
+from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, LOCKED, UNREACHABLE, fail
+from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo, escape
-from hsm_pool.cli.pool import (
-    apply_command,
-    pool_start,
-    prerequisites,
-    start_failures,
-    up_clients,
-    up_cloud,
-    up_foreground,
-    up_options,
-    up_variables,
-)
-from hsm_pool.cli.pool.pool_settings import new_pool, require_stopped, usable_etcd
-from hsm_pool.client import data_directory
+from hsm_pool.cli.pool import apply_command, pool_settings, pool_start, prerequisites, up_cloud, up_options
+from hsm_pool.cli.pool.up_options import SECRET_VARIABLE, CloudOptions, PaymentOptions, PoolOptions
+from hsm_pool.client import data_directory, development_client
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common import starting
-from hsm_pool.errors import InvalidField
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.errors import InvalidField, MHSMError
 from hsm_pool.identity import issuer_key_cache
-from hsm_pool.node.provisioning import ports
+from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.supervision.log_follower import LogFollower
 from hsm_pool.tools.interruption import interruptible
 
 if TYPE_CHECKING:
     from hsm_pool.tools.new_officers import NewOfficers
     from mhsm.enclave.v1.enclave_pb2 import PartitionState
 
-_NO_REST_PORT = "--rest-port needs a pool that runs on one machine and has a token issuer"
-_SILENT_SECONDS = 10.0
+_SECRET: Final = re.compile(r"[!-~]{16,256}")
+_SECRET_FILE_BYTES_MAX: Final = 4096
+_PUBLIC_MODE: Final = 0o644
+_LOG_POLL_SECONDS: Final = 0.25
+_LOG_FLUSH_SECONDS: Final = 2.0
+_SILENT_SECONDS: Final = 10.0
 """Interval between progress lines when there is no terminal for a spinner."""
 
 
 @click.command()
 @up_options.options
-@up_variables.option
 @data_directory_option
 @json_option
 @click.pass_context
 @typed_errors
-def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool, **options: Any) -> None:
+def up(
+    context: click.Context,
+    /,
+    pool: PoolOptions,
+    cloud: CloudOptions,
+    payment_options: PaymentOptions,
+    client_id: uuid.UUID | None,
+    client_secret_file: Path | None,
+    export_ca: Path | None,
+    foreground: bool,
+    activate: bool,
+    seed_file: Path | None,
+    data_dir: Path,
+    as_json: bool,
+) -> None:
     """Start the pool in a data directory, creating it if the directory is new.
 
     If the pool exists, the options that you give are saved, and apply to this start and later ones. Options
@@ -66,31 +81,24 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
     --activate.
     """
     directory = data_dir.absolute()
-    seed = apply_command.seed_for_start(options.pop("seed_file"), directory, activate=activate)
-    foreground, export_directory = options.pop("foreground"), options.pop("export_ca")
-    credentials = up_clients.chosen_credentials(
-        context, options.pop("client_id"), options.pop("client_secret_file")
-    )
-    payment = {name: options.pop(name) for name in list(options) if name.startswith("payment")}
-    explicit = {name for name in options if up_variables.is_given(context, name)}
-    cloud = {name: options[name] for name in up_cloud.OPTIONS if name in explicit}
-    options = {name: value for name, value in options.items() if name not in up_cloud.OPTIONS}
-    explicit -= set(cloud)
-    if cloud and options["tokens"] != "development":
+    seed = apply_command.seed_for_start(seed_file, directory, activate=activate)
+    credentials = _chosen_credentials(context, client_id, client_secret_file)
+    cloud_changes = up_options.given(context, cloud)
+    if cloud_changes and pool.tokens != "development":
         fail(up_cloud.NO_GATEWAY, "mhsm up --help")
-    if export_directory:
-        up_clients.check_export_directory(export_directory)
+    if export_ca:
+        _check_export_directory(export_ca)
     programs.require_setpriv()
     with interruptible(), ExitStack() as stack:
         is_new = not data_directory.is_pool(directory)
         generated = _generate_officers() if is_new and activate else None
-        created = is_new and _create_pool(directory, options)
+        created = is_new and _create_pool(directory, pool)
         if not created:
             up_cloud.refuse_hosted(directory)
-            _store_options(directory, options, explicit)
-        up_cloud.store_choices(directory, cloud)
-        _store_payment_options(directory, payment)
-        up_clients.store_credentials(directory, credentials)
+            pool_settings.store_options(directory, pool, up_options.given(context, pool))
+        up_cloud.store_choices(directory, cloud_changes)
+        pool_settings.store_payment_options(directory, payment_options)
+        pool_settings.store_credentials(directory, credentials)
         if activate and _is_one_machine_of_three(directory):
             fail("--activate is for a pool on one machine", "mhsm help machines")
         _check_admission_policy(directory)
@@ -98,7 +106,7 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
         if not start.joined:
             prerequisites.check_stored_pool(directory)
         if foreground:
-            stack.enter_context(up_foreground.attached(directory, start))
+            stack.enter_context(_in_foreground(directory, start))
         with nullcontext() if start.joined else starting.marked(directory):
             if activate:
                 states = _start_and_activate(directory, start, generated, as_json=as_json)
@@ -111,8 +119,8 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
                 up_cloud.await_hosted_pools(directory, gateway.hsm_name)
             if seed:
                 apply_command.apply_at_start(load_connection(directory), seed, as_json=as_json)
-            if export_directory:
-                up_clients.export_authorities(directory, export_directory)
+            if export_ca:
+                _export_ca_certificates(directory, export_ca)
         if (keys := issuer_key_cache.status(directory)) and (keys["error"] or not keys["fetched_at"]):
             echo(issuer_key_cache.describe(keys), err=True)
         from hsm_pool.cli.pool import up_report
@@ -120,15 +128,36 @@ def up(context: click.Context, /, data_dir: Path, as_json: bool, activate: bool,
         up_report.report_started(directory, states, start, created=created, as_json=as_json)
 
 
-def _create_pool(directory: Path, options: dict[str, Any]) -> bool:
+def _chosen_credentials(
+    context: click.Context, client_id: uuid.UUID | None, secret_file: Path | None
+) -> dict[str, str]:
+    """Return the OAuth client ID and secret that the user chose for the pool's development client.
+
+    The token issuer stores each of the two values in its own file, so the result maps file names to file
+    contents. Exit with an error if the secret is invalid.
+    """
+    source, secret = SECRET_VARIABLE, up_options.take_secret(context, SECRET_VARIABLE)
+    if secret_file:
+        if secret:
+            raise click.UsageError(f"--client-secret-file and {SECRET_VARIABLE} cannot be combined")
+        source, secret = str(secret_file), read_token(secret_file, _SECRET_FILE_BYTES_MAX)
+    if (secret or secret_file) and not _SECRET.fullmatch(secret):
+        raise click.UsageError(
+            f"{source}: the client secret must have 16 to 256 ASCII characters, without spaces"
+        )
+    files = {development_client.CLIENT_ID_FILE: str(client_id or ""), development_client.SECRET_FILE: secret}
+    return {name: value for name, value in files.items() if value}
+
+
+def _create_pool(directory: Path, options: PoolOptions) -> bool:
     """Create the pool. Return False if a concurrent command created it first."""
     from hsm_pool.node.provisioning import layout  # slow: it imports the X.509 library
 
-    new = new_pool(options, set(options))
+    new = pool_settings.new_pool(options, find_etcd=True)
     if new.pool_id and new.external_store:  # the id separates the pools that share a store
         fail("--tenant-id and --external-store cannot be combined", "mhsm up --help")
     if new.rest_port and new.tokens is None:
-        fail(_NO_REST_PORT, "mhsm up --help")
+        fail(pool_settings.NO_REST_PORT, "mhsm up --help")
     try:
         pool_start.check_disk_space(directory, pool_start.NEW_POOL_BYTES)
         pool_id = layout.provision(directory, new)
@@ -148,74 +177,11 @@ def _is_one_machine_of_three(directory: Path) -> bool:
     return bool(data_directory.pool_settings(directory)["format"] == data_directory.MACHINE_FORMAT)
 
 
-def _store_options(directory: Path, options: dict[str, Any], explicit: set[str]) -> None:
-    """Save the options that the user gave for an existing pool. Exit if an option cannot be changed."""
-    try:
-        pool = data_directory.pool_settings(directory)
-    except (OSError, ValueError, data_directory.DirectoryRefused) as refused:
-        fail(str(refused), "choose another --data-dir")
-    nodes = data_directory.local_nodes(pool)
-    if not nodes:
-        fail(
-            f"{directory} is an operator directory: start each machine from its own directory", "mhsm status"
-        )
-    if pool["format"] == data_directory.MACHINE_FORMAT and "etcd_binary" not in explicit:
-        usable_etcd(None)  # the machine that created the directory may have had another etcd, or none
-    for index in nodes:
-        for file in data_directory.NODE_SETTINGS:
-            missing = directory / "nodes" / str(index) / file
-            if not missing.is_file():
-                fail(
-                    f"{missing} is missing",
-                    "restore the node's directory, or its pki, platform, owner and *.json: "
-                    "everything else in it can be recreated",
-                )
-    rest_port = _changed_rest_port(directory, options.get("rest_port"))
-    if not explicit:
-        return
-    from hsm_pool.node.provisioning import stored_options  # slow: it imports the X.509 library
-
-    try:
-        files = stored_options.changed_files(directory, new_pool(options, explicit), explicit)
-    except stored_options.ImmutableOption as fixed:
-        fail(str(fixed), "omit the option, or choose another --data-dir")
-    if not files and not rest_port:
-        return
-    require_stopped(directory)
-    stored_options.store(files)
-    if rest_port:
-        ports.set_rest_port(directory, rest_port)
-
-
-def _store_payment_options(directory: Path, options: dict[str, Any]) -> None:
-    if given := {name: value for name, value in options.items() if value is not None}:
-        from hsm_pool.cli.pool import up_payment
-
-        up_payment.store_choices(directory, given)
-
-
 def _prepare_payment(directory: Path) -> None:
     if load_connection(directory).payment:
         from hsm_pool.tools import development_payment
 
         development_payment.prepare(directory)
-
-
-def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
-    """Return the new REST port, or None if it is unchanged. Exit if the pool cannot use it."""
-    try:
-        if wanted in (ports.rest_port(directory), None):
-            return None
-    except data_directory.DirectoryRefused as damaged:
-        if wanted is None:
-            fail(str(damaged), "mhsm up --rest-port PORT")
-    if not ports.has_shared_port(directory):
-        fail(_NO_REST_PORT, "mhsm up")
-    if wanted in ports.own_ports(directory):
-        fail(f"--rest-port: the pool already uses port {wanted} for something else", "choose another port")
-    if taken := ports.first_taken([f"127.0.0.1:{wanted}"]):
-        fail(f"--rest-port: {start_failures.explain_port_in_use(taken)[0]}", "choose another port")
-    return wanted
 
 
 def _start_and_activate(
@@ -229,7 +195,7 @@ def _start_and_activate(
     """
     with _starting(start, as_json=as_json):
         start.begin()
-        from hsm_pool.cli.pool import up_activation  # slow, so it is imported while the supervisor starts
+        importlib.import_module("hsm_pool.tools.development_officers")  # slow, so it overlaps with the start
 
         states = start.await_ready(first_only=generated is not None and not start.joined)
 
@@ -238,7 +204,94 @@ def _start_and_activate(
             return start.await_ready()
 
     with start.starting_controller():
-        return up_activation.serve_with_own_officers(directory, states, generated, await_all, as_json=as_json)
+        return _activate_or_unlock(directory, states, generated, await_all, as_json=as_json)
+
+
+def _activate_or_unlock(
+    directory: Path,
+    states: list[PartitionState.ValueType],
+    generated: NewOfficers | None,
+    await_all: Callable[[], list[PartitionState.ValueType]],
+    *,
+    as_json: bool,
+) -> list[PartitionState.ValueType]:
+    """Activate or unlock the pool with generated officer keys, and return the partitions' new states.
+
+    ``states`` may hold only the state of partition 0, if the others are still starting. ``await_all`` waits
+    for all partitions and returns their states. ``generated`` is None unless the caller has already started
+    to generate the keys for a new pool.
+    """
+    from hsm_pool.cli.pool import up_report
+    from hsm_pool.client.errors import PoolUnreachable
+    from hsm_pool.tools import development_officers
+    from mhsm.enclave.v1 import enclave_pb2
+
+    if len(states) < PARTITIONS and states != [enclave_pb2.PARTITION_STATE_PROVISIONED]:
+        states = await_all()
+    is_new = set(states) == {enclave_pb2.PARTITION_STATE_PROVISIONED}
+    if not is_new and enclave_pb2.PARTITION_STATE_LOCKED not in states:
+        return states
+    if not is_new and not development_officers.has_domain(directory):
+        fail("the pool is locked, and was not activated with --activate", up_report.UNLOCK, LOCKED)
+    if not as_json:
+        echo(f"{'activating' if is_new else 'unlocking'} the pool with generated officers", err=True)
+    try:
+        if is_new:
+            states = development_officers.activate(directory, generated, await_all)
+        else:
+            states = development_officers.unlock(directory)
+    except MHSMError as error:
+        fail(error.message, "mhsm status", UNREACHABLE if isinstance(error, PoolUnreachable) else FAILED)
+    if is_new:
+        keys = directory / development_officers.DIRECTORY
+        echo(f"anyone who can read {keys} can unlock the pool: do not store important keys in it", err=True)
+    return states
+
+
+@contextmanager
+def _in_foreground(directory: Path, start: pool_start.PoolStart) -> Iterator[None]:
+    """Keep the pool in the foreground, and copy its logs to standard error.
+
+    The caller starts the pool in the ``with`` block. When the block ends, this context manager waits until a
+    signal arrives or the pool's supervisor process exits, and then stops the pool. Use it inside
+    ``interruptible``, which turns signals into KeyboardInterrupt. A signal is the normal way to stop, so it
+    does not fail the command.
+    """
+    with _logs_on_standard_error(directory):
+        try:
+            yield
+            exit_code = start.wait()
+        except KeyboardInterrupt:
+            exit_code = 0
+        finally:
+            with suppress(KeyboardInterrupt):
+                start.end()
+    if exit_code:
+        cause = f"was killed by signal {-exit_code}" if exit_code < 0 else f"exited with code {exit_code}"
+        fail(f"the supervisor {cause}", f"log: {directory / 'supervisor.log'}")
+    echo("the pool is stopped", err=True)
+
+
+@contextmanager
+def _logs_on_standard_error(directory: Path) -> Iterator[None]:
+    follower, stopping = LogFollower(directory), threading.Event()
+
+    def copy() -> None:
+        with closing(follower), suppress(OSError):  # the pool keeps running if standard error is closed
+            last = False
+            while not last:
+                last = stopping.wait(_LOG_POLL_SECONDS)
+                if lines := [f"{name} | {line}" for name, line in follower.read()]:
+                    echo(*lines, err=True)
+
+    # A thread, so that a reader that stops reading cannot delay the pool's start or stop.
+    thread = threading.Thread(target=copy, name="logs", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopping.set()
+        thread.join(_LOG_FLUSH_SECONDS)
 
 
 @contextmanager
@@ -307,3 +360,37 @@ def _check_admission_policy(directory: Path) -> None:
         admission_policy.own_policy(file)
     except InvalidField as error:
         fail(error.message, f"correct {file}, or remove it for the default")
+
+
+def _check_export_directory(target: Path) -> None:
+    """Create the directory of --export-ca, or exit if this user cannot write to it."""
+    target.mkdir(parents=True, exist_ok=True)
+    if not os.access(target, os.W_OK | os.X_OK):
+        fail(
+            f"--export-ca: user {os.geteuid()} cannot write to {target}",
+            "make the directory writable for that user, or choose another",
+        )
+
+
+def _export_ca_certificates(directory: Path, target: Path) -> None:
+    """Export a running pool's CA certificates to three files in ``target``.
+
+    mhsm-ca.crt has only the pool's CAs. mhsm-ca-bundle.crt has the pool's and the system's CAs.
+    mhsm-truststore.p12 is that bundle in the form of a Java trust store.
+    """
+    from hsm_pool.client.azure_environment import write_authorities
+    from hsm_pool.cloud.environment import java_trust_store
+    from hsm_pool.cloud.settings import authority_files
+
+    connection = load_connection(directory)
+    own = [Path(connection.client_ca_file)]
+    if connection.gateway:
+        own += authority_files(connection.gateway.ca_file)
+    alone, bundle, trust_store = (
+        target / f"mhsm-{name}" for name in ("ca.crt", "ca-bundle.crt", "truststore.p12")
+    )
+    write_atomically(alone, b"".join(map(Path.read_bytes, own)))
+    write_authorities(bundle, *own)
+    write_atomically(trust_store, java_trust_store(bundle.read_bytes()))
+    for file in (alone, bundle, trust_store):
+        file.chmod(_PUBLIC_MODE)  # the programs run as other users

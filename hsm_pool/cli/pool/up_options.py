@@ -1,26 +1,158 @@
-"""The options of ``mhsm up``. Each can also be set by an environment variable; see up_variables.py."""
+"""The options of ``mhsm up``, and the environment variables that set them: MHSM_PROXY_PORT sets --proxy-port.
+
+The variables' names are derived from the options. The command line takes precedence, and an empty variable is
+ignored.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import os
+import uuid
+from dataclasses import dataclass, fields
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Literal
 
 import click
+from click.core import ParameterSource
 
-from hsm_pool.cli.common.options import EXISTING_FILE
-from hsm_pool.cli.pool import strict_options, up_clients, up_cloud
+from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
+from hsm_pool.cli.pool import cloud_options, strict_options
+from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.limits import (
     FIRST_USER_ID,
     FIRST_USER_ID_MAX,
     FIRST_USER_ID_MIN,
     KEYS_MAX,
+    MANAGED_HSMS_DEFAULT,
+    MANAGED_HSMS_MAX,
     VERSIONS_PER_KEY_MAX,
 )
 from hsm_pool.node.provisioning import ports
 
-F = TypeVar("F", bound=Callable[..., Any])
-_OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
+SECRET_VARIABLE: Final = "MHSM_CLIENT_SECRET"  # noqa: S105 - a name
+_WITHOUT_VARIABLE: Final = frozenset({"as_json", "data_dir", "ignore_env"})
+"""Options for which this module reads no variable. --data-dir reads MHSM_DATA_DIR itself."""
+_IGNORED: Final = f"{__name__}.ignored"
+_SERVICE_LINK: Final = "tcp://"
+"""Values with this prefix are ignored, because Kubernetes sets them and the user does not.
+
+If a Service is named mhsm, Kubernetes sets MHSM_PORT=tcp://ADDRESS:PORT in every pod.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class PoolOptions:
+    """The options that describe the pool itself. The fields are named like those of ``layout.NewPool``."""
+
+    attended: bool = False
+    recoverable_days: int = 90
+    purge_protection: bool = False
+    testing: bool = False
+    keys_max: int = KEYS_MAX
+    versions_per_key_max: int = VERSIONS_PER_KEY_MAX
+    audit_failure: Literal["stop", "continue"] = "stop"
+    etcd_binary: str | None = None
+    external_store: Path | None = None
+    tokens: str = "development"
+    administrators: tuple[uuid.UUID, ...] = ()
+    attestation_authorities: tuple[Path, ...] = ()
+    firmware_repository: Path | None = None
+    first_user_id: int = FIRST_USER_ID
+    traces: str | None = None
+    external_key_manager: str | None = None
+    rest_port: int | None = None
+    strict: bool | None = None
+    strict_except: tuple[str, ...] = ()
+    pool_id: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CloudOptions:
+    """The gateway's options. The fields are named like those of ``CloudSettings``."""
+
+    name: str | None
+    listen: str | None
+    proxy_port: int | None
+    allowed_hosts: tuple[str, ...]
+    webhook_hosts: tuple[str, ...]
+    managed_hsms_max: int
+
+
+@dataclass(frozen=True, slots=True)
+class PaymentOptions:
+    """The Payment HSM's options. None means that the stored setting is unchanged."""
+
+    payment: bool | None = None
+    payment_port: int | None = None
+    payment_plain_port: int | None = None
+    payment_header_bytes: int | None = None
+    payment_pin_failures_max: int | None = None
+
+
+def given(context: click.Context, group: PoolOptions | CloudOptions) -> dict[str, Any]:
+    """Return the options of a group that the user set, on the command line or in a variable."""
+    sources = {ParameterSource.COMMANDLINE, ParameterSource.DEFAULT_MAP}
+    names = [field.name for field in fields(group) if context.get_parameter_source(field.name) in sources]
+    return {name: getattr(group, name) for name in names}
+
+
+def read_variable(variable: str) -> str:
+    """Return an environment variable's value, or "" if it is unset or Kubernetes set it for a Service."""
+    text = os.environ.get(variable, "").strip()
+    return "" if text.startswith(_SERVICE_LINK) else text
+
+
+def take_secret(context: click.Context, variable: str) -> str:
+    """Return an environment variable's value and unset it, so that child processes do not inherit it.
+
+    If --ignore-env is given, the variable is still unset, but the result is "".
+    """
+    value = os.environ.pop(variable, "").strip()
+    return "" if context.meta.get(_IGNORED) else value
+
+
+def _read_variables(context: click.Context, _parameter: click.Parameter, ignore: bool) -> None:
+    context.meta[_IGNORED] = ignore
+    if ignore or context.resilient_parsing:
+        return
+    values: dict[str, Any] = {}
+    for parameter in context.command.params:
+        if not parameter.name or parameter.name in _WITHOUT_VARIABLE:
+            continue
+        for flag in parameter.opts:
+            variable = "MHSM_" + flag.lstrip("-").replace("-", "_").upper()
+            if text := read_variable(variable):
+                values.setdefault(parameter.name, _parse_variable(context, parameter, variable, text))
+    context.default_map = {**(context.default_map or {}), **values}
+
+
+def _parse_variable(context: click.Context, parameter: click.Parameter, variable: str, text: str) -> Any:
+    """Validate an environment variable that sets an option, and return the value to use for the option.
+
+    For a repeatable option, the value is split at commas.
+    """
+    value = [item.strip() for item in text.split(",") if item.strip()] if parameter.multiple else text
+    try:
+        converted = parameter.type_cast_value(context, value)
+    except click.BadParameter as error:
+        raise click.BadParameter(error.message, context, param_hint=variable) from None
+    return converted if isinstance(converted, bool) else value
+
+
+def _checked_address(_context: click.Context, _parameter: click.Parameter, given: str | None) -> str | None:
+    if given is None:
+        return None
+    address = cloud_settings.LOOPBACK if given == "localhost" else given
+    try:
+        cloud_settings.check_listen_address(address)
+    except ValueError as error:
+        raise click.BadParameter(str(error)) from None
+    if ports.first_foreign([f"{address}:0"]):
+        raise click.BadParameter(f"{address} is not an address of this machine")
+    return address
+
+
+options: Final = combine(
     click.option(
         "--attended",
         is_flag=True,
@@ -139,7 +271,47 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
         "chooses a free port and keeps it.",
     ),
     strict_options.options,
-    up_cloud.options,
+    click.option(
+        "--name",
+        callback=cloud_options.checked_hsm_name,
+        help="Name of the Managed HSM, which mhsm run serves as NAME.managedhsm.azure.net. It is saved "
+        "for later starts.",
+    ),
+    click.option(
+        "--listen",
+        metavar="ADDRESS",
+        callback=_checked_address,
+        help="IPv4 address on which the REST API and the gateway proxy listen in addition to "
+        "127.0.0.1; 0.0.0.0 for all. It is saved for later starts. The gateway then forwards no "
+        "requests to other hosts.",
+    ),
+    click.option(
+        "--proxy-port",
+        type=click.IntRange(1024, ports.PORT_MAX),
+        metavar="PORT",
+        help="Port of the gateway, the proxy for Azure's host names. It is saved for later starts. By "
+        "default the pool chooses a free port and keeps it.",
+    ),
+    cloud_options.allow_host_option("Replaces the saved list; the value none clears it."),
+    click.option(
+        "--webhook-host",
+        "webhook_hosts",
+        metavar="PATTERN",
+        multiple=True,
+        callback=cloud_options.checked_patterns,
+        help="Host that may receive vault events, as HOST or HOST:PORT; repeatable. Replaces the saved "
+        "list; the value none clears it. Without a list, only loopback may, and no host if the pool "
+        "listens on another address.",
+    ),
+    click.option(
+        "--managed-hsms-max",
+        type=click.IntRange(0, MANAGED_HSMS_MAX),
+        default=MANAGED_HSMS_DEFAULT,
+        show_default=True,
+        metavar="N",
+        help="Maximum number of additional Managed HSMs that programs may create through Resource "
+        "Manager. Each runs as a separate pool.",
+    ),
     click.option(
         "--payment/--no-payment",
         default=None,
@@ -170,7 +342,33 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
         metavar="N",
         help="Reject all PIN verifications once more than this many fail in a minute; 300 by default.",
     ),
-    up_clients.options,
+    click.option(
+        "--tenant-id",
+        "pool_id",
+        type=click.UUID,
+        callback=lambda _context, _parameter, value: value and value.hex,
+        help="GUID that a new pool uses as its tenant id, subscription id and pool id. By default it "
+        "is random.",
+    ),
+    click.option(
+        "--client-id",
+        type=click.UUID,
+        help="Additional client id with which the development client can sign in. It is saved for "
+        "later starts.",
+    ),
+    click.option(
+        "--client-secret-file",
+        type=EXISTING_FILE,
+        help="File with a secret for the development client, which is saved for later starts. You can "
+        f"set {SECRET_VARIABLE} instead. By default the secret is random.",
+    ),
+    click.option(
+        "--export-ca",
+        type=click.Path(file_okay=False, path_type=Path),
+        metavar="DIRECTORY",
+        help="Write the pool's CA certificates to mhsm-ca.crt, mhsm-ca-bundle.crt and "
+        "mhsm-truststore.p12 in this directory, replacing an earlier export.",
+    ),
     click.option(
         "--foreground",
         is_flag=True,
@@ -187,11 +385,16 @@ _OPTIONS: Final[tuple[Callable[[Any], Any], ...]] = (
         type=EXISTING_FILE,
         help="YAML or JSON file to apply once the pool is active (mhsm help seed).",
     ),
+    # Eager, so that the variables are read before the other options are processed.
+    click.option(
+        "--ignore-env",
+        is_flag=True,
+        is_eager=True,
+        expose_value=False,
+        callback=_read_variables,
+        help="Do not read options from MHSM_* variables, except MHSM_DATA_DIR.",
+    ),
+    collect("pool", PoolOptions),
+    collect("cloud", CloudOptions),
+    collect("payment_options", PaymentOptions),
 )
-
-
-def options(function: F) -> F:
-    """Add all options of ``mhsm up`` to a command, in the order in which --help lists them."""
-    for option in reversed(_OPTIONS):
-        function = option(function)
-    return function

@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import shlex
 import uuid
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
 
-from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options, json_option
@@ -37,10 +38,10 @@ from hsm_pool.cli.security_domain.ceremony_progress import (
     purpose,
     submit_share,
 )
-from hsm_pool.cli.security_domain.interrupted_ceremony import report_interruption
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.tools.interruption import interruptible
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, officers
 from security_domain.azure import document as azure_document
@@ -305,6 +306,25 @@ def _begin(
         next_steps=next_steps or submit_share(output, domain_file or DOMAIN_FILE),
     )
     return ceremony
+
+
+@contextmanager
+def report_interruption(partition: int, retry_hint: str = "") -> Iterator[None]:
+    """If the ``with`` block is interrupted, report that a ceremony may have started and how to cancel it.
+
+    Args:
+        partition: The partition that runs the ceremony.
+        retry_hint: Text that tells the user how to repeat the command to get the response that was lost.
+            Empty if the command cannot be repeated.
+    """
+    with interruptible():
+        try:
+            yield
+        except KeyboardInterrupt:
+            cancel = f"mhsm security-domain cancel --partition {partition}"
+            message = f"interrupted: a ceremony may be in progress at partition {partition}"
+            next_steps = f"mhsm security-domain status\n{cancel}\n{retry_hint}"
+            raise Failure(message, next_steps, INTERRUPTED, definite=False) from None
 
 
 def _awaited(ceremony: security_domain_pb2.Ceremony) -> str:

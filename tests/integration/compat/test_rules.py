@@ -15,7 +15,7 @@ import requests
 from azure.core.exceptions import HttpResponseError, ResourceNotFoundError
 
 from hsm_pool import limits
-from hsm_pool.cli.pool import run_findings
+from hsm_pool.cli.pool import run_report
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.compat_rules import RULES
 from hsm_pool.errors import PermissionDenied
@@ -220,8 +220,8 @@ def test_the_summary_of_a_run_retries_once_and_then_reports_a_missing_partition(
 ) -> None:
     missing = iter([[2]] * failures)
     monkeypatch.setattr(PeerBroadcast, "call", lambda *_: ([], next(missing, [])))
-    monkeypatch.setattr(run_findings, "_SECONDS", 60.0)
-    assert run_findings.summary(azure.pool.connection, 0) == expected
+    monkeypatch.setattr(run_report, "_FINDINGS_TIMEOUT_SECONDS", 60.0)
+    assert run_report.summarize_findings(azure.pool.connection, 0) == expected
 
 
 def test_findings_need_a_role(azure: Azure) -> None:

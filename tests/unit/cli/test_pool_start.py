@@ -16,8 +16,9 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.cli.pool import pool_start, up_command
+from hsm_pool.cli.pool import pool_settings, pool_start, up_command
 from hsm_pool.cli.pool.pool_start import NotStarted, PoolStart
+from hsm_pool.cli.pool.up_options import PoolOptions
 from hsm_pool.node.provisioning import layout
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.ports import endpoints_in
@@ -141,12 +142,12 @@ def test_a_second_concurrent_create_uses_the_first_pool(
         provision(directory, NEW)
         return building(builder)
 
-    monkeypatch.setattr(up_command, "new_pool", lambda *_: NEW)
+    monkeypatch.setattr(pool_settings, "new_pool", lambda *_, **__: NEW)
     if begins_later:
         provision(directory, NEW)
     else:
         monkeypatch.setattr(layout._Builder, "build", build)
-    assert not up_command._create_pool(directory, {})
+    assert not up_command._create_pool(directory, PoolOptions())
     assert list(tmp_path.iterdir()) == [directory]
 
 

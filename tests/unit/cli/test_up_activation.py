@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.cli.pool import up_activation
+from hsm_pool.cli.pool import up_command
 from hsm_pool.tools import development_officers
 from mhsm.enclave.v1.enclave_pb2 import PARTITION_STATE_LOCKED as LOCKED
 from mhsm.enclave.v1.enclave_pb2 import PARTITION_STATE_PROVISIONED as PROVISIONED
@@ -40,6 +40,6 @@ def test_only_an_activation_begins_before_the_other_partitions_are_ready(
     monkeypatch.setattr(development_officers, "activate", activate)
     monkeypatch.setattr(development_officers, "unlock", unlock)
     monkeypatch.setattr(development_officers, "has_domain", lambda _: True)
-    states = up_activation.serve_with_own_officers(tmp_path, [first], None, await_all, as_json=True)
+    states = up_command._activate_or_unlock(tmp_path, [first], None, await_all, as_json=True)
     assert steps == expected
     assert states == [SERVING] * 3

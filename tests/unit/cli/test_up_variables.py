@@ -6,8 +6,8 @@ from typing import Any
 
 import click
 import pytest
+from click.core import ParameterSource
 
-from hsm_pool.cli.pool import up_variables
 from hsm_pool.cli.pool.up_command import up
 
 
@@ -15,7 +15,8 @@ def given(monkeypatch: pytest.MonkeyPatch, *arguments: str, **variables: str) ->
     for name, value in variables.items():
         monkeypatch.setenv(name, value)
     context = up.make_context("up", list(arguments))
-    return {name: value for name, value in context.params.items() if up_variables.is_given(context, name)}
+    names = [name for name in context.params if context.get_parameter_source(name) != ParameterSource.DEFAULT]
+    return {name: context.params[name] for name in names}
 
 
 @pytest.mark.parametrize(

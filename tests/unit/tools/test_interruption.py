@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.security_domain.interrupted_ceremony import report_interruption
+from hsm_pool.cli.security_domain.begin_ceremony_commands import report_interruption
 
 _PROGRAM = """
 import signal, sys
@@ -54,7 +54,7 @@ def test_the_first_signal_interrupts_and_further_ones_do_not(name: str, ignored:
     assert completed.returncode == 0
 
 
-def test_an_interrupted_ceremony_start_explains_how_to_cancel() -> None:
+def test_an_begin_ceremony_commands_start_explains_how_to_cancel() -> None:
     """The partition may have started it, and would reject another one until it expires."""
     with pytest.raises(Failure) as raised, report_interruption(2, "or repeat it"):
         signal.raise_signal(signal.SIGTERM)

@@ -1,0 +1,46 @@
+"""The parameters of each command's function match its options, which mypy cannot check."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from dataclasses import MISSING, fields, is_dataclass
+
+import click
+
+from hsm_pool.cli.main import mhsm
+
+
+def commands(context: click.Context) -> Iterator[click.Context]:
+    yield context
+    if isinstance(context.command, click.Group):
+        for name in context.command.list_commands(context):
+            command = context.command.get_command(context, name)
+            assert command
+            yield from commands(click.Context(command, context, name))
+
+
+def accepted(name: str, annotation: str, namespace: dict[str, object], *, required: bool) -> dict[str, bool]:
+    """Map each option that a parameter stands for to whether the command must have it."""
+    group = namespace.get(annotation)
+    if not is_dataclass(group):
+        return {} if annotation == "click.Context" else {name: required}
+    options: dict[str, bool] = {}
+    for field in fields(group):
+        module = vars(inspect.getmodule(group))
+        options |= accepted(field.name, str(field.type), module, required=field.default is MISSING)
+    return options
+
+
+def test_every_option_reaches_a_typed_parameter() -> None:
+    contexts = list(commands(click.Context(mhsm, info_name="mhsm")))
+    assert len(contexts) > 100
+    for context in contexts:
+        function = inspect.unwrap(context.command.callback)
+        options: dict[str, bool] = {}
+        for name, parameter in inspect.signature(function).parameters.items():
+            assert parameter.annotation != "Any", context.command_path
+            options |= accepted(name, parameter.annotation, function.__globals__, required=True)
+        declared = {parameter.name for parameter in context.command.params if parameter.expose_value}
+        required = {name for name in options if options[name]}
+        assert required <= declared <= set(options), context.command_path
