@@ -99,7 +99,7 @@ class UpdateVaultFields(TypedDict, total=False):
 class SecretFields(TypedDict, total=False):
     """Keyword arguments of set_secret and update_secret."""
 
-    content_type: str
+    content_type: str | None
     enabled: bool | None
     not_before: datetime | None
     expires: datetime | None

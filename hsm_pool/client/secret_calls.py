@@ -33,7 +33,7 @@ def set_secret(
     name: str,
     value: str | bytes,
     *,
-    content_type: str = "",
+    content_type: str | None = "",
     enabled: bool | None = None,
     not_before: datetime | None = None,
     expires: datetime | None = None,

@@ -106,7 +106,7 @@ _MOVED: Final = {
     ),
     ("cli", "cli.pool"): (
         "cloud_options env_commands machines_command pool_commands pool_start pools_command run_command "
-        "setup_command start_failures status_command temporary_pool up_cloud up_command"
+        "setup_command start_failures status_command temporary_pool up_command"
     ),
     ("cli", "cli.keys"): (
         "crypto_commands key_attestation_commands key_commands key_options key_output release_commands "
@@ -141,6 +141,7 @@ _RENAMED: Final = {
     "cli.process_facts": "node.supervision.process_facts",
     "cli.questions": "cli.common.prompts",
     "cli.running": "cli.common.runner",
+    "cli.up_cloud": "cli.pool.pool_settings",
     "client.course": "client.hedged_call",
     "client.patience": "client.hedging",
     "cloud.certificates": "node.provisioning.cloud_certificates",

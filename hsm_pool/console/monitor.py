@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from fabric_controller import journal
-from hsm_pool.cli.pool.status_command import rows_of
+from hsm_pool.cli.pool.status_command import read_status_rows
 from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.console.clients import ADMINISTRATOR, Clients
@@ -180,7 +180,7 @@ class Monitor:
     def _sample(self, meter: _Meter) -> Sample:
         try:
             connection = self._clients.connection()
-            rows = rows_of(self._clients.pool(ADMINISTRATOR, _CALL_SECONDS), connection)
+            rows = read_status_rows(self._clients.pool(ADMINISTRATOR, _CALL_SECONDS), connection)
         except EXPECTED as error:
             return Sample(time.time(), problem=problem_of(error))
         found, reported = _controller(connection)

@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from hsm_pool.cli.certificates import certificate_files
-from hsm_pool.cli.certificates.certificate_policies import PolicyOptions, policy_of, read_policy
+from hsm_pool.cli.certificates.certificate_policies import PolicyOptions, build_policy, read_policy
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.pki import certificate_files as of_the_pool
@@ -127,22 +127,22 @@ def test_a_policy_file_may_use_the_field_names_of_az(spelled: Any, encoding: str
 
 def test_command_options_build_a_policy(tmp_path: Path) -> None:
     """Options override the file, and a new certificate gets a default subject and issuer."""
-    assert policy_of(PolicyOptions(), new=True) is None
+    assert build_policy(PolicyOptions(), new=True) is None
     names = PolicyOptions(dns_names=("www.example.com", "192.0.2.1"))
     sans = {"dns_names": ["www.example.com"], "ipAddresses": ["192.0.2.1"]}
-    assert policy_of(names, new=False) == {"x509_props": {"sans": sans}}
-    assert policy_of(names, new=True) == {
+    assert build_policy(names, new=False) == {"x509_props": {"sans": sans}}
+    assert build_policy(names, new=True) == {
         "issuer": {"name": "Self"},
         "x509_props": {"subject": "CN=www.example.com", "sans": sans},
     }
     file = tmp_path / "policy.json"
     file.write_text(json.dumps(SPELLED[0]))
-    changed = policy_of(replace(names, policy_file=file, key_type="P-384"), new=True)
+    changed = build_policy(replace(names, policy_file=file, key_type="P-384"), new=True)
     assert changed
     assert changed["key_props"] == {"kty": "EC", "crv": "P-384"}
     assert changed["x509_props"] == {"subject": "CN=a", "sans": sans, "validity_months": 6}
     with pytest.raises(click.UsageError, match="--dns-name or --subject"):
-        policy_of(PolicyOptions(valid_months=3), new=True)
+        build_policy(PolicyOptions(valid_months=3), new=True)
 
 
 def test_import_does_not_prompt_for_a_password_without_a_terminal(tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 from click.testing import CliRunner
 from cryptography.hazmat.primitives import serialization
 
-from hsm_pool.cli.keys.release_policy_options import ReleaseOptions, release_policy_of
+from hsm_pool.cli.keys.release_policy_options import ReleaseOptions, read_release_policy
 from hsm_pool.cli.main import mhsm
 from hsm_pool.client import jwk, key_material
 from hsm_pool.common.key_kinds import KeyOperation
@@ -67,6 +67,6 @@ def test_a_release_policy_saved_by_notepad_is_accepted(tmp_path: Path) -> None:
     document = json.dumps({"version": "1.0.0", "anyOf": [condition]}, indent=2).replace("\n", "\r\n")
     for data in (codecs.BOM_UTF8 + document.encode(), codecs.BOM_UTF16_LE + document.encode("utf-16-le")):
         (tmp_path / "policy.json").write_bytes(data)
-        found = release_policy_of(ReleaseOptions(tmp_path / "policy.json", immutable=False))
+        found = read_release_policy(ReleaseOptions(tmp_path / "policy.json", immutable=False))
         assert found
         assert json.loads(found.data) == json.loads(document)

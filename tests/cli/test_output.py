@@ -163,7 +163,7 @@ def test_status_watch_flushes_each_update_to_a_pipe(monkeypatch: pytest.MonkeyPa
         if len(looks) == 2:
             raise KeyboardInterrupt
 
-    monkeypatch.setattr(status_command, "rows_of", lambda *_: [])
+    monkeypatch.setattr(status_command, "read_status_rows", lambda *_: [])
     monkeypatch.setattr(status_command.time, "sleep", pause)
     # Output that is not flushed does not reach the pipe.
     monkeypatch.setattr(status_command.sys, "stdout", io.TextIOWrapper(pipe))

@@ -8,9 +8,8 @@ import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.client.development_client import PRINCIPAL_NAME
 from hsm_pool.node.provisioning import client_renewal
@@ -24,9 +23,7 @@ def client_group() -> None:
 
 @client_group.command("create")
 @click.argument("name")
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def create(name: str, data_dir: Path, as_json: bool) -> None:
     """Create the client client/NAME and its certificate, valid for 825 days. The client has no roles yet."""
     _check_name(name)
@@ -56,9 +53,7 @@ def create(name: str, data_dir: Path, as_json: bool) -> None:
 @client_group.command("renew")
 @click.argument("name", required=False)
 @click.option("--all", "everyone", is_flag=True, help="Renew the certificates of all clients.")
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> None:
     """Renew the certificate of client/NAME, even if it has expired. The new one is valid for 825 days.
 

@@ -68,10 +68,10 @@ def delay(duration: str, request_id: str, common: CommonOptions) -> None:
 def list_definitions(common: CommonOptions) -> None:
     """List all role definitions: first the Managed HSM's roles, then the vault roles."""
     with common.connect() as pool:
-        found = definitions(pool)
+        roles = definitions(pool)
     common.report(
-        {"role_definitions": [MessageToDict(entry) for entry in found]},
-        text=[f"{entry.role_definition_id}  {entry.role_name}" for entry in found],
+        {"role_definitions": [MessageToDict(entry) for entry in roles]},
+        text=[f"{entry.role_definition_id}  {entry.role_name}" for entry in roles],
         next_steps="mhsm role definition show NAME",
     )
 
@@ -82,8 +82,8 @@ def list_definitions(common: CommonOptions) -> None:
 def show_definition(role: str, common: CommonOptions) -> None:
     """Show a role, by name or GUID, with its data actions."""
     with common.connect() as pool:
-        found = _find(pool, role)
-    _report_definition(found, common, f"{found.role_name} ({found.role_definition_id})", "")
+        definition = _find_role(pool, role)
+    _report_definition(definition, common, f"{definition.role_name} ({definition.role_definition_id})", "")
 
 
 @definition_group.command("create")
@@ -139,7 +139,7 @@ def create_definition(
 def delete_definition(role: str, request_id: str, common: CommonOptions) -> None:
     """Delete a custom role. Its assignments then grant nothing."""
     with common.connect() as pool:
-        deleted = pool.delete_role_definition(_find(pool, role).role_definition_id, request_id)
+        deleted = pool.delete_role_definition(_find_role(pool, role).role_definition_id, request_id)
     _report_definition(deleted, common, f"deleted {deleted.role_name}", "mhsm role definition list")
 
 
@@ -166,8 +166,8 @@ def create_assignment(
 ) -> None:
     """Give a role to a principal."""
     with common.connect() as pool:
-        names = _names(pool)
-        role_definition_id = _id_of(pool, role, scope)
+        names = _read_role_names(pool)
+        role_definition_id = _resolve_role_id(pool, role, scope)
         created = pool.create_role_assignment(
             assignee,
             role_definition_id,
@@ -191,16 +191,26 @@ def create_assignment(
 def list_assignments(scope: str, assignee: str, common: CommonOptions) -> None:
     """List all role assignments, or only those at one scope."""
     with common.connect() as pool:
-        found = list(pool.list_role_assignments(scope, assignee))
-        names = _names(pool)
+        assignments = list(pool.list_role_assignments(scope, assignee))
+        names = _read_role_names(pool)
     rows = [("assignment", "principal", "role", "scope", "role's GUID")] + [
-        (entry.name, entry.principal_id, _name(entry, names) or "-", entry.scope, entry.role_definition_id)
-        for entry in found
+        (
+            entry.name,
+            entry.principal_id,
+            _role_name(entry, names) or "-",
+            entry.scope,
+            entry.role_definition_id,
+        )
+        for entry in assignments
     ]
-    conditions = [f"{entry.name} applies only if {_condition(entry)}" for entry in found if entry.condition]
+    conditions = [
+        f"{entry.name} applies only if {_condition(entry)}" for entry in assignments if entry.condition
+    ]
     common.report(
-        {"role_assignments": [_assignment(entry, names) for entry in found]},
-        text=[*align(rows), *conditions] if found else f"no role assignment{f' at {scope}' if scope else ''}",
+        {"role_assignments": [_assignment_document(entry, names) for entry in assignments]},
+        text=[*align(rows), *conditions]
+        if assignments
+        else f"no role assignment{f' at {scope}' if scope else ''}",
         next_steps="mhsm role definition list",
     )
 
@@ -212,10 +222,10 @@ def list_assignments(scope: str, assignee: str, common: CommonOptions) -> None:
 def show_assignment(name: str, scope: str, common: CommonOptions) -> None:
     """Show a role assignment, by its GUID."""
     with common.connect() as pool:
-        found = pool.get_role_assignment(name, scope)
-        names = _names(pool)
-    next_steps = f"mhsm role definition show {found.role_definition_id}"
-    _report_assignment(found, names, common, "has", next_steps)
+        assignment = pool.get_role_assignment(name, scope)
+        names = _read_role_names(pool)
+    next_steps = f"mhsm role definition show {assignment.role_definition_id}"
+    _report_assignment(assignment, names, common, "has", next_steps)
 
 
 @assignment_group.command("delete")
@@ -226,7 +236,7 @@ def show_assignment(name: str, scope: str, common: CommonOptions) -> None:
 def delete_assignment(name: str, scope: str, request_id: str, common: CommonOptions) -> None:
     """Delete the role assignment with this GUID. Its access is revoked before the command returns."""
     with common.connect() as pool:
-        names = _names(pool)
+        names = _read_role_names(pool)
         deleted = pool.delete_role_assignment(name, scope, request_id)
     _report_assignment(deleted, names, common, "no longer has", _list_command(scope))
 
@@ -250,21 +260,21 @@ def definitions(pool: Pool) -> list[roles_pb2.RoleDefinition]:
     return [*pool.list_role_definitions(), *vault_roles, *payment_roles]
 
 
-def _id_of(pool: Pool, role: str, scope: str) -> str:
+def _resolve_role_id(pool: Pool, role: str, scope: str) -> str:
     """Return the GUID of the role to assign at a scope."""
     if GUID.fullmatch(role):
         return role
-    for known in azure_roles.MANAGEMENT_ROLES if _is_azure(scope) else ():
+    for known in azure_roles.MANAGEMENT_ROLES if _is_azure_scope(scope) else ():
         if known.role_name.casefold() == role.casefold():
             return known.role_definition_id
-    return _find(pool, role, scope).role_definition_id
+    return _find_role(pool, role, scope).role_definition_id
 
 
-def _is_azure(scope: str) -> bool:
+def _is_azure_scope(scope: str) -> bool:
     return scope.lower().startswith(resource_scopes.PREFIXES)
 
 
-def _find(pool: Pool, role: str, scope: str = "/") -> roles_pb2.RoleDefinition:
+def _find_role(pool: Pool, role: str, scope: str = "/") -> roles_pb2.RoleDefinition:
     """Return a role definition by its GUID or its name.
 
     A built-in role's prefix, "Managed HSM" or "Key Vault", may be omitted. If the short name matches a role
@@ -272,22 +282,24 @@ def _find(pool: Pool, role: str, scope: str = "/") -> roles_pb2.RoleDefinition:
     """
     if GUID.fullmatch(role):
         return pool.get_role_definition(role)
-    by_name = {found.role_name.casefold(): found for found in definitions(pool)}
-    prefixes = (_VAULT_PREFIX, _HSM_PREFIX) if _is_azure(scope) else (_HSM_PREFIX, _VAULT_PREFIX)
+    by_name = {definition.role_name.casefold(): definition for definition in definitions(pool)}
+    prefixes = (_VAULT_PREFIX, _HSM_PREFIX) if _is_azure_scope(scope) else (_HSM_PREFIX, _VAULT_PREFIX)
     for wanted in (role, *(prefix + role for prefix in prefixes)):
         if wanted.casefold() in by_name:
             return by_name[wanted.casefold()]
     fail(f"no role is named {role}", "mhsm role definition list")
 
 
-def _names(pool: Pool) -> dict[str, str]:
+def _read_role_names(pool: Pool) -> dict[str, str]:
     """Return a mapping from role GUID to role name.
 
     If the caller has no permission to list roles, the mapping contains only the built-in roles.
     """
     names = {guid: role.role_name for guid, role in azure_roles.BUILT_IN.items()}
     try:
-        return names | {found.role_definition_id: found.role_name for found in definitions(pool)}
+        return names | {
+            definition.role_definition_id: definition.role_name for definition in definitions(pool)
+        }
     except PermissionDenied:
         hsm_roles = {role.role_definition_id: role.role_name for role in BUILT_IN_ROLES.values()}
         hsm_roles[PAYMENT_HOST.role_definition_id] = PAYMENT_HOST.role_name
@@ -299,37 +311,40 @@ def _list_command(scope: str) -> str:
 
 
 def _report_definition(
-    found: roles_pb2.RoleDefinition, common: CommonOptions, text: str, next_steps: str
+    definition: roles_pb2.RoleDefinition, common: CommonOptions, text: str, next_steps: str
 ) -> None:
-    lines = [text, *(f"  {action}" for action in found.data_actions)]
-    lines += [f"  not {action}" for action in found.not_data_actions]
-    value = {"role_definition": MessageToDict(found)}
+    lines = [text, *(f"  {action}" for action in definition.data_actions)]
+    lines += [f"  not {action}" for action in definition.not_data_actions]
+    value = {"role_definition": MessageToDict(definition)}
     common.report(value, text=lines, next_steps=next_steps)
 
 
-def _name(found: roles_pb2.RoleAssignment, names: dict[str, str]) -> str | None:
+def _role_name(assignment: roles_pb2.RoleAssignment, names: dict[str, str]) -> str | None:
     """Return the name of an assignment's role, or None if the role is deleted or unknown."""
-    return names.get(found.role_definition_id)
+    return names.get(assignment.role_definition_id)
 
 
-def _condition(found: roles_pb2.RoleAssignment) -> str:
-    """Return a role assignment's condition expression, formatted as a single line."""
-    return " ".join(found.condition.split())
+def _condition(assignment: roles_pb2.RoleAssignment) -> str:
+    return " ".join(assignment.condition.split())
 
 
-def _assignment(found: roles_pb2.RoleAssignment, names: dict[str, str]) -> dict[str, Any]:
-    return {**MessageToDict(found), "roleName": _name(found, names)}
+def _assignment_document(assignment: roles_pb2.RoleAssignment, names: dict[str, str]) -> dict[str, Any]:
+    return {**MessageToDict(assignment), "roleName": _role_name(assignment, names)}
 
 
 def _report_assignment(
-    found: roles_pb2.RoleAssignment, names: dict[str, str], common: CommonOptions, has: str, next_steps: str
+    assignment: roles_pb2.RoleAssignment,
+    names: dict[str, str],
+    common: CommonOptions,
+    has: str,
+    next_steps: str,
 ) -> None:
-    role = _name(found, names) or "an unknown role"
+    role = _role_name(assignment, names) or "an unknown role"
     lines = [
-        f"{found.principal_id} {has} {role} ({found.role_definition_id}) at {found.scope}",
-        f"  assignment {found.name}",
+        f"{assignment.principal_id} {has} {role} ({assignment.role_definition_id}) at {assignment.scope}",
+        f"  assignment {assignment.name}",
     ]
-    if found.condition:
-        lines.append(f"  only if {_condition(found)}")
-    value = {"role_assignment": _assignment(found, names)}
+    if assignment.condition:
+        lines.append(f"  only if {_condition(assignment)}")
+    value = {"role_assignment": _assignment_document(assignment, names)}
     common.report(value, text=lines, next_steps=next_steps)

@@ -8,9 +8,8 @@ import click
 
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
-from hsm_pool.cli.common.options import NEW_FILE, data_directory_option, json_option
+from hsm_pool.cli.common.options import NEW_FILE, directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.tokens import NoIssuer, development_token
 
@@ -19,9 +18,7 @@ from hsm_pool.client.tokens import NoIssuer, development_token
 @click.option("--as", "name", required=True, help="Principal name; each name has its own object id.")
 @click.option("--group", "groups", multiple=True, help="Group that the principal belongs to; repeatable.")
 @click.option("--output", type=NEW_FILE, required=True, help="File for the token.")
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def token(name: str, groups: tuple[str, ...], output: Path, data_dir: Path, as_json: bool) -> None:
     """Get a bearer token from the pool's built-in issuer. Requires the administrator's certificate."""
     refuse_existing(output)

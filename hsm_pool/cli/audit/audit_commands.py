@@ -78,14 +78,14 @@ def tail(lines: int, follow: bool, partition: int | None, common: CommonOptions)
     """Show the newest audit records of all partitions. With --json, print one object per line."""
     with common.connect() as pool:
         next_indexes: dict[int, int] = {}
-        found: list[tuple[int, dict[str, Any]]] = []
+        entries: list[tuple[int, dict[str, Any]]] = []
         for index in _partitions(pool, partition):
             size = pool.call(audit_calls.get_checkpoint(), index).size
             request = audit_pb2.QueryRecordsRequest(start_index=max(0, size - lines))
             records, next_indexes[index] = _read_all(pool, index, request)
-            found.extend((index, record) for record in records)
-        found.sort(key=lambda entry: entry[1]["time"])
-        for index, record in found[len(found) - min(lines, len(found)) :]:
+            entries.extend((index, record) for record in records)
+        entries.sort(key=lambda entry: entry[1]["time"])
+        for index, record in entries[len(entries) - min(lines, len(entries)) :]:
             _show(index, record, as_json=common.as_json)
         while follow:
             time.sleep(_POLL_SECONDS)
@@ -256,7 +256,7 @@ def _verify(
     known_lost: tuple[str, ...],
     common: CommonOptions,
 ) -> Report:
-    pool_id, directories, pool_root, recorded = _layout(directory)
+    pool_id, directories, pool_root, recorded = _locate_logs(directory)
     checkpoints = [*anchors, *((text, "the pool's chain") for text in recorded)]
     root = load_root(owner_root or pool_root)
     for text, source in anchors:
@@ -281,7 +281,7 @@ def _verify(
         return Verifier(pool_id, root, progress).verify(directories, checkpoints, known_lost)
 
 
-def _layout(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]]:
+def _locate_logs(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]]:
     """Locate the audit logs in ``directory``, which is an audit export or a pool's data directory.
 
     Returns:

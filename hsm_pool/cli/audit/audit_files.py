@@ -32,7 +32,6 @@ def root_file(data_directory: Path) -> Path:
 
 
 def load_root(path: Path) -> x509.Certificate:
-    """Return the root certificate of a pool's owner."""
     if not path.is_file():
         fail("the root certificate of the pool's owner was not found", "give it with --owner-root")
     with errors_for_file(path, "give the pool owner's root certificate with --owner-root"):

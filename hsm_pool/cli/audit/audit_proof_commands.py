@@ -22,11 +22,9 @@ from hsm_pool.cli.common.options import (
     NEW_FILE,
     CommonOptions,
     common_options,
-    data_directory_option,
-    json_option,
+    directory_options,
     partition_option,
 )
-from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
@@ -78,9 +76,9 @@ def prove(
         root = load_root(owner_root or root_file(Path(pool.connection.data_directory)))
         if old_checkpoint is None:
             assert record is not None
-            proof = _inclusion(pool, partition, record)
+            proof = _prove_inclusion(pool, partition, record)
         else:
-            proof = _consistency(pool, partition, old_checkpoint)
+            proof = _prove_consistency(pool, partition, old_checkpoint)
     document = _verify_proof(
         proof, root, f"mhsm audit verify --anchor {old_checkpoint}" if old_checkpoint else ""
     )
@@ -98,9 +96,7 @@ def prove(
 @click.argument("file", type=EXISTING_FILE)
 @click.option("--old-checkpoint", type=EXISTING_FILE, help="The checkpoint that the proof must start from.")
 @owner_root_option
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def verify_proof(
     file: Path, old_checkpoint: Path | None, owner_root: Path | None, data_dir: Path, as_json: bool
 ) -> None:
@@ -116,7 +112,7 @@ def verify_proof(
         _refuse(str(refused))
     document = _verify_proof(proof, root)
     if old_checkpoint is not None:
-        _compare(proof, old_checkpoint)
+        _check_old_checkpoint(proof, old_checkpoint)
         document["old_checkpoint"] = str(old_checkpoint)
     if as_json:
         click.echo(json.dumps({"ok": True, **document}))
@@ -131,19 +127,19 @@ def verify_proof(
 # -- creating proofs -------------------------------------------------------------------------
 
 
-def _inclusion(pool: Pool, partition: int, record: int) -> Proof:
+def _prove_inclusion(pool: Pool, partition: int, record: int) -> Proof:
     size = pool.call(audit_calls.get_checkpoint(), partition).size
     if record >= size:
         fail(f"the log of partition {partition} has {size} records: there is no record {record} yet")
     note, signers = _await_cosigned(pool, partition, record + 1)
     path = pool.call(audit_calls.get_inclusion_proof(record, note.checkpoint.size), partition).proof
     request = audit_pb2.QueryRecordsRequest(start_index=record, page_size=1)
-    found = pool.call(audit_calls.query_records(request), partition).records
-    text = found[0].json if found else ""
+    records = pool.call(audit_calls.query_records(request), partition).records
+    text = records[0].json if records else ""
     return Proof(note, signers, Inclusion(record, text, tuple(path)))
 
 
-def _consistency(pool: Pool, partition: int, saved: Path) -> Proof:
+def _prove_consistency(pool: Pool, partition: int, saved: Path) -> Proof:
     texts = read_checkpoints(saved)
     newest = pool.call(audit_calls.get_checkpoint(), partition)
     if not newest.checkpoint:
@@ -174,16 +170,16 @@ def _await_cosigned(pool: Pool, partition: int, size: int) -> tuple[Note, tuple[
     them is enough. If neither has signed after ``_GIVE_UP_SECONDS``, the command fails.
     """
     began = time.monotonic()
-    found = None
+    cosigned = None
     while True:
         response = pool.call(audit_calls.get_checkpoint(), partition)
         signers = tuple(SignerKey.from_message(message) for message in response.signers)
         note = _parse_note(response.checkpoint) if response.checkpoint else None
         if note and note.checkpoint.size >= size and len(signers) == len(note.signatures) > 1:
-            found = note, signers
+            cosigned = note, signers
         waited = time.monotonic() - began
-        if found and (len(found[1]) == PARTITIONS or waited > _WAIT_SECONDS):
-            return found
+        if cosigned and (len(cosigned[1]) == PARTITIONS or waited > _WAIT_SECONDS):
+            return cosigned
         if waited > _GIVE_UP_SECONDS:
             problem = f"no cosigned checkpoint of partition {partition} covers the first {size} records"
             fail(f"{problem}: {response.failure}" if response.failure else problem, "mhsm status")
@@ -226,7 +222,7 @@ def _verify_proof(proof: Proof, root: x509.Certificate, next_steps: str = "") ->
     return {**document, **{name: value for name, value in proof.shown.document().items() if name != "hashes"}}
 
 
-def _compare(proof: Proof, saved: Path) -> None:
+def _check_old_checkpoint(proof: Proof, saved: Path) -> None:
     """Exit with an error unless ``proof`` starts from an audit log checkpoint in the file ``saved``.
 
     A consistency proof shows that the log has only been appended to since an older checkpoint. That older

@@ -87,13 +87,13 @@ def check(location: str, common: CommonOptions) -> None:
     """Check whether a backup can be restored in this pool, without changing anything."""
     with common.connect() as pool:
         manifest = backups.manifest_of(backups.locate(location))
-        found = pool.call(backup_calls.check_restore(manifest))
+        counts = pool.call(backup_calls.check_restore(manifest))
     # A drill ends here, so suggest the command that destroys nothing.
-    command = "restore-key NAME" if found.keys_replaced else "restore"
+    command = "restore-key NAME" if counts.keys_replaced else "restore"
     common.report(
-        {"keys": found.keys, "keys_replaced": found.keys_replaced, **_manifest_summary(manifest)},
-        text=f"{format_count(found.keys, 'key')} can be restored; "
-        f"a full restore destroys the {found.keys_replaced} here",
+        {"keys": counts.keys, "keys_replaced": counts.keys_replaced, **_manifest_summary(manifest)},
+        text=f"{format_count(counts.keys, 'key')} can be restored; "
+        f"a full restore destroys the {counts.keys_replaced} here",
         next_steps=f"mhsm backup {command} --from {location}",
     )
 
@@ -111,7 +111,7 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
     source = backups.locate(location)
     with common.connect() as pool:
         manifest = backups.manifest_of(source)
-        found = pool.call(backup_calls.check_restore(manifest))
+        counts = pool.call(backup_calls.check_restore(manifest))
         lmk_hint = ""
         if pool.connection.payment:
             echo("any Payment HSM local master keys (LMKs) in the backup replace this pool's LMKs", err=True)
@@ -119,7 +119,7 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
         elif _manifest_summary(manifest)["source_pool_id"] != pool.connection.pool_id:
             lmk_hint = "\nif the backup has Payment HSM LMKs, restart the pool with --payment to use them"
         prompt = (
-            f"destroy the {format_count(found.keys_replaced, 'key')} of this pool and restore {found.keys}?"
+            f"destroy the {format_count(counts.keys_replaced, 'key')} of this pool and restore {counts.keys}?"
         )
         if not yes and not confirmed(prompt, f"mhsm backup restore --from {location} --yes"):
             fail("nothing was done")
@@ -129,7 +129,7 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
             except KeyboardInterrupt:
                 _fail_if_restoring(pool, location)
                 raise
-    text = "1 key is restored" if found.keys == 1 else f"{found.keys} keys are restored"
+    text = "1 key is restored" if counts.keys == 1 else f"{counts.keys} keys are restored"
     _report_restore(state, common, text, f"mhsm status{lmk_hint}")
 
 
@@ -153,8 +153,10 @@ def _fail_if_restoring(pool: Pool, location: str) -> None:
 def restore_key(name: str, location: str, request_id: str, common: CommonOptions) -> None:
     """Restore one key from a full backup. The key must not exist in the pool."""
     with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
-        found = backups.restore_key(pool, backups.locate(location), resource(name), progress, request_id)
-    common.report({"name": found.name}, text=f"restored {found.name}", next_steps=f"mhsm key versions {name}")
+        restored = backups.restore_key(pool, backups.locate(location), resource(name), progress, request_id)
+    common.report(
+        {"name": restored.name}, text=f"restored {restored.name}", next_steps=f"mhsm key versions {name}"
+    )
 
 
 @backup_group.command("status")

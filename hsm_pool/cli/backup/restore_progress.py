@@ -28,12 +28,10 @@ def active_restore(pool: Pool, serving: Sequence[int]) -> backup_pb2.Restore | N
 
 
 def phase(state: backup_pb2.Restore) -> str:
-    """Return the name of a restore's phase."""
     return backup_pb2.RestorePhase.Name(state.phase).removeprefix("RESTORE_PHASE_").lower()
 
 
 def to_document(state: backup_pb2.Restore) -> dict[str, Any]:
-    """Convert a restore's status to the object that --json prints."""
     return {
         "restore_id": state.restore_id,
         "phase": phase(state),

@@ -17,7 +17,7 @@ from hsm_pool.cli.certificates.certificate_output import (
 )
 from hsm_pool.cli.certificates.certificate_policies import (
     PolicyOptions,
-    policy_of,
+    build_policy,
     policy_options,
     with_key_type,
 )
@@ -85,7 +85,7 @@ def create(
 
     Without policy options, the certificate's current policy is used.
     """
-    policy = policy_of(issuance, new=True)
+    policy = build_policy(issuance, new=True)
     with common.connect() as pool, _needs_policy(name, policy):
         created = pool.create_certificate(
             resource(vault, name),
@@ -124,8 +124,8 @@ def _needs_policy(name: str, policy: dict[str, Any] | None) -> Iterator[None]:
 def show(name: str, vault: str, version: str, common: CommonOptions) -> None:
     """Show a certificate."""
     with common.connect() as pool:
-        found = pool.get_certificate(resource(vault, name, version))
-    show_certificate(found, common, "", "")
+        certificate = pool.get_certificate(resource(vault, name, version))
+    show_certificate(certificate, common, "", "")
 
 
 @certificate_group.command("policy")
@@ -134,8 +134,8 @@ def show(name: str, vault: str, version: str, common: CommonOptions) -> None:
 def policy(name: str, vault: str, common: CommonOptions) -> None:
     """Print a certificate's issuance policy as JSON, in the format that the --policy option accepts."""
     with common.connect() as pool:
-        found = pool.get_certificate_policy(resource(vault, name))
-    click.echo(json.dumps(found, indent=None if common.as_json else 2))
+        stored = pool.get_certificate_policy(resource(vault, name))
+    click.echo(json.dumps(stored, indent=None if common.as_json else 2))
 
 
 @certificate_group.command("set-policy")
@@ -147,7 +147,7 @@ def set_policy(
     name: str, vault: str, issuance: PolicyOptions, request_id: str, common: CommonOptions
 ) -> None:
     """Update the issuance policy for future versions."""
-    policy = policy_of(issuance, new=False)
+    policy = build_policy(issuance, new=False)
     if policy is None:
         raise click.UsageError("nothing to change: give at least one option")
     with common.connect() as pool:

@@ -63,25 +63,25 @@ def download(
     password = read_text(password_file, CERTIFICATE_PASSWORD_LENGTH_MAX) if password_file else ""
     refuse_existing(output)
     with common.connect() as pool:
-        found = pool.get_certificate(resource(vault, name, version))
-        if not found.certificate_der:
+        certificate = pool.get_certificate(resource(vault, name, version))
+        if not certificate.certificate_der:
             fail(
                 f"{name} is not issued yet",
                 f"mhsm certificate request {name} --output {name}.csr",
             )
         key = b""
         if with_key:
-            secret = pool.get_secret(f"vaults/{vault}/secrets/{name}/versions/{version_of(found.name)}")
+            secret = pool.get_secret(f"vaults/{vault}/secrets/{name}/versions/{version_of(certificate.name)}")
             key = certificate_files.key_in_secret(secret.value)
     if with_key and not key:
         fail(f"the key of {name} cannot be exported: its policy has exportable false")
     content = certificate_files.encode(
-        found.certificate_der, list(found.chain_der), key, file_format, password
+        certificate.certificate_der, list(certificate.chain_der), key, file_format, password
     )
     write_new(output, content, 0o600 if key else 0o644)
     what = "the certificate and its private key" if key else "the certificate"
     common.report(
-        {"output": str(output), "name": found.name, "with_key": bool(key)},
+        {"output": str(output), "name": certificate.name, "with_key": bool(key)},
         text=f"wrote {what} to {output}",
     )
 
@@ -90,11 +90,8 @@ def download(
 def _name_file_in_errors(file: Path, next_steps: str) -> Iterator[None]:
     """Add the file name to the pool's errors about the imported file's content.
 
-    Errors about the certificate's name, policy or tags are left unchanged.
-
-    Args:
-        file: The imported file.
-        next_steps: The hint to show if the certificate or the key is missing.
+    Errors about the certificate's name, policy or tags are left unchanged. ``next_steps`` is shown if the
+    certificate or the key is missing.
     """
     try:
         yield

@@ -5,8 +5,6 @@ from __future__ import annotations
 import click
 
 from hsm_pool.cli.common.options import CommonOptions, request_id_option
-from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name
 from mhsm.certificates.v1 import certificates_pb2
 
@@ -49,7 +47,7 @@ def set_issuer(
 ) -> None:
     """Create or update an issuer."""
     with common.connect() as pool:
-        found = pool.set_certificate_issuer(
+        issuer = pool.set_certificate_issuer(
             f"vaults/{vault}/issuers/{name}",
             provider=provider,
             account_id=account_id,
@@ -58,7 +56,7 @@ def set_issuer(
             request_id=request_id,
         )
     next_steps = f"mhsm certificate create NAME --dns-name HOST --issuer {name}"
-    _show_issuer(found, common, next_steps)
+    _show_issuer(issuer, common, next_steps)
 
 
 @issuer_group.command("show")
@@ -75,11 +73,9 @@ def show_issuer(name: str, vault: str, common: CommonOptions) -> None:
 def list_issuers(vault: str, common: CommonOptions) -> None:
     """List the issuers."""
     with common.connect() as pool:
-        found = pool.list_certificate_issuers(vault)
-    if common.as_json:
-        report({"issuers": [document(entry) for entry in found]}, as_json=True, text="")
-        return
-    print_table(("name", "provider"), [(plain_name(entry.name), entry.provider) for entry in found], "--json")
+        issuers = pool.list_certificate_issuers(vault)
+    rows = [(plain_name(issuer.name), issuer.provider) for issuer in issuers]
+    common.report_table({"issuers": [document(issuer) for issuer in issuers]}, ("name", "provider"), rows)
 
 
 @issuer_group.command("delete")
@@ -94,12 +90,12 @@ def delete_issuer(name: str, vault: str, request_id: str, common: CommonOptions)
     common.report({"deleted": name}, text=f"removed {name}", next_steps=next_steps)
 
 
-def _show_issuer(found: certificates_pb2.Issuer, common: CommonOptions, next_steps: str) -> None:
-    lines = [plain_name(found.name), f"  provider {found.provider}"]
-    lines += [] if found.enabled else ["  disabled"]
-    lines += [f"  account {found.account_id}"] if found.account_id else []
-    lines += [f"  organization {found.organization_id}"] if found.organization_id else []
-    common.report({"issuer": document(found)}, text=lines, next_steps=next_steps)
+def _show_issuer(issuer: certificates_pb2.Issuer, common: CommonOptions, next_steps: str) -> None:
+    lines = [plain_name(issuer.name), f"  provider {issuer.provider}"]
+    lines += [] if issuer.enabled else ["  disabled"]
+    lines += [f"  account {issuer.account_id}"] if issuer.account_id else []
+    lines += [f"  organization {issuer.organization_id}"] if issuer.organization_id else []
+    common.report({"issuer": document(issuer)}, text=lines, next_steps=next_steps)
 
 
 @click.group("contact")
@@ -130,10 +126,10 @@ def add_contact(
             phone=before.phone if phone is None else phone,
         )
         changed = [added if entry.email == email else entry for entry in known]
-        found = pool.set_certificate_contacts(
+        contacts = pool.set_certificate_contacts(
             vault, changed if added in changed else [*known, added], request_id
         )
-    _show_contacts(found, common, "mhsm certificate contact list")
+    _show_contacts(contacts, common, "mhsm certificate contact list")
 
 
 @contact_group.command("list")
@@ -152,12 +148,12 @@ def delete_contact(email: str, vault: str, request_id: str, common: CommonOption
     """Remove a contact."""
     with common.connect() as pool:
         left = [entry for entry in pool.get_certificate_contacts(vault) if entry.email != email]
-        found = pool.set_certificate_contacts(vault, left, request_id)
-    _show_contacts(found, common, "")
+        contacts = pool.set_certificate_contacts(vault, left, request_id)
+    _show_contacts(contacts, common, "")
 
 
-def _show_contacts(found: list[certificates_pb2.Contact], common: CommonOptions, next_steps: str) -> None:
-    lines = ["  ".join(filter(None, (entry.email, entry.name, entry.phone))) for entry in found]
-    result = {"contacts": [document(entry) for entry in found]}
+def _show_contacts(contacts: list[certificates_pb2.Contact], common: CommonOptions, next_steps: str) -> None:
+    lines = ["  ".join(filter(None, (entry.email, entry.name, entry.phone))) for entry in contacts]
+    result = {"contacts": [document(entry) for entry in contacts]}
     text = lines or "there is no contact"
     common.report(result, text=text, next_steps=next_steps)

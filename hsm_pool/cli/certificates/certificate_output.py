@@ -5,11 +5,8 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING, Any
 
-import click
-
 from hsm_pool.cli.common.options import CommonOptions
-from hsm_pool.cli.common.plain_table import print_table
-from hsm_pool.cli.vaults.vault_objects import document, plain_name, version_of
+from hsm_pool.cli.vaults.vault_objects import document, plain_name, resource_name, version_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,35 +15,33 @@ if TYPE_CHECKING:
 
 
 def resource(vault: str, name: str, version: str = "") -> str:
-    """Return the resource name of a certificate or certificate version."""
-    return f"vaults/{vault}/certificates/{name}" + (f"/versions/{version}" if version else "")
+    return resource_name(vault, "certificates", name, version)
 
 
-def as_dict(found: certificates_pb2.Certificate) -> dict[str, Any]:
+def as_dict(certificate: certificates_pb2.Certificate) -> dict[str, Any]:
     """Return a certificate as --json shows it, with the policy as an object and the thumbprint in hex."""
-    result = document(found)
-    if found.policy_json:
+    result = document(certificate)
+    if certificate.policy_json:
         result["policy"] = json.loads(result.pop("policy_json"))
-    if found.thumbprint:
-        result["thumbprint"] = found.thumbprint.hex().upper()
+    if certificate.thumbprint:
+        result["thumbprint"] = certificate.thumbprint.hex().upper()
     return result
 
 
 def show_certificate(
-    found: certificates_pb2.Certificate, common: dict[str, Any], text: str, next_steps: str, **more: Any
+    certificate: certificates_pb2.Certificate, common: CommonOptions, text: str, next_steps: str, **more: Any
 ) -> None:
-    """Print a certificate version."""
-    lines = [text or found.name]
-    if found.certificate_der:
-        lines.append(f"  {found.subject or 'without a subject'}{_names(found.certificate_der)}")
-        lines.append(f"  valid until {found.attributes.expires.ToJsonString()}")
-        lines.append(f"  SHA-1 {found.thumbprint.hex().upper()}")
+    lines = [text or certificate.name]
+    if certificate.certificate_der:
+        lines.append(f"  {certificate.subject or 'without a subject'}{_names(certificate.certificate_der)}")
+        lines.append(f"  valid until {certificate.attributes.expires.ToJsonString()}")
+        lines.append(f"  SHA-1 {certificate.thumbprint.hex().upper()}")
     else:
         lines.append("  not issued yet")
-    if found.certificate_der and not found.attributes.enabled:
+    if certificate.certificate_der and not certificate.attributes.enabled:
         lines.append("  disabled")
-    lines.extend(f"  {name}={value}" for name, value in sorted(found.tags.items()))
-    result = {"certificate": as_dict(found), **more}
+    lines.extend(f"  {name}={value}" for name, value in sorted(certificate.tags.items()))
+    result = {"certificate": as_dict(certificate), **more}
     common.report(result, text=lines, next_steps=next_steps)
 
 
@@ -58,27 +53,26 @@ def _names(certificate_der: bytes) -> str:
     from hsm_pool.partition.pki import certificate_reading
 
     names = certificate_reading.x509_props(certificate_der).get("sans", {})
-    found = ", ".join(name for kind in names.values() for name in kind)
-    return f" for {found}" if found else ""
+    joined = ", ".join(name for kind in names.values() for name in kind)
+    return f" for {joined}" if joined else ""
 
 
 def show_certificates(
-    found: list[certificates_pb2.Certificate], common: CommonOptions, *, versions: bool = False
+    certificates: list[certificates_pb2.Certificate], common: CommonOptions, *, versions: bool = False
 ) -> None:
-    """Print a list of certificates or certificate versions."""
-    if common.as_json:
-        click.echo(json.dumps({"certificates": [as_dict(entry) for entry in found]}))
-        return
     named: Callable[[str], str] = version_of if versions else plain_name
-    rows = [(named(entry.name), _state(entry), _expires(entry), entry.subject or "-") for entry in found]
-    print_table(("version" if versions else "name", "state", "expires", "subject"), rows, "--json")
+    rows = [
+        (named(entry.name), _state(entry), _expires(entry), entry.subject or "-") for entry in certificates
+    ]
+    titles = ("version" if versions else "name", "state", "expires", "subject")
+    common.report_table({"certificates": [as_dict(entry) for entry in certificates]}, titles, rows)
 
 
-def _state(found: certificates_pb2.Certificate) -> str:
-    if not found.thumbprint:
+def _state(certificate: certificates_pb2.Certificate) -> str:
+    if not certificate.thumbprint:
         return "not issued"
-    return "enabled" if found.attributes.enabled else "disabled"
+    return "enabled" if certificate.attributes.enabled else "disabled"
 
 
-def _expires(found: certificates_pb2.Certificate) -> str:
-    return found.attributes.expires.ToJsonString() if found.thumbprint else "-"
+def _expires(certificate: certificates_pb2.Certificate) -> str:
+    return certificate.attributes.expires.ToJsonString() if certificate.thumbprint else "-"

@@ -93,7 +93,7 @@ policy_options = combine(
 )
 
 
-def policy_of(options: PolicyOptions, *, new: bool) -> dict[str, Any] | None:
+def build_policy(options: PolicyOptions, *, new: bool) -> dict[str, Any] | None:
     """Build a certificate policy from the command's options and the --policy file.
 
     If ``new`` is true, the policy gets a default subject and issuer. Return None if the user gave neither a
@@ -145,19 +145,19 @@ def with_key_type(key_props: Mapping[str, Any], key_type: Mapping[str, Any]) -> 
 def read_policy(file: Path) -> dict[str, Any]:
     """Read a policy file and convert its field names to those of the REST API."""
     with errors_for_file(file):
-        found = _normalize_names(read_value(file, _FILE_BYTES_MAX), POLICY)
-    if not isinstance(found, dict) or _POLICY_FIELDS.isdisjoint(found):
+        policy = _normalize_names(read_value(file, _FILE_BYTES_MAX), POLICY)
+    if not isinstance(policy, dict) or _POLICY_FIELDS.isdisjoint(policy):
         fail(
             f"{file} is not a policy: it has none of {', '.join(sorted(_POLICY_FIELDS))}",
             "mhsm certificate policy --help",
         )
-    if unknown := list(dict.fromkeys(unknown_fields(found))):
+    if unknown := list(dict.fromkeys(unknown_fields(policy))):
         more = ", ..." if len(unknown) > _UNKNOWN_SHOWN_MAX else ""
         fail(
             f"{file} has unknown policy fields: {', '.join(unknown[:_UNKNOWN_SHOWN_MAX])}{more}",
             "correct or remove them; mhsm certificate policy NAME prints a valid policy",
         )
-    return found
+    return policy
 
 
 def _object(document: Mapping[str, Any], name: str) -> Mapping[str, Any]:

@@ -32,15 +32,15 @@ def request(name: str, vault: str, output: Path | None, common: CommonOptions) -
     if output:
         refuse_existing(output)
     with common.connect() as pool:
-        found = pool.get_certificate_operation(resource(vault, name))
-    text = _pem(found.signing_request_der)
+        operation = pool.get_certificate_operation(resource(vault, name))
+    text = _pem(operation.signing_request_der)
     next_steps = f"mhsm certificate merge {name} --file FILE"
-    if found.status in _OUTCOMES:
-        outcome = " ".join(filter(None, (_OUTCOMES[found.status], found.error)))
+    if operation.status in _OUTCOMES:
+        outcome = " ".join(filter(None, (_OUTCOMES[operation.status], operation.error)))
         next_steps = f"{outcome}: a new request is needed\nmhsm certificate create {name}"
     if output:
         write_new(output, text.encode(), 0o644)
-    result = {"operation": document(found)}
+    result = {"operation": document(operation)}
     lines = f"wrote {output}" if output else text.splitlines()
     common.report(result, text=lines, next_steps=next_steps)
 
@@ -94,9 +94,9 @@ def merge(
 def cancel(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
     """Cancel a pending certificate request."""
     with common.connect() as pool:
-        found = pool.cancel_certificate_operation(resource(vault, name), request_id)
+        operation = pool.cancel_certificate_operation(resource(vault, name), request_id)
     common.report(
-        {"operation": document(found)},
+        {"operation": document(operation)},
         text=f"cancelled the request for {name}",
         next_steps=f"mhsm certificate create {name}",
     )

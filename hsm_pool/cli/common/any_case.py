@@ -14,7 +14,6 @@ class AnyCase(click.Choice[str]):
     """
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Return the matching choice in its canonical spelling."""
         folded = str(value).casefold()
         return super().convert(
             next((choice for choice in self.choices if choice.casefold() == folded), value), param, ctx

@@ -55,7 +55,6 @@ class Failure(click.ClickException):
         self.exit_code = exit_code  # type: ignore[misc]
 
     def with_message(self, message: str) -> Failure:
-        """Return the same failure with another message."""
         failure = Failure(message, "", self.exit_code, reason=self.reason, definite=self.definite)
         failure.next_steps, failure.retry_seconds = self.next_steps, self.retry_seconds
         return failure

@@ -36,11 +36,10 @@ class LazyGroup(click.Group):
         return sorted([*self.deferred, *own]) if own else list(self.deferred)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return a command, importing its module if necessary."""
-        found = self.deferred.get(cmd_name)
-        if found is None:
+        entry = self.deferred.get(cmd_name)
+        if entry is None:
             return super().get_command(ctx, cmd_name)
-        module, _, attribute = found.where.partition(":")
+        module, _, attribute = entry.where.partition(":")
         command: click.Command = getattr(importlib.import_module(module), attribute)
         return command
 

@@ -7,6 +7,7 @@ builds the dataclass from their values.
 from __future__ import annotations
 
 import functools
+import json
 import uuid
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
@@ -17,6 +18,7 @@ import click
 
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.connection import default_data_directory
 from hsm_pool.limits import PARTITIONS, TOKEN_BYTES_MAX
@@ -104,10 +106,19 @@ class CommonOptions:
         """Print the command's result: ``value`` if --json was given, otherwise the text and next steps."""
         report(value, as_json=self.as_json, text=text, next_steps=next_steps)
 
+    def report_table(
+        self, value: dict[str, Any], titles: Sequence[str], rows: Sequence[Sequence[str]]
+    ) -> None:
+        if self.as_json:
+            click.echo(json.dumps(value))
+        else:
+            print_table(titles, rows, "--json")
 
+
+directory_options = combine(json_option, data_directory_option, typed_errors)
+"""The options of a command that works with a pool's data directory. Errors are mapped to exit codes."""
 common_options = combine(
-    json_option,
-    data_directory_option,
+    directory_options,
     click.option(
         "--token-file",
         type=EXISTING_FILE,
@@ -119,7 +130,6 @@ common_options = combine(
         metavar="SECONDS",
         help="Time limit for each call to the pool.",
     ),
-    typed_errors,
     collect("common", CommonOptions),
 )
 

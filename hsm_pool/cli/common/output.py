@@ -23,11 +23,8 @@ def format_count(count: int, noun: str) -> str:
 def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], next_steps: str = "") -> None:
     """Print a command's result, either as one JSON object or as text followed by suggested next steps.
 
-    Args:
-        value: The JSON object.
-        as_json: Whether to print it instead of the text.
-        text: One line, or a list of lines. A newline inside a line is escaped.
-        next_steps: Suggested commands and hints, one per line.
+    ``text`` is one line or a list of lines; a newline inside a line is escaped. ``next_steps`` has one
+    suggested command or hint per line.
     """
     if as_json:
         click.echo(json.dumps(value))

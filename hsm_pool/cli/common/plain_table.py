@@ -12,10 +12,8 @@ from hsm_pool.cli.common.terminal import echo, escape
 def print_table(titles: Sequence[str], rows: Sequence[Sequence[str]], full_view: str) -> None:
     """Print a table to standard output. If some columns do not fit the terminal, name them on standard error.
 
-    Args:
-        titles: The column titles. Columns are dropped from the right; the first is always shown.
-        rows: The rows, each with one cell per title.
-        full_view: The command or option that shows all columns.
+    Columns are dropped from the right, except the first. ``full_view`` is the command or option that shows
+    them all.
     """
     lines = [titles, *rows]
     widths = _widths(lines)

@@ -22,7 +22,6 @@ _REASON: Final = "PROGRAM_MISSING"
 
 
 def not_found(program: str) -> Failure:
-    """Return the failure for a program that is not installed."""
     return Failure(f"{program} was not found on the PATH", _install_steps(program), reason=_REASON)
 
 

@@ -146,10 +146,7 @@ def _accepts_option(context: click.Context, words: list[str], name: str) -> bool
 def hints_for_error(error: MHSMError, named: str) -> str:
     """Return the next steps after the pool rejected a request, or "" if there are none.
 
-    Args:
-        error: The pool's error.
-        named: The key or key version that the user named. If the user gave a file instead, this is the
-            placeholder "NAME".
+    ``named`` is the key or key version that the user named, or "NAME" if the user gave a file instead.
     """
     if error.metadata.get("condition") == "unmet":
         vault_scope = "/".join(error.metadata["scope"].split("/")[:3])
@@ -213,10 +210,7 @@ def _key_and_role_hints(error: MHSMError, named: str) -> str:
 def _vault_object_hints(error: MHSMError, kind: str, named: str) -> str:
     """Return the next steps after an error about a vault's secret or certificate.
 
-    Args:
-        error: The pool's error.
-        kind: The command group, such as "secret".
-        named: The name that the command was given.
+    ``kind`` is the command group, such as "secret", and ``named`` is the name that the user gave.
     """
     match error:
         case SecretDisabled():

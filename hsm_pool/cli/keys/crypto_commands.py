@@ -82,7 +82,7 @@ def _to_der(signature: bytes) -> bytes:
     )
 
 
-def _width(algorithm: str) -> int:
+def _component_bytes(algorithm: str) -> int:
     """Return the length in bytes of each component (r and s) of an ECDSA signature."""
     return (algorithms.CURVE_BITS[algorithms.named(algorithm).curve] + 7) // 8
 
@@ -93,20 +93,20 @@ def _check_raw(signature: bytes, algorithm: str) -> None:
     Otherwise a signature in the wrong format would fail verification with exit code 6, which suggests
     tampering.
     """
-    if len(signature) == 2 * _width(algorithm):
+    if len(signature) == 2 * _component_bytes(algorithm):
         return
     try:
         decode_dss_signature(signature)
     except ValueError:
-        found = f"{len(signature)} bytes"
+        actual = f"{len(signature)} bytes"
     else:
-        found = "DER"
-    wanted = f"an {algorithm} signature must be r || s, {2 * _width(algorithm)} bytes"
-    fail(f"{wanted}, got {found}", "give --der" if found == "DER" else "")
+        actual = "DER"
+    wanted = f"an {algorithm} signature must be r || s, {2 * _component_bytes(algorithm)} bytes"
+    fail(f"{wanted}, got {actual}", "give --der" if actual == "DER" else "")
 
 
 def _from_der(signature: bytes, algorithm: str) -> bytes:
-    width = _width(algorithm)
+    width = _component_bytes(algorithm)
     try:
         r, s = decode_dss_signature(signature)
         return r.to_bytes(width, "big") + s.to_bytes(width, "big")

@@ -12,15 +12,8 @@ from cryptography.hazmat.primitives import serialization
 
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
-from hsm_pool.cli.common.options import (
-    EXISTING_FILE,
-    NEW_FILE,
-    CommonOptions,
-    data_directory_option,
-    json_option,
-)
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, load_roots, root_options
 from hsm_pool.cli.vaults.vault_objects import using_keys
@@ -43,18 +36,18 @@ def attestation(name: str, output: Path, vault: str, common: CommonOptions) -> N
     """
     refuse_existing(output)
     with common.connect() as pool:
-        found = pool.get_key_attestation(resource(name, vault))
+        response = pool.get_key_attestation(resource(name, vault))
     bundle = KeyAttestation(
-        found.attestation.certificates_pem,
-        found.attestation.private_key_attestation,
-        found.attestation.public_key_attestation,
-        found.attestation.version,
+        response.attestation.certificates_pem,
+        response.attestation.private_key_attestation,
+        response.attestation.public_key_attestation,
+        response.attestation.version,
     )
-    content = {"attestation": bundle.to_json(), "name": found.key.name}
+    content = {"attestation": bundle.to_json(), "name": response.key.name}
     write_new(output, json.dumps(content, indent=2).encode() + b"\n", 0o644)
     common.report(
-        {"name": found.key.name, "output": str(output), "version": bundle.version},
-        text=f"wrote {output}: an attestation of {found.key.name}",
+        {"name": response.key.name, "output": str(output), "version": bundle.version},
+        text=f"wrote {output}: an attestation of {response.key.name}",
         next_steps=f"mhsm key verify-attestation {output}",
     )
 
@@ -63,9 +56,7 @@ def attestation(name: str, output: Path, vault: str, common: CommonOptions) -> N
 @click.argument("file", type=EXISTING_FILE)
 @click.option("--public-key", type=EXISTING_FILE, help="PEM public key that must match the attested key.")
 @root_options
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def verify_attestation(
     file: Path, public_key: Path | None, trust: AnchorOptions, data_dir: Path, as_json: bool
 ) -> None:
@@ -73,8 +64,8 @@ def verify_attestation(
     roots = load_roots(data_dir, trust)
     with fail_on_parse_error(file, "holds no key attestation", "mhsm key attestation NAME --output FILE"):
         content = read_value(file, _FILE_BYTES_MAX)
-        name, found = str(content["name"]), KeyAttestation.from_json(content["attestation"])
-    claims = verify(found, roots, datetime.now(UTC))
+        name, bundle = str(content["name"]), KeyAttestation.from_json(content["attestation"])
+    claims = verify(bundle, roots, datetime.now(UTC))
     named_claims = claims.as_dict()
     if name != named_claims["sub"]:
         raise EvidenceRefused(

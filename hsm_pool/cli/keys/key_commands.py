@@ -38,7 +38,7 @@ from hsm_pool.cli.keys.key_output import (
 from hsm_pool.cli.keys.release_policy_options import (
     ReleaseOptions,
     exportable_option,
-    release_policy_of,
+    read_release_policy,
     release_policy_options,
 )
 from hsm_pool.cli.vaults.vault_objects import using_keys
@@ -162,7 +162,7 @@ def create(
     common: CommonOptions,
 ) -> None:
     """Create a key, or a new version of it."""
-    policy = release_policy_of(release)
+    policy = read_release_policy(release)
     key_type = TYPES[type_name]
     key_attributes = _key_attributes(attributes, enabled=False if disabled else None, exportable=exportable)
     with common.connect() as pool:
@@ -249,7 +249,7 @@ def import_(
         material, operations = _read_key_file(file, encoding, operations)
     else:
         raise click.UsageError("give --file or --byok, and not both")
-    policy = release_policy_of(release)
+    policy = read_release_policy(release)
     with common.connect() as pool:
         created = pool.import_key(
             name,
@@ -270,8 +270,8 @@ def import_(
 def show(name: str, vault: str, common: CommonOptions) -> None:
     """Show a key's newest version. To show another version, give keys/NAME/versions/VERSION."""
     with common.connect() as pool:
-        found = pool.get_key(resource(name, vault))
-    show_key(found, common, "", "")
+        version = pool.get_key(resource(name, vault))
+    show_key(version, common, "", "")
 
 
 @key.command("list")
@@ -315,7 +315,7 @@ def update(
     common: CommonOptions,
 ) -> None:
     """Update a key's attributes, operations or tags. Omitted fields are unchanged."""
-    policy = release_policy_of(release)
+    policy = read_release_policy(release)
     sets = operations or attributes.not_before or attributes.expires or attributes.tags
     clears = clear_not_before or clear_expires or clear_tags
     if enabled is None and policy is None and not sets and not clears:
@@ -360,13 +360,13 @@ def show_deleted(name: str, vault: str, common: CommonOptions) -> None:
 def list_deleted(vault: str, common: CommonOptions) -> None:
     """List soft-deleted keys."""
     with common.connect() as pool:
-        found = list(pool.list_deleted_keys(vault=vault))
+        deleted_keys = list(pool.list_deleted_keys(vault=vault))
     if common.as_json:
-        click.echo(json.dumps({"deleted_keys": [as_dict(deleted) for deleted in found]}))
+        click.echo(json.dumps({"deleted_keys": [as_dict(deleted) for deleted in deleted_keys]}))
         return
-    if not found:
+    if not deleted_keys:
         echo("no key is soft-deleted")
-    for deleted in found:
+    for deleted in deleted_keys:
         echo(f"{deleted.key.name}  purged at {deleted.scheduled_purge_time.ToJsonString()}")
 
 
@@ -406,22 +406,22 @@ def public_key(name: str, output: Path, vault: str, common: CommonOptions) -> No
     if not in_json:
         refuse_existing(output)
     with common.connect() as pool:
-        found = pool.get_key(resource(name, vault))
-    if not found.public_key_der:
-        fail(f"{found.name} is a symmetric key and has no public key")
+        version = pool.get_key(resource(name, vault))
+    if not version.public_key_der:
+        fail(f"{version.name} is a symmetric key and has no public key")
     from cryptography.hazmat.primitives import serialization
 
-    pem = serialization.load_der_public_key(found.public_key_der).public_bytes(
+    pem = serialization.load_der_public_key(version.public_key_der).public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     )
     if in_json:
-        click.echo(json.dumps({"name": found.name, "public_key": pem.decode()}))
+        click.echo(json.dumps({"name": version.name, "public_key": pem.decode()}))
         return
     write_new(output, pem, 0o644)
     common.report(
-        {"name": found.name, "public_key_file": str(output)},
-        text=f"wrote the public key of {found.name} to {output}",
-        next_steps=("openssl 3.5 or newer reads it\n" if KeyType(found.key_type) is KeyType.AKP else "")
+        {"name": version.name, "public_key_file": str(output)},
+        text=f"wrote the public key of {version.name} to {output}",
+        next_steps=("openssl 3.5 or newer reads it\n" if KeyType(version.key_type) is KeyType.AKP else "")
         + f"openssl pkey -pubin -in {output} -text -noout",
     )
 
@@ -454,5 +454,5 @@ def restore(file: Path, request_id: str, vault: str, common: CommonOptions) -> N
     """
     blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
     with common.connect() as pool:
-        found = pool.restore_key(blob, request_id, vault=vault)
-    show_key(found, common, f"restored {found.name}", f"mhsm key show {found.name}")
+        restored = pool.restore_key(blob, request_id, vault=vault)
+    show_key(restored, common, f"restored {restored.name}", f"mhsm key show {restored.name}")

@@ -6,10 +6,7 @@ import json
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
-import click
-
 from hsm_pool.cli.common.options import CommonOptions
-from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.common import algorithms
 from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
 
@@ -48,12 +45,12 @@ def as_dict(message: Message) -> dict[str, Any]:
     return converted
 
 
-def _kind(found: keys_pb2.Key) -> str:
-    return algorithms.kind(KeyType(found.key_type), Curve(found.curve), found.size_bits)
+def _kind(key: keys_pb2.Key) -> str:
+    return algorithms.kind(KeyType(key.key_type), Curve(key.curve), key.size_bits)
 
 
-def _operations(found: keys_pb2.Key) -> list[str]:
-    return [KeyOperation(operation).azure_name for operation in found.key_operations]
+def _operations(key: keys_pb2.Key) -> list[str]:
+    return [KeyOperation(operation).azure_name for operation in key.key_operations]
 
 
 def _state(attributes: keys_pb2.KeyAttributes) -> str:
@@ -70,30 +67,28 @@ def has_expired(attributes: keys_pb2.KeyAttributes) -> bool:
     return attributes.HasField("expires") and attributes.expires.ToDatetime(UTC) <= datetime.now(UTC)
 
 
-def show_key(found: keys_pb2.Key, common: CommonOptions, text: str, next_steps: str) -> None:
-    """Print a key version."""
-    attributes = found.attributes
-    content: dict[str, Any] = {"key": as_dict(found)}
-    lines = [text] if text else [found.name]
-    lines.append(f"  {_kind(found)}, {_state(attributes)}")
-    lines.append("  " + ", ".join(_operations(found)))
+def show_key(key: keys_pb2.Key, common: CommonOptions, text: str, next_steps: str) -> None:
+    attributes = key.attributes
+    content: dict[str, Any] = {"key": as_dict(key)}
+    lines = [text] if text else [key.name]
+    lines.append(f"  {_kind(key)}, {_state(attributes)}")
+    lines.append("  " + ", ".join(_operations(key)))
     if attributes.HasField("not_before"):
         lines.append(f"  not before {attributes.not_before.ToJsonString()}")
     if attributes.HasField("expires"):
         lines.append(f"  expires {attributes.expires.ToJsonString()}")
-    if found.HasField("release_policy"):
-        policy = "immutable" if found.release_policy.immutable else "replaceable"
+    if key.HasField("release_policy"):
+        policy = "immutable" if key.release_policy.immutable else "replaceable"
         lines.append(
             f"  {'exportable' if attributes.exportable else 'not exportable'}, {policy} release policy"
         )
-        content["release_policy"] = json.loads(found.release_policy.data)
+        content["release_policy"] = json.loads(key.release_policy.data)
         lines.append(f"  {json.dumps(content['release_policy'])}")
-    lines.extend(f"  {name}={value}" for name, value in sorted(found.tags.items()))
+    lines.extend(f"  {name}={value}" for name, value in sorted(key.tags.items()))
     common.report(content, text=lines, next_steps=next_steps)
 
 
 def show_deleted_key(deleted: keys_pb2.DeletedKey, common: CommonOptions, next_steps: str) -> None:
-    """Print a soft-deleted key."""
     common.report(
         {"deleted_key": as_dict(deleted)},
         text=f"{deleted.key.name} is soft-deleted; it will be purged at "
@@ -102,11 +97,7 @@ def show_deleted_key(deleted: keys_pb2.DeletedKey, common: CommonOptions, next_s
     )
 
 
-def show_keys(found: list[keys_pb2.Key], common: CommonOptions) -> None:
-    """Print a list of key versions."""
-    if common.as_json:
-        click.echo(json.dumps({"keys": [as_dict(entry) for entry in found]}))
-        return
+def show_keys(keys: list[keys_pb2.Key], common: CommonOptions) -> None:
     rows = [
         (
             entry.name,
@@ -115,6 +106,7 @@ def show_keys(found: list[keys_pb2.Key], common: CommonOptions) -> None:
             " ".join(_operations(entry)),
             entry.attributes.created.ToJsonString(),
         )
-        for entry in found
+        for entry in keys
     ]
-    print_table(("name", "kind", "state", "operations", "created"), rows, "--json")
+    titles = ("name", "kind", "state", "operations", "created")
+    common.report_table({"keys": [as_dict(entry) for entry in keys]}, titles, rows)

@@ -12,15 +12,8 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_token
-from hsm_pool.cli.common.options import (
-    EXISTING_FILE,
-    NEW_FILE,
-    CommonOptions,
-    data_directory_option,
-    json_option,
-)
+from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.cli.keys.release_policy_options import attestation_token_option, response_output_option
 from hsm_pool.cli.vaults.vault_objects import using_keys
@@ -33,7 +26,7 @@ from security_domain import key_files
 from security_domain.encoding import encode
 
 
-def _claims(
+def _parse_claims(
     context: click.Context,  # noqa: ARG001
     parameter: click.Parameter,  # noqa: ARG001
     values: tuple[str, ...],
@@ -44,10 +37,10 @@ def _claims(
         if not separator or not name:
             raise click.BadParameter("a claim must be NAME=VALUE")
         try:
-            found = json.loads(text)
+            decoded = json.loads(text)
         except (ValueError, RecursionError):
-            found = text
-        parsed[name] = found if isinstance(found, str | int | float | bool) else text
+            decoded = text
+        parsed[name] = decoded if isinstance(decoded, str | int | float | bool) else text
     return parsed
 
 
@@ -56,7 +49,7 @@ _claim_option = click.option(
     "claims",
     multiple=True,
     required=True,
-    callback=_claims,
+    callback=_parse_claims,
     help="Claim as NAME=VALUE; repeatable. The values true, false and numbers are parsed as JSON.",
 )
 
@@ -65,9 +58,7 @@ _claim_option = click.option(
 @_claim_option
 @click.option("--authority", help="Attestation authority (iss); by default the pool's development authority.")
 @click.option("--output", type=NEW_FILE, required=True, help="File to create for the policy.")
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def new_release_policy(
     claims: dict[str, Any], authority: str | None, output: Path, data_dir: Path, as_json: bool
 ) -> None:
@@ -103,9 +94,7 @@ def new_release_policy(
     help="RSA public key (PEM) to encrypt released keys to.",
 )
 @click.option("--output", type=NEW_FILE, required=True, help="File for the token.")
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def attestation_token(
     claims: dict[str, Any], public_key: Path, output: Path, data_dir: Path, as_json: bool
 ) -> None:

@@ -48,7 +48,7 @@ release_policy_options = combine(
 )
 
 
-def release_policy_of(options: ReleaseOptions) -> keys_pb2.KeyReleasePolicy | None:
+def read_release_policy(options: ReleaseOptions) -> keys_pb2.KeyReleasePolicy | None:
     """Build the release policy from --release-policy and --immutable, or return None if not given."""
     path = options.release_policy
     if path is None:

@@ -77,12 +77,12 @@ def update_policy(
             request_id=request_id,
         )
     next_steps = f"mhsm key rotation-policy show {name}"
-    if expires_before_it_is_rotated(time_after_create, expiry_time):
+    if expires_before_rotation(time_after_create, expiry_time):
         next_steps = f"each version expires before the next one is created\n{next_steps}"
     _show_policy(resource(name, vault), policy, common, next_steps)
 
 
-def expires_before_it_is_rotated(time_after_create: str, expiry_time: str) -> bool:
+def expires_before_rotation(time_after_create: str, expiry_time: str) -> bool:
     """Return whether, under this rotation policy, a key version would expire before the key is rotated."""
     if not (time_after_create and expiry_time):
         return False

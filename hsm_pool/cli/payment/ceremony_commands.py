@@ -172,12 +172,14 @@ def transcript(ceremony_id: str | None, output: Path | None, common: CommonOptio
     if output:
         refuse_existing(output)
     with connect_admin(common) as admin:
-        found = [entry for entry in admin.status().ceremonies if ceremony_id in (None, entry.ceremony_id)]
-    if not found:
+        ceremonies = [
+            entry for entry in admin.status().ceremonies if ceremony_id in (None, entry.ceremony_id)
+        ]
+    if not ceremonies:
         fail("there is no such recent ceremony", "mhsm payment status")
     if output:
-        write_new(output, (json.dumps(to_json(found[-1]), indent=2) + "\n").encode(), 0o644)
-    _report(found[-1], common, "")
+        write_new(output, (json.dumps(to_json(ceremonies[-1]), indent=2) + "\n").encode(), 0o644)
+    _report(ceremonies[-1], common, "")
 
 
 def to_json(message: Message) -> dict[str, Any]:
@@ -195,7 +197,6 @@ def describe(ceremony: Ceremony) -> str:
 
 
 def approval_hint(ceremony: Ceremony) -> str:
-    """Return the command with which an officer approves a ceremony."""
     takes_component = approvals.component_algorithm(ceremony.proposal)
     options = " --component FILE --check-value HEX" if takes_component else ""
     return f"mhsm payment approve {ceremony.ceremony_id} --officer-key KEY{options}"

@@ -57,31 +57,31 @@ def status(common: CommonOptions) -> None:
     For each LMK, the output also lists the sensitive activities that are currently authorized.
     """
     with connect_admin(common) as admin:
-        payment, found = admin.connection, admin.status()
+        payment, state = admin.connection, admin.status()
     lines = [f"host commands: {payment.endpoint} (mutual TLS), header of {payment.header_bytes} bytes"]
     lines += [f"without TLS: {payment.plain_endpoint}"] if payment.plain_endpoint else []
-    for lmk in found.lmks:
+    for lmk in state.lmks:
         kind = f"{'test' if lmk.test else 'live'}, {'variant' if lmk.variant else 'AES-256 key block'}"
         old = f", old LMK {lmk.old_check_value}" if lmk.old_check_value else ""
         lines.append(f"LMK {lmk.lmk_id:02}: {kind}, check value {lmk.check_value}{old}")
         lines += [
             f"  authorized: {entry.activity} until {entry.expire_time.ToDatetime():%F %T} UTC"
-            for entry in found.authorizations
+            for entry in state.authorizations
             if entry.lmk_id == lmk.lmk_id
         ]
     next_steps = "mhsm payment send NC"
-    if not found.lmks:
+    if not state.lmks:
         lines.append("the pool has no LMK")
         next_steps = "mhsm payment lmk create --help"
-    if found.fraud_detected:
+    if state.fraud_detected:
         lines.append("PIN verification is blocked: too many have failed")
         next_steps = "mhsm payment reset-fraud-detection"
-    for ceremony in found.ceremonies:
+    for ceremony in state.ceremonies:
         if ceremony.state == payment_pb2.CEREMONY_STATE_PENDING:
             lines.append(ceremony_commands.describe(ceremony))
             next_steps = f"{ceremony_commands.approval_hint(ceremony)}\nmhsm payment cancel"
     value = {"endpoint": payment.endpoint, "plain_endpoint": payment.plain_endpoint}
-    common.report(value | ceremony_commands.to_json(found), text=lines, next_steps=next_steps)
+    common.report(value | ceremony_commands.to_json(state), text=lines, next_steps=next_steps)
 
 
 @lmk_group.command("create")

@@ -10,9 +10,8 @@ import click
 
 from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
 from hsm_pool.cli.common.input_files import read_text
-from hsm_pool.cli.common.options import data_directory_option, json_option, partition_option
+from hsm_pool.cli.common.options import directory_options, partition_option
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.connection import load_running
 from hsm_pool.client.payment import PaymentHost
 from hsm_pool.partition.payment import limits
@@ -47,9 +46,7 @@ _KSN_HINT = "check the KSN's length: it must have 20 digits, or as many as its d
     help="Client to send the command as; by default payment-host.",
 )
 @partition_option(help="Send the command to this partition.")
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def send(request: str, host_name: str, partition: int | None, data_dir: Path, as_json: bool) -> None:
     """Send one host command, and show the request and the response field by field.
 

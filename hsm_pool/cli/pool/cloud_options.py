@@ -1,6 +1,6 @@
 """Options and helpers for the gateway, the proxy that routes Azure's host names to the pool.
 
-They are shared by ``mhsm run``, ``mhsm deploy``, ``mhsm env --proxy`` and ``mhsm up``.
+They are shared by ``mhsm run``, ``mhsm deploy``, ``mhsm env --proxy``, ``mhsm up`` and ``mhsm down``.
 """
 
 from __future__ import annotations
@@ -20,12 +20,15 @@ from hsm_pool.cli.common.options import Decorator, combine
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
+from hsm_pool.cloud import routes
 from hsm_pool.cloud import settings as cloud_settings
 
 if TYPE_CHECKING:
     from hsm_pool.cloud.environment import Environment
 
 _RETRY_SECONDS = 0.2
+_HOSTED_START_SECONDS = 90.0
+_HOSTED_POLL_SECONDS = 0.1
 
 
 def identity_options() -> Decorator:
@@ -65,19 +68,19 @@ def allow_host_option(scope: str) -> Decorator:
         "allowed_hosts",
         metavar="PATTERN",
         multiple=True,
-        callback=checked_patterns,
+        callback=validate_host_patterns,
         help=f"Let the gateway connect to another host, such as *.example.com; repeatable. {scope}",
     )
 
 
-def checked_hsm_name(_context: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
+def validate_hsm_name(_context: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
     """Return the value of the --name option, or raise a usage error if it is not a valid HSM name."""
     if name is not None and not cloud_settings.is_hsm_name(name):
         raise click.BadParameter(f"must have {cloud_settings.HSM_NAME_RULE}")
     return name
 
 
-def _checked_principal(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
+def _validate_principal(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
     if not development_client.PRINCIPAL_NAME.fullmatch(name):
         raise click.BadParameter(
             "the principal's name must have 1 to 64 letters, digits and hyphens, and not start with a hyphen"
@@ -91,13 +94,15 @@ principal_option = click.option(
     metavar="NAME",
     default=development_client.NAME,
     show_default=True,
-    callback=_checked_principal,
+    callback=_validate_principal,
     help="Sign in as this principal. A principal other than the default has only the roles that "
     "you assign to it.",
 )
 
 
-def checked_patterns(_context: click.Context, _: click.Parameter, given: tuple[str, ...]) -> tuple[str, ...]:
+def validate_host_patterns(
+    _context: click.Context, _: click.Parameter, given: tuple[str, ...]
+) -> tuple[str, ...]:
     """Return the values of an option for host patterns, or raise a usage error if one is malformed."""
     try:
         cloud_settings.check_host_patterns(given)
@@ -140,7 +145,7 @@ def report_recorded_types(connection: Connection, since_ms: int) -> None:
             echo(f"mhsm: {message}", err=True)
 
 
-def prepared_environment(
+def prepare_environment(
     connection: Connection,
     gateway: GatewayConnection,
     principal: str,
@@ -168,3 +173,36 @@ def prepared_environment(
             if time.monotonic() > deadline:
                 fail(str(error), "mhsm status", UNREACHABLE)
         time.sleep(_RETRY_SECONDS)
+
+
+def refuse_hosted(directory: Path) -> None:
+    """Exit with an error if the pool in ``directory`` is hosted by another pool.
+
+    A hosted pool is one that a program created through the other pool's simulated Azure Resource Manager API.
+    It starts and stops together with its host, and cannot be started or stopped separately.
+    """
+    if cloud_settings.load(directory).hosted:
+        first = directory.absolute().parents[1]
+        fail(f"this pool starts and stops with the pool in {first}", "run the command with that --data-dir")
+
+
+def await_hosted_pools(directory: Path, first_pool_name: str) -> None:
+    """Wait for the additional Managed HSMs to start, and print a warning for each one that does not.
+
+    These are the HSMs that programs have created through this pool's simulated Azure Resource Manager API.
+    """
+    deadline, announced = time.monotonic() + _HOSTED_START_SECONDS, False
+    while True:
+        hsms = routes.read(directory / routes.FILE).hsms
+        others = {name: hsm.status for name, hsm in hsms.items() if name != first_pool_name.lower()}
+        starting = [name for name, status in others.items() if status == "starting"]
+        if not starting or time.monotonic() > deadline:
+            break
+        if not announced:
+            announced = True
+            echo(f"waiting for the other Managed HSMs: {', '.join(starting)}", err=True)
+        time.sleep(_HOSTED_POLL_SECONDS)
+    for name, status in others.items():
+        if status in {"starting", "failed"}:
+            log = cloud_settings.hosted_directory(directory, name).with_name(f"{name}.log")
+            echo(f"warning: the Managed HSM {name} has not started; see {log}", err=True)

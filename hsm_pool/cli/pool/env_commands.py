@@ -13,9 +13,8 @@ import click
 
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import write_new
-from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo, write_exact
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.client import development_client
@@ -60,9 +59,7 @@ def _load_rest_connection(data_dir: Path) -> tuple[Connection, RestConnection]:
     help="Print the variables that mhsm run sets, which route Azure's production URLs to the pool.",
 )
 @cloud_options.identity_options()
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def env(
     vault: str,
     allow_missing: bool,
@@ -87,7 +84,7 @@ def env(
         _require_vault(connection, vault)
     if proxy:
         _, gateway = cloud_options.running_gateway(data_dir)
-        changes = cloud_options.prepared_environment(
+        changes = cloud_options.prepare_environment(
             connection, gateway, principal, credential, vault, identity
         )
         found, exports = changes.variables, [f"unset {shlex.quote(name)}" for name in changes.unset]
@@ -124,9 +121,7 @@ def _require_vault(connection: Connection, vault: str) -> None:
 
 
 @click.command("az-setup")
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def az_setup(data_dir: Path, as_json: bool) -> None:
     """Create a separate Azure CLI configuration that signs in to this pool instead of Entra ID."""
     connection, rest = _load_rest_connection(data_dir)

@@ -31,9 +31,9 @@ def down(data_dir: Path, as_json: bool) -> None:
     process_id = supervisor_process_id(directory)
     what = _describe_local_processes(directory)
     if process_id is not None and directory.parent.name == "hsms":
-        from hsm_pool.cli.pool import up_cloud
+        from hsm_pool.cli.pool import cloud_options
 
-        up_cloud.refuse_hosted(directory)
+        cloud_options.refuse_hosted(directory)
     if process_id is not None:
         os.kill(process_id, signal.SIGTERM)
         deadline = time.monotonic() + _DOWN_SECONDS

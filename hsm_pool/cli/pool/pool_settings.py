@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Collection
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -16,6 +17,7 @@ from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
 from hsm_pool.cli.pool.up_options import PaymentOptions, PoolOptions
 from hsm_pool.client import data_directory
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
+from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import (
     AttestationAuthority,
@@ -31,6 +33,11 @@ from hsm_pool.node.supervision.process_facts import supervisor_process_id
 if TYPE_CHECKING:
     from hsm_pool.node.provisioning import layout
 
+_HOST_LISTS = ("allowed_hosts", "webhook_hosts")
+NO_GATEWAY = (
+    "--name, --listen, --proxy-port, --allow-host, --webhook-host and --managed-hsms-max need a pool that "
+    "runs on one machine and has the development issuer"
+)
 NO_REST_PORT = "--rest-port needs a pool that runs on one machine and has a token issuer"
 _DESCRIPTION_BYTES_MAX = 64 * 1024
 """Maximum size of a file that describes a store, token issuer or attestation authority."""
@@ -119,6 +126,33 @@ def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
     if taken := ports.first_taken([f"127.0.0.1:{wanted}"]):
         fail(f"--rest-port: {start_failures.explain_port_in_use(taken)[0]}", "choose another port")
     return wanted
+
+
+def store_cloud_options(directory: Path, chosen: dict[str, Any]) -> None:
+    """Save the gateway options that the user gave. Exit with an error if the pool cannot use them."""
+    if not chosen:
+        return
+    if not cloud_settings.is_supported(directory):
+        fail(NO_GATEWAY, "mhsm up")
+    chosen = chosen | {name: () for name in _HOST_LISTS if chosen.get(name) == ("none",)}
+    stored = cloud_settings.load(directory)
+    wanted = replace(stored, **chosen)
+    if wanted == stored:
+        return
+    if wanted.is_exposed and wanted.allowed_hosts:
+        fail(
+            f"the gateway cannot forward to other hosts while it listens on {wanted.listen}",
+            "mhsm up --allow-host none\nmhsm up --listen 127.0.0.1\nmhsm run --allow-host PATTERN -- COMMAND",
+        )
+    require_stopped(directory)
+    if wanted.name and cloud_settings.hosted_directory(directory, wanted.name).exists():
+        fail(f"--name: another Managed HSM is named {wanted.name}", "choose another name")
+    if wanted.proxy_port != stored.proxy_port:
+        if wanted.proxy_port in {*ports.own_ports(directory), ports.rest_port(directory)}:
+            fail(f"--proxy-port: the pool already uses port {wanted.proxy_port}", "choose another port")
+        if taken := ports.first_taken([f"127.0.0.1:{wanted.proxy_port}"]):
+            fail(f"--proxy-port: {start_failures.explain_port_in_use(taken)[0]}", "choose another port")
+    cloud_settings.store(directory, wanted)
 
 
 def store_payment_options(directory: Path, options: PaymentOptions) -> None:
@@ -221,7 +255,7 @@ def _external_store(path: Path | None) -> layout.ExternalStore | None:
 
     try:
         with warnings.catch_warnings(action="ignore"):  # a CA bundle may contain outdated certificates
-            return external_store.external_store(_json(path), path.absolute().parent)
+            return external_store.external_store(_read_description(path), path.absolute().parent)
     except external_store.StoreRefused as refused:
         fail(f"{path}: {refused}", "mhsm up --help")
 
@@ -235,7 +269,7 @@ def _token_issuer(value: str) -> layout.ExternalIssuer | Literal["development"] 
 
     path = Path(value)
     try:
-        own = layout.ExternalIssuer(**_with_key_files(path))
+        own = layout.ExternalIssuer(**_read_issuer_description(path))
         own.settings("127.0.0.1:1")  # validates the fields
     except ValueError as error:
         fail(f"{path} does not describe a token issuer: {error}", "mhsm up --help")
@@ -244,18 +278,18 @@ def _token_issuer(value: str) -> layout.ExternalIssuer | Literal["development"] 
     return own
 
 
-def _json(path: Path) -> Any:
+def _read_description(path: Path) -> Any:
     with errors_for_file(path, "mhsm up --help"):
         return read_value(path, _DESCRIPTION_BYTES_MAX)
 
 
-def _with_key_files(path: Path) -> dict[str, Any]:
+def _read_issuer_description(path: Path) -> dict[str, Any]:
     """Read the JSON file that describes a token issuer or an attestation authority.
 
     The JSON file may refer to key files. In the result, their paths are made absolute, starting from the JSON
     file's directory. Exit if a key file is missing, because no partition could start without it.
     """
-    described = dict(_json(path))
+    described = dict(_read_description(path))
     for name in ("keys", "keys_ca_file"):
         value = described.get(name)
         if isinstance(value, str) and value and "://" not in value:
@@ -286,7 +320,7 @@ def _authorities(files: tuple[Path, ...]) -> tuple[AttestationAuthority, ...]:
     authorities: list[AttestationAuthority] = []
     for path in files:
         try:
-            authorities.append(AttestationAuthority(**{"keys_ca_file": "", **_with_key_files(path)}))
+            authorities.append(AttestationAuthority(**{"keys_ca_file": "", **_read_issuer_description(path)}))
         except (OSError, ValueError, TypeError):
             fail(f"{path} does not describe an attestation authority", "mhsm up --help")
     if len({entry.issuer for entry in authorities}) < len(authorities):

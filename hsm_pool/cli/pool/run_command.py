@@ -42,7 +42,7 @@ _NOT_EXECUTABLE, _NOT_FOUND, _SIGNALED = 126, 127, 128
 @click.command("run", context_settings={"allow_interspersed_args": False})
 @data_directory_option
 @click.option("--temporary", is_flag=True, help="Start an activated pool for this command, then remove it.")
-@click.option("--name", callback=cloud_options.checked_hsm_name, help="The temporary Managed HSM's name.")
+@click.option("--name", callback=cloud_options.validate_hsm_name, help="The temporary Managed HSM's name.")
 @click.option("--tenant-id", type=click.UUID, help="The temporary pool's tenant ID. By default it is random.")
 @click.option(
     "--seed-file",
@@ -125,7 +125,7 @@ def run(
             url = stack.enter_context(_own_gateway(directory, allowed_hosts, private))
             endpoint = url + routes.MANAGED_IDENTITY_PATH if private else gateway.identity_endpoint
             gateway = replace(gateway, proxy_url=url, identity_endpoint=endpoint)
-        changes = cloud_options.prepared_environment(connection, gateway, principal, credential, "", identity)
+        changes = cloud_options.prepare_environment(connection, gateway, principal, credential, "", identity)
         changes = _on_private_network(changes, private) if private else changes
         variables = changes.applied_to(os.environ)
         variables = app_settings.for_identity(variables, connection, gateway, identity, _warn)

@@ -35,7 +35,6 @@ PROCESSES = {
 
 
 def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple[str, str]:
-    """Return the error message and hint for a port that is already in use."""
     if is_rest_port:
         owner = f"process {port.process_id} ({port.command})" if port.process_id else "another process"
         if port.data_directory:

@@ -48,7 +48,6 @@ class Readiness:
         self._clients: dict[int, Pool] = {}
 
     def close(self) -> None:
-        """Close the connections to the partitions."""
         while self._clients:
             self._clients.popitem()[1].close()
 

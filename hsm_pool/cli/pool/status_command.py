@@ -134,7 +134,7 @@ def status(context: click.Context, watch: bool, data_dir: Path, as_json: bool) -
         if watch and not as_json:
             _watch(pool, connection, data_dir)
         while True:
-            rows = rows_of(pool, connection)
+            rows = read_status_rows(pool, connection)
             responding = [row["index"] for row in rows if row["state"] != "UNREACHABLE"]
             # One machine of three may only query the partitions' status.
             found = ceremony_progress.active_ceremonies(
@@ -182,12 +182,12 @@ def _watch(pool: Pool, connection: Connection, data_dir: Path) -> NoReturn:
     console = _console()
     if not sys.stdout.isatty():
         while True:
-            console.print(table(rows_of(pool, _reload(connection, data_dir)), console))
+            console.print(table(read_status_rows(pool, _reload(connection, data_dir)), console))
             echo()
             time.sleep(_WATCH_SECONDS)
     with Live(console=console, refresh_per_second=4) as live:
         while True:
-            live.update(table(rows_of(pool, _reload(connection, data_dir)), console))
+            live.update(table(read_status_rows(pool, _reload(connection, data_dir)), console))
             time.sleep(_REFRESH_SECONDS)
 
 
@@ -318,7 +318,7 @@ def _show_pool_activity(
         echo(line)
 
 
-def rows_of(pool: Pool, connection: Connection) -> list[dict[str, Any]]:
+def read_status_rows(pool: Pool, connection: Connection) -> list[dict[str, Any]]:
     """Query each partition and return its status as a row.
 
     All rows have the same fields. If a partition does not respond, the fields that it would report are None.
@@ -499,7 +499,6 @@ def _fabric_controller(connection: Connection) -> dict[str, Any]:
 
 
 def _controller_lines(controller: dict[str, Any]) -> Iterator[str]:
-    """Yield the status lines of the fabric controller."""
     if controller["hardening"] is not None:
         yield f"fabric controller: {_hardened_with(controller['hardening'])}"
     bubblewrap = controller["bubblewrap"]

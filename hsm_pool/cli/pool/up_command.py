@@ -26,7 +26,14 @@ from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo, escape
-from hsm_pool.cli.pool import apply_command, pool_settings, pool_start, prerequisites, up_cloud, up_options
+from hsm_pool.cli.pool import (
+    apply_command,
+    cloud_options,
+    pool_settings,
+    pool_start,
+    prerequisites,
+    up_options,
+)
 from hsm_pool.cli.pool.up_options import SECRET_VARIABLE, CloudOptions, PaymentOptions, PoolOptions
 from hsm_pool.client import data_directory, development_client
 from hsm_pool.client.connection import load_connection
@@ -85,7 +92,7 @@ def up(
     credentials = _chosen_credentials(context, client_id, client_secret_file)
     cloud_changes = up_options.given(context, cloud)
     if cloud_changes and pool.tokens != "development":
-        fail(up_cloud.NO_GATEWAY, "mhsm up --help")
+        fail(pool_settings.NO_GATEWAY, "mhsm up --help")
     if export_ca:
         _check_export_directory(export_ca)
     programs.require_setpriv()
@@ -94,9 +101,9 @@ def up(
         generated = _generate_officers() if is_new and activate else None
         created = is_new and _create_pool(directory, pool)
         if not created:
-            up_cloud.refuse_hosted(directory)
+            cloud_options.refuse_hosted(directory)
             pool_settings.store_options(directory, pool, up_options.given(context, pool))
-        up_cloud.store_choices(directory, cloud_changes)
+        pool_settings.store_cloud_options(directory, cloud_changes)
         pool_settings.store_payment_options(directory, payment_options)
         pool_settings.store_credentials(directory, credentials)
         if activate and _is_one_machine_of_three(directory):
@@ -116,7 +123,7 @@ def up(
                     start.begin()
                     states = start.await_ready()
             if gateway := load_connection(directory).gateway:
-                up_cloud.await_hosted_pools(directory, gateway.hsm_name)
+                cloud_options.await_hosted_pools(directory, gateway.hsm_name)
             if seed:
                 apply_command.apply_at_start(load_connection(directory), seed, as_json=as_json)
             if export_ca:

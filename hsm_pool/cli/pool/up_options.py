@@ -139,7 +139,7 @@ def _parse_variable(context: click.Context, parameter: click.Parameter, variable
     return converted if isinstance(converted, bool) else value
 
 
-def _checked_address(_context: click.Context, _parameter: click.Parameter, given: str | None) -> str | None:
+def _validate_address(_context: click.Context, _parameter: click.Parameter, given: str | None) -> str | None:
     if given is None:
         return None
     address = cloud_settings.LOOPBACK if given == "localhost" else given
@@ -273,14 +273,14 @@ options: Final = combine(
     strict_options.options,
     click.option(
         "--name",
-        callback=cloud_options.checked_hsm_name,
+        callback=cloud_options.validate_hsm_name,
         help="Name of the Managed HSM, which mhsm run serves as NAME.managedhsm.azure.net. It is saved "
         "for later starts.",
     ),
     click.option(
         "--listen",
         metavar="ADDRESS",
-        callback=_checked_address,
+        callback=_validate_address,
         help="IPv4 address on which the REST API and the gateway proxy listen in addition to "
         "127.0.0.1; 0.0.0.0 for all. It is saved for later starts. The gateway then forwards no "
         "requests to other hosts.",
@@ -298,7 +298,7 @@ options: Final = combine(
         "webhook_hosts",
         metavar="PATTERN",
         multiple=True,
-        callback=cloud_options.checked_patterns,
+        callback=cloud_options.validate_host_patterns,
         help="Host that may receive vault events, as HOST or HOST:PORT; repeatable. Replaces the saved "
         "list; the value none clears it. Without a list, only loopback may, and no host if the pool "
         "listens on another address.",

@@ -90,7 +90,6 @@ def report_started(
 
 
 def _machine_hints(state: str, awaited: list[str]) -> str:
-    """Return the next steps after starting one machine of a three-machine pool."""
     if awaited:
         return f"it waits for another machine: mhsm up on {' or '.join(awaited)}"
     with_operators = "with the operator's directory, from any machine"

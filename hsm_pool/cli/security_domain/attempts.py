@@ -87,11 +87,8 @@ class Attempt:
 def write_attempt(path: Path, ceremony: security_domain_pb2.Ceremony, data_dir: Path) -> None:
     """Write the attempt file, which tells the officers how to take part in a ceremony. It has no secrets.
 
-    Args:
-        path: The file to create.
-        ceremony: The ceremony to describe.
-        data_dir: The pool's data directory, from which the root certificates are read. The file includes
-            their fingerprints as words, so that officers can check that they trust the same certificates.
+    The file includes the fingerprints of the root certificates in ``data_dir``, as words, so that officers
+    can check that they trust the same certificates.
     """
     content = {
         "purpose": purpose(ceremony),
@@ -230,13 +227,13 @@ def private_key(path: Path, prompt: str = "passphrase") -> rsa.RSAPrivateKey:
 
 def certificates(paths: Iterable[Path]) -> list[bytes]:
     """Read the officers' certificate files and return them as DER."""
-    found: list[bytes] = []
+    ders: list[bytes] = []
     for path in paths:
         with errors_for_file(
             path, "give the officer's PEM certificate, with an RSA key of at least 2048 bits"
         ):
-            found.append(officers.certificate_der(read_bounded(path, officers.FILE_BYTES_MAX)))
-    return found
+            ders.append(officers.certificate_der(read_bounded(path, officers.FILE_BYTES_MAX)))
+    return ders
 
 
 def new_officers(paths: Sequence[Path], required: int) -> list[officers.Officer]:
@@ -244,9 +241,9 @@ def new_officers(paths: Sequence[Path], required: int) -> list[officers.Officer]
 
     Exit if a file is invalid, two files have the same key, or the officer count or the quorum is not allowed.
     """
-    found = certificates(paths)
+    ders = certificates(paths)
     keys: dict[int, Path] = {}
-    for path, der in zip(paths, found, strict=True):
+    for path, der in zip(paths, ders, strict=True):
         modulus = officers.parse_officer(der).public_key.public_numbers().n
         if modulus in keys:
             fail(
@@ -255,13 +252,12 @@ def new_officers(paths: Sequence[Path], required: int) -> list[officers.Officer]
             )
         keys[modulus] = path
     try:
-        return officers.check_officers(found, required)
+        return officers.check_officers(ders, required)
     except InvalidOfficers as error:
         fail(str(error), "mhsm security-domain plan --help")
 
 
 def to_document(ceremony: security_domain_pb2.Ceremony) -> dict[str, Any]:
-    """Convert a ceremony's status to the object that --json prints."""
     certificate = exchange_certificate(ceremony)
     return {
         "purpose": purpose(ceremony),

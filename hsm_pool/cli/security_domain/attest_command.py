@@ -58,20 +58,20 @@ def attest(
         refuse_existing(output)
     nonce = _nonce(nonce_text)
     if evidence_file:
-        found = _read(evidence_file)
+        by_partition = _read(evidence_file)
     else:
         indexes = range(PARTITIONS) if partition is None else [partition]
         # Connect before loading the roots, so that a missing pool is the error that gets reported.
         with common.connect() as pool:
-            found = {index: pool.evidence(index, nonce) for index in indexes}
+            by_partition = {index: pool.evidence(index, nonce) for index in indexes}
     anchors = Anchors.load(common.data_dir, trust)
     data = client_report_data(nonce)
     verified = [
         anchors.verifier.verify(evidence, Expected(nonce, data, partition_index=index))
-        for index, evidence in found.items()
+        for index, evidence in by_partition.items()
     ]
     if output:
-        content = [{"partition": index, **encode(evidence)} for index, evidence in found.items()]
+        content = [{"partition": index, **encode(evidence)} for index, evidence in by_partition.items()]
         write_new(output, json.dumps({"evidence": content}, indent=2).encode() + b"\n", 0o644)
     common.report(
         {
@@ -128,7 +128,7 @@ def _nonce(text: str) -> bytes:
 def _read(path: Path) -> dict[int, evidence_pb2.Evidence]:
     with fail_on_parse_error(path, "holds no evidence", "mhsm attest --output FILE"):
         content = read_value(path, _FILE_BYTES_MAX)["evidence"]
-        found = {int(entry["partition"]): decode(entry) for entry in content}
-        if not found:
+        by_partition = {int(entry["partition"]): decode(entry) for entry in content}
+        if not by_partition:
             raise ValueError
-        return found
+        return by_partition

@@ -81,8 +81,8 @@ def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> N
 
     The command shows each officer's fingerprint and how many officers' keys may be lost. It needs no pool.
     """
-    found = new_officers(certificate_files, required)
-    spare = len(found) - required
+    holders = new_officers(certificate_files, required)
+    spare = len(holders) - required
     warnings = [] if spare else ["every officer is needed: one lost key loses the security domain"]
     rows = [
         {
@@ -91,7 +91,7 @@ def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> N
             "thumbprint": officer.thumbprint,
             "words": words(officer.certificate_der),
         }
-        for index, (path, officer) in enumerate(zip(certificate_files, found, strict=True), start=1)
+        for index, (path, officer) in enumerate(zip(certificate_files, holders, strict=True), start=1)
     ]
     lines = [
         line
@@ -102,7 +102,7 @@ def plan(certificate_files: tuple[Path, ...], required: int, as_json: bool) -> N
             f"  {row['words']}",
         )
     ]
-    lines.append(f"any {required} of {len(found)} open the security domain; {spare} may be lost")
+    lines.append(f"any {required} of {len(holders)} open the security domain; {spare} may be lost")
     lines.append(
         "the file holds only ciphertext, and takes effect only after its officers submit their shares"
     )
@@ -147,13 +147,13 @@ def download(
     refuse_existing(attempt_output)
     if azure_output:
         refuse_existing(azure_output)
-    found = _certificates(certificate_files, required)
+    certificates = _certificates(certificate_files, required)
     request_id = request_id or str(uuid.uuid4())
     echo(f"request id {request_id} (retry with it if the response is lost)", err=True)
     with common.connect() as pool:
         require_no_ceremony(pool, set(range(PARTITIONS)) - {partition})
         with report_interruption(partition, f"or retry the download with --request-id {request_id}"):
-            ceremony = pool.download_security_domain(found, required, request_id, partition)
+            ceremony = pool.download_security_domain(certificates, required, request_id, partition)
             write_new(output, ceremony.security_domain_file)
             if azure_output:
                 write_new(azure_output, ceremony.azure_security_domain_file)
@@ -165,7 +165,7 @@ def download(
             "attempt": str(attempt_output),
             "pool_id": ceremony.pool_id,
             "generation": ceremony.generation,
-            "officers": len(found),
+            "officers": len(certificates),
             "required": required,
             "active": ceremony.complete,
             "request_id": request_id,
@@ -173,7 +173,7 @@ def download(
             "exchange_key_words": words(ceremony.exchange_public_key) if not ceremony.complete else "",
         },
         text=[
-            f"wrote {output}: any {required} of {len(found)} officers open it",
+            f"wrote {output}: any {required} of {len(certificates)} officers open it",
             f"security-domain file: {words(ceremony.security_domain_file)}",
             *([] if ceremony.complete else [f"exchange key: {words(ceremony.exchange_public_key)}"]),
             "the pool is active" if ceremony.complete else "the pool becomes active when all have submitted",
@@ -247,8 +247,8 @@ def rotate_shares(
     submitted their shares. The old shares are not revoked: a quorum of the old officers can still recover the
     secret from an old security-domain file.
     """
-    found = _certificates(certificate_files, required)
-    _begin(common, partition, output, lambda pool: pool.rotate_shares(found, required, partition))
+    certificates = _certificates(certificate_files, required)
+    _begin(common, partition, output, lambda pool: pool.rotate_shares(certificates, required, partition))
 
 
 @click.command("new-generation")
@@ -266,10 +266,14 @@ def new_generation(
     every new officer has submitted a share. Old shares cannot decrypt anything written after that. Take a new
     backup afterwards.
     """
-    found = _certificates(certificate_files, required)
+    certificates = _certificates(certificate_files, required)
     next_steps = fetch_file(partition)
     _begin(
-        common, partition, output, lambda pool: pool.new_generation(found, required, partition), next_steps
+        common,
+        partition,
+        output,
+        lambda pool: pool.new_generation(certificates, required, partition),
+        next_steps,
     )
 
 
@@ -312,10 +316,7 @@ def _begin(
 def report_interruption(partition: int, retry_hint: str = "") -> Iterator[None]:
     """If the ``with`` block is interrupted, report that a ceremony may have started and how to cancel it.
 
-    Args:
-        partition: The partition that runs the ceremony.
-        retry_hint: Text that tells the user how to repeat the command to get the response that was lost.
-            Empty if the command cannot be repeated.
+    ``retry_hint`` tells the user how to get the lost response, if the command can be retried.
     """
     with interruptible():
         try:

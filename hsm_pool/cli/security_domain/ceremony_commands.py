@@ -258,7 +258,7 @@ def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...],
         verified = verification.verify(read_bounded(transcript_file, transcript.TRANSCRIPT_BYTES_MAX), ca_pem)
     except TranscriptRefused as error:
         fail(f"{transcript_file}: {error}", "", exit_codes.VERIFICATION)
-    found = [_match(path, verified) for path in files]
+    matches = [_match(path, verified) for path in files]
     document = verified.document
     authority = (
         "the certificate was issued by the given CA"
@@ -275,7 +275,7 @@ def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...],
     ]
     if document["answers"] == "file":
         lines.append("answers:  from a file; nobody confirmed the steps")
-    lines += [f"file:     {path} is {where}" for path, where in found]
+    lines += [f"file:     {path} is {where}" for path, where in matches]
     report(
         {
             "verified": True,
@@ -290,7 +290,7 @@ def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...],
             "answers": document["answers"],
             "signer": verified.signer,
             "certificate_checked": verified.certificate_checked,
-            "files": [{"file": path, "evidence": where} for path, where in found],
+            "files": [{"file": path, "evidence": where} for path, where in matches],
         },
         as_json=as_json,
         text=lines,
@@ -306,8 +306,8 @@ def _active_attempts(connection: Connection) -> dict[int, bytes]:
     Partitions that do not respond are omitted.
     """
     with Pool(connection, "administrator", timeout_seconds=_STATUS_SECONDS) as pool:
-        found = ceremony_progress.active_ceremonies(pool, range(len(connection.partitions)))
-    return {index: entry.attempt_id for index, entry in found.items() if not isinstance(entry, str)}
+        ceremonies = ceremony_progress.active_ceremonies(pool, range(len(connection.partitions)))
+    return {index: entry.attempt_id for index, entry in ceremonies.items() if not isinstance(entry, str)}
 
 
 def _match(path: Path, verified: verification.Verified) -> tuple[str, str]:

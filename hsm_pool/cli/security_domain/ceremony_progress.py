@@ -55,16 +55,16 @@ def active_ceremonies(
 
     If a partition's query fails, its entry is the error message. A partition without a ceremony has no entry.
     """
-    found: dict[int, security_domain_pb2.Ceremony | str] = {}
+    ceremonies: dict[int, security_domain_pb2.Ceremony | str] = {}
     for index in partitions:
         try:
             ceremony = pool.get_ceremony(index)
         except MHSMError as error:
-            found[index] = error.message
+            ceremonies[index] = error.message
             continue
         if ceremony:
-            found[index] = ceremony
-    return found
+            ceremonies[index] = ceremony
+    return ceremonies
 
 
 def progress(ceremony: security_domain_pb2.Ceremony) -> str:
@@ -126,7 +126,6 @@ def download_command(certificates: Iterable[Path], required: int) -> str:
 
 
 def describe_result(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Describe the result of a completed ceremony."""
     if ceremony.new_pool:
         return "the pool is in the recovered security domain, and empty"
     return _DONE.get(ceremony.purpose, "")
@@ -170,7 +169,6 @@ def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
 
 
 def completion_hints(ceremony: security_domain_pb2.Ceremony) -> str:
-    """Return the suggested next steps after a ceremony has completed."""
     if ceremony.new_pool:
         return "mhsm backup restore --from BACKUP"
     if ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_NEW_GENERATION:

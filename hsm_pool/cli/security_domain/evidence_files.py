@@ -125,12 +125,15 @@ class Anchors:
         if trust.owner_root is None:
             floor = security_version_floor(directory)
             if policy is None:
-                policy, images = directory / data_directory.ADMISSION_POLICY, _images(directory, floor)
+                policy, images = (
+                    directory / data_directory.ADMISSION_POLICY,
+                    _known_measurements(directory, floor),
+                )
         versions = _published_versions(trust.firmware_repository) if trust.firmware_repository else {}
         loaded = admission.load(policy, measurements=images.union(versions))
         verifier = Verifier(roots, loaded, security_version_floor=floor)
         swapped = Verifier(TrustAnchors(roots.owner_root, roots.platform_root), loaded)
-        pool_id = _pool_of(roots) if trust.platform_root or trust.owner_root else _pool_id(directory)
+        pool_id = _pool_id_in_roots(roots) if trust.platform_root or trust.owner_root else _pool_id(directory)
         return Anchors(verifier, _root_words(roots), pool_id, swapped, versions)
 
 
@@ -199,16 +202,16 @@ def _pool_id(directory: Path) -> str:
         return ""
 
 
-def _pool_of(roots: TrustAnchors) -> str:
+def _pool_id_in_roots(roots: TrustAnchors) -> str:
     """Return the abbreviated pool id that both root certificates have in their subject names.
 
     The result is "" if either certificate names no pool, or if they name different pools.
     """
-    found = {
+    matches = {
         _ROOT_NAME.search(root.subject.rfc4514_string()) for root in (roots.platform_root, roots.owner_root)
     }
-    named = {match[1] for match in found if match}
-    return named.pop() if None not in found and len(named) == 1 else ""
+    named = {match[1] for match in matches if match}
+    return named.pop() if None not in matches and len(named) == 1 else ""
 
 
 def security_version_floor(directory: Path) -> int:
@@ -223,7 +226,7 @@ def security_version_floor(directory: Path) -> int:
     return max((Slots(node).floor() for node in nodes), default=0)
 
 
-def _images(directory: Path, floor: int) -> frozenset[bytes]:
+def _known_measurements(directory: Path, floor: int) -> frozenset[bytes]:
     """Return the code digests of the verified firmware images that the pool's nodes know about.
 
     Images whose security version is below ``floor``, the pool's anti-rollback limit, are omitted.

@@ -125,11 +125,11 @@ def status(common: CommonOptions) -> None:
     The exit code is 5 if a partition did not respond, because the output may then be missing a ceremony.
     """
     with common.connect() as pool:
-        found = ceremony_progress.active_ceremonies(pool)
+        ceremonies = ceremony_progress.active_ceremonies(pool)
     entries: list[dict[str, Any]] = []
     lines: list[str] = []
     next_steps = ""
-    for index, ceremony in found.items():
+    for index, ceremony in ceremonies.items():
         if isinstance(ceremony, str):
             entries.append({"partition": index, "error": ceremony})
             lines.append(f"partition {index}: {ceremony}")
@@ -145,7 +145,7 @@ def status(common: CommonOptions) -> None:
         text=lines or "no ceremony is under way",  # ceremony plans, including users' copies, expect this text
         next_steps=next_steps or "mhsm status",
     )
-    if any(isinstance(ceremony, str) for ceremony in found.values()):
+    if any(isinstance(ceremony, str) for ceremony in ceremonies.values()):
         click.get_current_context().exit(UNREACHABLE)
 
 

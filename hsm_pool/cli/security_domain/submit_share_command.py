@@ -231,13 +231,7 @@ def _confirm_purpose(attempt: Attempt, new_officers: tuple[str, ...], required: 
 
 
 def _report_progress(ceremony: security_domain_pb2.Ceremony, as_json: bool, next_steps: str) -> None:
-    """Print a ceremony's progress.
-
-    Args:
-        ceremony: The ceremony.
-        as_json: Whether to print one JSON object.
-        next_steps: The next officer's command, used if more shares are needed.
-    """
+    """Print a ceremony's progress. ``next_steps`` is the next officer's command, if one is needed."""
     missing = ceremony.required - ceremony.accepted
     text = f"{ceremony.accepted} of {ceremony.required} shares"
     if ceremony.complete:

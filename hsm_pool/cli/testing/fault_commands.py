@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.output import format_count
-from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.common import durations
 from hsm_pool.errors import MHSMError, VaultNotFound
@@ -69,7 +68,7 @@ def add(
     status: str | None,
     retry_after: int | None,
     latency: str | None,
-    connection_reset: str | None,
+    connection_reset: Literal["before", "after"] | None,
     count: int | None,
     rate: float | None,
     seed: int,
@@ -106,15 +105,12 @@ def list_(common: CommonOptions) -> None:
     """List the faults, and how many requests each has affected."""
     with common.connect() as pool:
         faults = pool.list_faults()
-    if common.as_json or not faults:
-        document = {"faults": [_document(fault) for fault in faults]}
-        common.report(document, text="no faults", next_steps="mhsm fault add --help")
+    if not faults:
+        common.report({"faults": []}, text="no faults", next_steps="mhsm fault add --help")
         return
-    print_table(
-        ("id", "effect", "operations", "vault", "rate", "injected"),
-        [_row(fault) for fault in faults],
-        "--json",
-    )
+    titles = ("id", "effect", "operations", "vault", "rate", "injected")
+    rows = [_row(fault) for fault in faults]
+    common.report_table({"faults": [_document(fault) for fault in faults]}, titles, rows)
 
 
 @fault_group.command("clear")
@@ -131,7 +127,6 @@ def clear(fault_id: int | None, request_id: str, common: CommonOptions) -> None:
 
 
 def describe_effect(fault: testing_pb2.Fault) -> str:
-    """Describe what a fault does to a request."""
     parts = (
         fault.latency_ms and f"latency {durations.format_ms(fault.latency_ms)}",
         fault.status and f"status {fault.status}",

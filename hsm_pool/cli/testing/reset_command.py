@@ -27,7 +27,7 @@ def reset(yes: bool, request_id: str, common: CommonOptions) -> None:
         if not common.as_json:
             echo(f"objects remaining: {remaining_objects}", err=True)
 
-    prompt = f"destroy everything in {common['data_dir']} that was not seeded?"
+    prompt = f"destroy everything in {common.data_dir} that was not seeded?"
     if not yes and not confirmed(prompt, "mhsm reset --yes"):
         fail("nothing was done")
     with common.connect() as pool:

@@ -59,7 +59,7 @@ def _exit_distinctly_on_crash(command: Callable[..., None]) -> Callable[..., Non
     return guarded
 
 
-def _names(given: tuple[str, ...]) -> tuple[str, ...]:
+def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
     """Return the names from a repeatable option whose values may be comma-separated."""
     return tuple(name.strip() for text in given for name in text.split(",") if name.strip())
 
@@ -145,9 +145,9 @@ def chaos(
     if judge:
         _judge(judge, as_json=as_json)
         return
-    wanted = _names(faults) or DEFAULT_FAULTS
+    wanted = _split_names(faults) or DEFAULT_FAULTS
     run_seed = random.SystemRandom().randrange(2**31) if seed is None else seed
-    clients = _names(workloads) or (() if program else DEFAULT_WORKLOADS)
+    clients = _split_names(workloads) or (() if program else DEFAULT_WORKLOADS)
     clients += ("program",) if program and "program" not in clients else ()
     named = () if wanted == ("none",) else wanted
     try:
@@ -243,14 +243,14 @@ def _list(*, as_json: bool) -> None:
     from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, DEFAULT_WORKLOADS
     from hsm_pool.tools.chaos.workloads import WORKLOADS
 
-    found = {
+    descriptions = {
         "workloads": {name: kind.description for name, kind in WORKLOADS.items()},
         "faults": {name: fault.description for name, fault in FAULTS.items()},
     }
     if as_json:
-        click.echo(json.dumps(found))
+        click.echo(json.dumps(descriptions))
         return
-    for title, texts in found.items():
+    for title, texts in descriptions.items():
         echo(f"{title} (* by default)")
         for name, what in texts.items():
             mark = "*" if name in {*DEFAULT_FAULTS, *DEFAULT_WORKLOADS} else " "
@@ -268,16 +268,16 @@ def _judge(file: Path, *, as_json: bool) -> None:
     except history.InvalidHistory as error:
         fail(str(error), "", USAGE)
     judged = check(recorded.operations, SPECIFICATIONS[recorded.model].model, 120.0)
-    found = {
+    document = {
         "verdict": judged.verdict.value,
         "operations": len(recorded.operations),
         "replay": recorded.replay_command,
     }
     if as_json:
-        click.echo(json.dumps(found))
+        click.echo(json.dumps(document))
     else:
-        echo(f"{found['verdict']}: {found['operations']} operations")
+        echo(f"{document['verdict']}: {document['operations']} operations")
         if judged.witness:
             echo(*explain(judged).split("\n"))
-        echo(f"to reproduce: {found['replay']}")
+        echo(f"to reproduce: {document['replay']}")
     click.get_current_context().exit(_EXIT_CODES[judged.verdict.value])

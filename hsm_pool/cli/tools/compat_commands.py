@@ -30,22 +30,22 @@ def compat_group() -> None:
 def report_(check: bool, common: CommonOptions) -> None:
     """List the requests that Azure would have rejected, with how often each occurred and how to fix it."""
     with common.connect() as pool:
-        found = pool.compat_report()
-    lines = summary_lines(found.findings, per_rule_max=None) or ["no findings"]
-    if found.discarded:
-        lines.append(f"older findings that were discarded: {found.discarded}")
-    if found.missing_partitions:
-        lines.append(f"the report is incomplete: {no_response_from(found.missing_partitions)}")
+        response = pool.compat_report()
+    lines = summary_lines(response.findings, per_rule_max=None) or ["no findings"]
+    if response.discarded:
+        lines.append(f"older findings that were discarded: {response.discarded}")
+    if response.missing_partitions:
+        lines.append(f"the report is incomplete: {no_response_from(response.missing_partitions)}")
     document = {
-        "findings": [_document(finding) for finding in found.findings],
-        "strict_rules": list(found.strict_rules),
-        "missing_partitions": list(found.missing_partitions),
-        "discarded": found.discarded,
+        "findings": [_document(finding) for finding in response.findings],
+        "strict_rules": list(response.strict_rules),
+        "missing_partitions": list(response.missing_partitions),
+        "discarded": response.discarded,
     }
-    next_steps = "mhsm help compatibility\nmhsm compat clear" if found.findings else ""
+    next_steps = "mhsm help compatibility\nmhsm compat clear" if response.findings else ""
     common.report(document, text=lines, next_steps=next_steps)
-    if check and (found.findings or found.missing_partitions):
-        click.get_current_context().exit(FAILED if found.findings else UNREACHABLE)
+    if check and (response.findings or response.missing_partitions):
+        click.get_current_context().exit(FAILED if response.findings else UNREACHABLE)
 
 
 @compat_group.command("clear")

@@ -14,7 +14,7 @@ import click
 
 from hsm_pool.cli.common.exit_codes import Failure, fail
 from hsm_pool.cli.common.files import write_new
-from hsm_pool.cli.common.options import data_directory_option, json_option
+from hsm_pool.cli.common.options import data_directory_option, directory_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.client.connection import Connection, NoClient, load_running
@@ -54,9 +54,7 @@ def pkcs11_group() -> None:
 @pkcs11_group.command("serve")
 @_socket_option
 @_public_client_option
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def serve(path: Path | None, public_client: str | None, data_dir: Path, as_json: bool) -> None:
     """Run the PKCS #11 server until stopped. The Managed HSM and each vault appear as separate tokens."""
     from hsm_pool.pkcs11.server import Server
@@ -115,9 +113,7 @@ def stdio(public_client: str | None, data_dir: Path) -> None:
 
 @pkcs11_group.command("pin")
 @click.argument("client", default="application")
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def pin(client: str, data_dir: Path, as_json: bool) -> None:
     """Print CLIENT's PKCS #11 PIN, creating it if necessary.
 
@@ -142,9 +138,7 @@ def pin(client: str, data_dir: Path, as_json: bool) -> None:
     "the system-wide one.",
 )
 @_public_client_option
-@json_option
-@data_directory_option
-@typed_errors
+@directory_options
 def setup(
     path: Path | None, module_file: Path | None, public_client: str | None, data_dir: Path, as_json: bool
 ) -> None:
@@ -225,7 +219,6 @@ def client_module() -> Path:
 
 
 def _write_unless_identical(file: Path, content: str) -> None:
-    """Write a file, unless it already exists with the same content."""
     if file.is_file() and file.read_bytes() == content.encode():
         return
     file.parent.mkdir(parents=True, exist_ok=True)

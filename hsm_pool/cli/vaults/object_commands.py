@@ -13,7 +13,7 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, request_id_option, yes_option
 from hsm_pool.cli.common.prompts import confirm_by_name
-from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name
+from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name, resource_name
 from hsm_pool.limits import KEY_BACKUP_BYTES_MAX
 
 
@@ -38,8 +38,7 @@ class ObjectType:
     """Additional arguments for the client's list method."""
 
     def resource(self, vault: str, name: str) -> str:
-        """Return the full resource name of a secret or certificate, such as vaults/VAULT/secrets/NAME."""
-        return f"vaults/{vault}/{self.word}s/{name}"
+        return resource_name(vault, f"{self.word}s", name)
 
 
 def add_object_commands(group: click.Group, kind: ObjectType) -> None:
@@ -56,16 +55,16 @@ def _add_listing(group: click.Group, kind: ObjectType) -> None:
     @in_vault
     def list_(vault: str, common: CommonOptions) -> None:
         with common.connect() as pool:
-            found = list(getattr(pool, f"list_{word}s")(vault, **kind.list_options))
-        kind.show_list(found, common)
+            objects = list(getattr(pool, f"list_{word}s")(vault, **kind.list_options))
+        kind.show_list(objects, common)
 
     @group.command("versions", help=kind.help["versions"])
     @click.argument("name")
     @in_vault
     def versions(name: str, vault: str, common: CommonOptions) -> None:
         with common.connect() as pool:
-            found = list(getattr(pool, f"list_{word}_versions")(kind.resource(vault, name)))
-        kind.show_list(found, common, versions=True)
+            objects = list(getattr(pool, f"list_{word}_versions")(kind.resource(vault, name)))
+        kind.show_list(objects, common, versions=True)
 
 
 def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
@@ -84,8 +83,8 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     @in_vault
     def list_deleted(vault: str, common: CommonOptions) -> None:
         with common.connect() as pool:
-            found = list(getattr(pool, f"list_deleted_{word}s")(vault))
-        _show_deleted(kind, found, common, "")
+            deleted = list(getattr(pool, f"list_deleted_{word}s")(vault))
+        _show_deleted(kind, deleted, common, "")
 
     @group.command("recover", help=f"Recover a soft-deleted {word}.")
     @click.argument("name")
@@ -93,8 +92,8 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     @in_vault
     def recover(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
         with common.connect() as pool:
-            found = getattr(pool, f"recover_deleted_{word}")(kind.resource(vault, name), request_id)
-        kind.show(found, common, f"recovered {found.name}", f"mhsm {word} {kind.show_command} {name}")
+            recovered = getattr(pool, f"recover_deleted_{word}")(kind.resource(vault, name), request_id)
+        kind.show(recovered, common, f"recovered {recovered.name}", f"mhsm {word} {kind.show_command} {name}")
 
     @group.command("purge", help=f"Permanently delete a soft-deleted {word}.")
     @click.argument("name")
@@ -131,17 +130,17 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
     def restore(vault: str, file: Path, request_id: str, common: CommonOptions) -> None:
         blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
         with common.connect() as pool:
-            found = getattr(pool, f"restore_{word}")(vault, blob, request_id)
-        kind.show(found, common, f"restored {found.name}", f"mhsm {word} list")
+            restored = getattr(pool, f"restore_{word}")(vault, blob, request_id)
+        kind.show(restored, common, f"restored {restored.name}", f"mhsm {word} list")
 
 
-def _show_deleted(kind: ObjectType, found: list[Any], common: CommonOptions, next_steps: str) -> None:
+def _show_deleted(kind: ObjectType, deleted: list[Any], common: CommonOptions, next_steps: str) -> None:
     word = kind.word
     lines = [
         f"{plain_name(getattr(entry, word).name)} is soft-deleted; it will be purged at "
         f"{entry.scheduled_purge_time.ToJsonString()}"
-        for entry in found
+        for entry in deleted
     ]
-    result = [{**document(entry), word: kind.as_dict(getattr(entry, word))} for entry in found]
+    result = [{**document(entry), word: kind.as_dict(getattr(entry, word))} for entry in deleted]
     text = lines or f"no {word} is soft-deleted"
     common.report({f"deleted_{word}s": result}, text=text, next_steps=next_steps)

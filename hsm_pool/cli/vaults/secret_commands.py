@@ -13,10 +13,16 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import NEW_FILE, CommonOptions, combine, request_id_option
-from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.terminal import write_exact
 from hsm_pool.cli.vaults.object_commands import ObjectType, add_object_commands
-from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name, version_of, version_option
+from hsm_pool.cli.vaults.vault_objects import (
+    document,
+    in_vault,
+    plain_name,
+    resource_name,
+    version_of,
+    version_option,
+)
 from hsm_pool.limits import SECRET_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -35,10 +41,6 @@ _attribute_options = combine(
         not_before_help="Time (UTC) from which the secret is valid. It is stored but not enforced.",
     ),
 )
-
-
-def _name(vault: str, name: str, version: str = "") -> str:
-    return f"vaults/{vault}/secrets/{name}" + (f"/versions/{version}" if version else "")
 
 
 @click.group("secret", cls=LazyGroup, deferred=_DEFERRED)
@@ -75,9 +77,9 @@ def set_(
     text = read_text(file, SECRET_BYTES_MAX) if file else value or ""
     with common.connect() as pool:
         created = pool.set_secret(
-            _name(vault, name),
+            resource_name(vault, "secrets", name),
             text,
-            content_type=content_type or "",
+            content_type=content_type,
             enabled=False if disabled else None,
             not_before=attributes.not_before,
             expires=attributes.expires,
@@ -100,14 +102,14 @@ def get(name: str, vault: str, version: str, output: Path | None, common: Common
     if output:
         refuse_existing(output)
     with common.connect() as pool:
-        found = pool.get_secret(_name(vault, name, version))
+        response = pool.get_secret(resource_name(vault, "secrets", name, version))
     if output:
-        write_new(output, found.value)
-        _report(found.secret, common, f"wrote the value of {found.secret.name} to {output}", "")
+        write_new(output, response.value)
+        _report(response.secret, common, f"wrote the value of {response.secret.name} to {output}", "")
     elif common.as_json:
-        click.echo(json.dumps({"secret": document(found.secret), "value": found.value.decode()}))
+        click.echo(json.dumps({"secret": document(response.secret), "value": response.value.decode()}))
     else:
-        write_exact(found.value + b"\n")
+        write_exact(response.value + b"\n")
 
 
 @secret_group.command("update")
@@ -136,7 +138,7 @@ def update(
         raise click.UsageError("nothing to change: give at least one option")
     with common.connect() as pool:
         changed = pool.update_secret(
-            _name(vault, name, version),
+            resource_name(vault, "secrets", name, version),
             content_type=content_type,
             enabled=enabled,
             not_before=attributes.not_before,
@@ -147,21 +149,18 @@ def update(
     _report(changed, common, f"changed {changed.name}", "mhsm secret list")
 
 
-def _report(found: secrets_pb2.Secret, common: CommonOptions, text: str, next_steps: str) -> None:
+def _report(secret: secrets_pb2.Secret, common: CommonOptions, text: str, next_steps: str) -> None:
     lines = [text]
-    if found.content_type:
-        lines.append(f"  {found.content_type}")
-    if not found.attributes.enabled:
+    if secret.content_type:
+        lines.append(f"  {secret.content_type}")
+    if not secret.attributes.enabled:
         lines.append("  disabled")
-    lines.extend(f"  {name}={value}" for name, value in sorted(found.tags.items()))
-    result = {"secret": document(found)}
+    lines.extend(f"  {name}={value}" for name, value in sorted(secret.tags.items()))
+    result = {"secret": document(secret)}
     common.report(result, text=lines, next_steps=next_steps)
 
 
-def _report_list(found: list[secrets_pb2.Secret], common: CommonOptions, *, versions: bool = False) -> None:
-    if common.as_json:
-        click.echo(json.dumps({"secrets": [document(entry) for entry in found]}))
-        return
+def _report_list(secrets: list[secrets_pb2.Secret], common: CommonOptions, *, versions: bool = False) -> None:
     rows = [
         (
             version_of(entry.name) if versions else plain_name(entry.name),
@@ -169,9 +168,10 @@ def _report_list(found: list[secrets_pb2.Secret], common: CommonOptions, *, vers
             "enabled" if entry.attributes.enabled else "disabled",
             entry.attributes.created.ToJsonString(),
         )
-        for entry in found
+        for entry in secrets
     ]
-    print_table(("version" if versions else "name", "content type", "state", "created"), rows, "--json")
+    titles = ("version" if versions else "name", "content type", "state", "created")
+    common.report_table({"secrets": [document(entry) for entry in secrets]}, titles, rows)
 
 
 add_object_commands(

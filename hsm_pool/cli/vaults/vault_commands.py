@@ -8,8 +8,6 @@ import click
 
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option, yes_option
-from hsm_pool.cli.common.output import report
-from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.vaults.vault_objects import document
 from hsm_pool.client.connection import load_connection
@@ -102,16 +100,13 @@ def create(
 def list_(deleted: bool, common: CommonOptions) -> None:
     """List the vaults."""
     with common.connect() as pool:
-        found = list(pool.list_vaults(deleted))
-    documents = [_document(entry, common) for entry in found]
-    if common.as_json:
-        report({"vaults": documents}, as_json=True, text="")
-        return
-    if not found:
-        report({}, as_json=False, text="no vaults", next_steps="mhsm vault create NAME")
+        vaults = list(pool.list_vaults(deleted))
+    documents = [_document(entry, common) for entry in vaults]
+    if not vaults:
+        common.report({"vaults": []}, text="no vaults", next_steps="mhsm vault create NAME")
         return
     rows = [(entry["name"], entry["url"], str(entry["object_count"])) for entry in documents]
-    print_table(("name", "url", "objects"), rows, "--json")
+    common.report_table({"vaults": documents}, ("name", "url", "objects"), rows)
 
 
 @vault_group.command("show")
@@ -120,9 +115,9 @@ def list_(deleted: bool, common: CommonOptions) -> None:
 def show(name: str, common: CommonOptions) -> None:
     """Show a vault, even if it is soft-deleted."""
     with common.connect() as pool:
-        found = pool.get_vault(name)
-    next_steps = "" if found.HasField("deleted_time") else f"mhsm secret list --vault {found.name}"
-    _report(found, common, found.name, next_steps)
+        vault = pool.get_vault(name)
+    next_steps = "" if vault.HasField("deleted_time") else f"mhsm secret list --vault {vault.name}"
+    _report(vault, common, vault.name, next_steps)
 
 
 @vault_group.command("update")
@@ -219,8 +214,8 @@ def delete(name: str, request_id: str, common: CommonOptions) -> None:
 def recover(name: str, request_id: str, common: CommonOptions) -> None:
     """Recover a soft-deleted vault."""
     with common.connect() as pool:
-        found = pool.recover_deleted_vault(name, request_id)
-    _report(found, common, f"recovered {found.name}", f"mhsm vault show {found.name}")
+        recovered = pool.recover_deleted_vault(name, request_id)
+    _report(recovered, common, f"recovered {recovered.name}", f"mhsm vault show {recovered.name}")
 
 
 @vault_group.command("failover")
@@ -265,29 +260,29 @@ def purge(name: str, yes: bool, request_id: str, common: CommonOptions) -> None:
     common.report({"purged": name}, text=f"purged {name}", next_steps="mhsm vault list")
 
 
-def _document(found: vaults_pb2.Vault, common: CommonOptions) -> dict[str, Any]:
+def _document(vault: vaults_pb2.Vault, common: CommonOptions) -> dict[str, Any]:
     from hsm_pool.cloud.vault_urls import url_for_programs
 
     return {
-        **document(found),
-        "object_count": found.object_count,
-        "url": url_for_programs(load_connection(common.data_dir), found.name),
+        **document(vault),
+        "object_count": vault.object_count,
+        "url": url_for_programs(load_connection(common.data_dir), vault.name),
     }
 
 
-def _report(found: vaults_pb2.Vault, common: CommonOptions, text: str, next_steps: str) -> None:
-    result = _document(found, common)
+def _report(vault: vaults_pb2.Vault, common: CommonOptions, text: str, next_steps: str) -> None:
+    result = _document(vault, common)
     lines = [text, *([f"  {result['url']}"] if result["url"] else [])]
-    lines.append(f"  {found.recoverable_days} days to recover what is deleted")
-    if found.purge_protection:
+    lines.append(f"  {vault.recoverable_days} days to recover what is deleted")
+    if vault.purge_protection:
         lines.append("  purge protection")
-    if found.uses_access_policies:
+    if vault.uses_access_policies:
         lines.append("  access policies decide who may use it")
         lines += [
-            f"    {policy.principal_id}: {', '.join(policy.permissions)}" for policy in found.access_policies
+            f"    {policy.principal_id}: {', '.join(policy.permissions)}" for policy in vault.access_policies
         ]
-    if found.allowed_networks:
-        lines.append(f"  reachable from {', '.join(found.allowed_networks)} only")
-    if found.HasField("deleted_time"):
-        lines.append(f"  soft-deleted; it will be purged at {found.scheduled_purge_time.ToJsonString()}")
+    if vault.allowed_networks:
+        lines.append(f"  reachable from {', '.join(vault.allowed_networks)} only")
+    if vault.HasField("deleted_time"):
+        lines.append(f"  soft-deleted; it will be purged at {vault.scheduled_purge_time.ToJsonString()}")
     common.report({"vault": result}, text=lines, next_steps=next_steps)

@@ -22,19 +22,22 @@ using_keys = combine(
 """The options of a key command."""
 
 
+def resource_name(vault: str, collection: str, name: str, version: str = "") -> str:
+    return f"vaults/{vault}/{collection}/{name}" + (f"/versions/{version}" if version else "")
+
+
 def plain_name(resource: str) -> str:
     """Return the NAME part of a resource name such as vaults/VAULT/secrets/NAME/versions/VERSION."""
     return resource.split("/")[3]
 
 
 def version_of(resource: str) -> str:
-    """Return the version id at the end of a resource name."""
     return resource.rpartition("/")[2]
 
 
-def document(found: Message) -> dict[str, Any]:
+def document(message: Message) -> dict[str, Any]:
     """Convert a protobuf message to the object that --json prints."""
     from google.protobuf.json_format import MessageToDict
 
-    result: dict[str, Any] = MessageToDict(found, preserving_proto_field_name=True)
+    result: dict[str, Any] = MessageToDict(message, preserving_proto_field_name=True)
     return result

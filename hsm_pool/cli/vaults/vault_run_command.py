@@ -40,7 +40,7 @@ def run(names: tuple[str, ...], command: tuple[str, ...], common: CommonOptions)
     if not hosts:
         fail("there is no vault", "mhsm vault create NAME")
     if can_resolve(hosts):
-        sys.exit(_exit_code(command))
+        sys.exit(_run_program(command))
     with tempfile.NamedTemporaryFile("w", prefix="mhsm-hosts-") as file:
         file.write(f"{_HOSTS.read_text()}\n127.0.0.1 {' '.join(hosts)}\n")
         file.flush()
@@ -53,7 +53,7 @@ def run(names: tuple[str, ...], command: tuple[str, ...], common: CommonOptions)
                 f"add this line to /etc/hosts, then run the program: 127.0.0.1 {' '.join(hosts)}\n"
                 f"in Docker, start the container with: {added}",
             )
-        sys.exit(_exit_code([*prefix, *command]))
+        sys.exit(_run_program([*prefix, *command]))
 
 
 def _probe_namespace(prefix: list[str]) -> str:
@@ -81,7 +81,7 @@ def _probe_namespace(prefix: list[str]) -> str:
     return ended.stderr.strip().partition("\n")[0] or f"unshare exited with {ended.returncode}"
 
 
-def _exit_code(command: Sequence[str]) -> int:
+def _run_program(command: Sequence[str]) -> int:
     """Run a command and return its exit code. If a signal killed it, return 128 plus the signal number."""
     try:
         code = subprocess.run(command, check=False).returncode
@@ -91,7 +91,6 @@ def _exit_code(command: Sequence[str]) -> int:
 
 
 def can_resolve(hosts: list[str]) -> bool:
-    """Return whether this machine resolves all the host names."""
     try:
         return all(socket.getaddrinfo(host, None, socket.AF_INET) for host in hosts)
     except OSError:

@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.x509.oid import NameOID
 from starlette.responses import Response
 
-from hsm_pool.cli.pool.status_command import rows_of
+from hsm_pool.cli.pool.status_command import read_status_rows
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.begin_ceremony_commands import require_no_ceremony
 from hsm_pool.client.pool import Pool
@@ -98,7 +98,7 @@ def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Prog
 def _show(visit: Visit) -> Response:
     visit.title, visit.section = "Ceremonies", "ceremonies"
     pool = visit.pool(ADMINISTRATOR, _POLL_SECONDS)
-    rows = rows_of(pool, pool.connection)
+    rows = read_status_rows(pool, pool.connection)
     responding = [row["index"] for row in rows if row["state"] != "UNREACHABLE"]
     found = ceremony_progress.active_ceremonies(pool, responding)
     if sum(isinstance(each, str) for each in found.values()) == len(responding):
@@ -120,7 +120,7 @@ def _partition(visit: Visit, state: str) -> int:
     """
     visit.section = "ceremonies"
     pool = visit.pool(ADMINISTRATOR, _POLL_SECONDS)
-    rows = rows_of(pool, visit.clients.connection())
+    rows = read_status_rows(pool, visit.clients.connection())
     return next((row["index"] for row in rows if row["state"] == state and not row["store_disk_lost"]), 0)
 
 
@@ -169,7 +169,7 @@ def _unlock(visit: Visit) -> Form:
     def run(_: Values) -> Done:
         pool = _idle_pool(visit)
         # At a new pool, the same request would begin the recovery of another pool.
-        if rows_of(pool, pool.connection)[partition]["state"] != "LOCKED":
+        if read_status_rows(pool, pool.connection)[partition]["state"] != "LOCKED":
             raise InvalidField("cannot start an unlock ceremony: the pool is not locked")
         return Done(f"Began the unlock. It needs {pool.init_recovery(partition).required} shares.")
 

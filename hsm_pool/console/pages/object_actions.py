@@ -156,7 +156,7 @@ def _create_certificate(visit: Visit) -> Form:
             key_type=values["key_type"],
             valid_months=valid_number(values["months"], "validity", _VALID_MONTHS_MAX, minimum=1),
         )
-        policy = certificate_policies.policy_of(options, new=True)
+        policy = certificate_policies.build_policy(options, new=True)
         visit.pool(APPLICATION).create_certificate(
             CERTIFICATE.resource(vault, name), policy, tags=parse_tags(values)
         )

@@ -329,6 +329,6 @@ def test_cbc_zero_padding_prints_a_warning(
 def test_a_policy_that_expires_keys_before_rotation_is_detected(
     age: str, lifetime: str, warned: bool
 ) -> None:
-    assert rotation_commands.expires_before_it_is_rotated(age, lifetime) == warned
-    assert not rotation_commands.expires_before_it_is_rotated(age, "")
-    assert not rotation_commands.expires_before_it_is_rotated("", lifetime)
+    assert rotation_commands.expires_before_rotation(age, lifetime) == warned
+    assert not rotation_commands.expires_before_rotation(age, "")
+    assert not rotation_commands.expires_before_rotation("", lifetime)

@@ -15,8 +15,8 @@ from hsm_pool.cli.pool.status_command import (
     _print_next_steps,
     annotate_activation,
     crash_loop_lines,
+    read_status_rows,
     repair_commands,
-    rows_of,
     table,
 )
 from hsm_pool.client.errors import PoolUnreachable
@@ -99,7 +99,7 @@ def status_rows(**of_two: Any) -> list[dict[str, Any]]:
         for index in range(3)
     ]
     pool, connection = SimpleNamespace(partition_status=partition_status), SimpleNamespace(partitions=entries)
-    return rows_of(cast("Pool", pool), cast("Connection", connection))
+    return read_status_rows(cast("Pool", pool), cast("Connection", connection))
 
 
 def test_an_unreachable_partition_has_the_same_json_fields() -> None:

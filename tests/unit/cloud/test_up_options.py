@@ -7,7 +7,7 @@ import socket
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
-from hsm_pool.cli.pool import up_cloud
+from hsm_pool.cli.pool.pool_settings import store_cloud_options
 from hsm_pool.client.data_directory import DirectoryRefused
 from hsm_pool.cloud import settings
 from hsm_pool.node.provisioning import ports
@@ -25,15 +25,15 @@ def test_choices_are_stored_and_the_gateway_keeps_its_port(directory):
     ports.reserve_stored(directory)
     port = settings.load(directory).proxy_port
     assert port in ports.own_ports(directory)
-    up_cloud.store_choices(directory, {"name": "Contoso", "allowed_hosts": ("*.test",)})
-    up_cloud.store_choices(directory, {"managed_hsms_max": 5})
+    store_cloud_options(directory, {"name": "Contoso", "allowed_hosts": ("*.test",)})
+    store_cloud_options(directory, {"managed_hsms_max": 5})
     ports.reserve_stored(directory)
     assert settings.load(directory) == settings.CloudSettings("Contoso", port, ("*.test",), 5)
-    up_cloud.store_choices(directory, {"allowed_hosts": ("none",)})
+    store_cloud_options(directory, {"allowed_hosts": ("none",)})
     assert settings.load(directory).allowed_hosts == ()
-    up_cloud.store_choices(directory, {"webhook_hosts": ("app:80",), "listen": "127.0.0.2"})
+    store_cloud_options(directory, {"webhook_hosts": ("app:80",), "listen": "127.0.0.2"})
     assert settings.load(directory).webhook_hosts == ("app:80",)
-    up_cloud.store_choices(directory, {"webhook_hosts": ("none",)})
+    store_cloud_options(directory, {"webhook_hosts": ("none",)})
     assert settings.load(directory).webhook_hosts == ()
 
 
@@ -46,7 +46,7 @@ def test_a_taken_port_or_name_is_rejected(directory):
             ({"name": "Second"}, "another Managed HSM"),
         ):
             with pytest.raises(Failure, match=message):
-                up_cloud.store_choices(directory, chosen)
+                store_cloud_options(directory, chosen)
     assert settings.load(directory) == settings.CloudSettings()
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from hsm_pool.cli.certificates.certificate_policies import PolicyOptions, policy_of, read_policy
+from hsm_pool.cli.certificates.certificate_policies import PolicyOptions, build_policy, read_policy
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.certificates import certificate_policy as policies
@@ -166,7 +166,7 @@ def test_a_policy_file_may_spell_any_field_in_camel_case_but_only_once(tmp_path)
 
 def test_options_keep_the_rest_of_a_policy_file(tmp_path):
     options = PolicyOptions(policy_file=policy_file(tmp_path, WHOLE), key_type="RSA", dns_names=("b,c",))
-    policy = policy_of(options, new=True)
+    policy = build_policy(options, new=True)
     assert policy["key_props"] == WHOLE["key_props"]
     assert policy["x509_props"]["sans"] == {
         "dns_names": ["b", "c"],
