@@ -11,7 +11,7 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType, group_not_found, not_found
 from hsm_pool.cloud.resource_manager.root_keys import KeyChoice, RootKey, RootKeys, Service
-from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, without_secrets
+from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, returned_fields
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 
@@ -204,5 +204,5 @@ def _restricts(properties: JsonFields, name: str, harmless: Collection[str]) -> 
 
 
 def _public(resource: Document) -> Document:
-    public: Document = without_secrets({name: value for name, value in resource.items() if name != PRIVATE})
+    public: Document = returned_fields({name: value for name, value in resource.items() if name != PRIVATE})
     return public

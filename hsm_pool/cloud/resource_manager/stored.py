@@ -93,16 +93,16 @@ class StoredResources:
         return self.render(document)
 
 
-def without_secrets(value: Any) -> Any:
-    """Remove the string fields that Azure accepts but never returns, such as passwords."""
+def returned_fields(value: Any) -> Any:
+    """Remove the fields that Azure accepts but does not return: nulls, and strings such as passwords."""
     if isinstance(value, list):
-        return [without_secrets(item) for item in value]
+        return [returned_fields(item) for item in value]
     if not isinstance(value, dict):
         return value
     return {
-        name: item if name == "tags" else without_secrets(item)
+        name: item if name == "tags" else returned_fields(item)
         for name, item in value.items()
-        if not (isinstance(item, str) and name.lower().endswith(_SECRET_FIELDS))
+        if item is not None and not (isinstance(item, str) and name.lower().endswith(_SECRET_FIELDS))
     }
 
 

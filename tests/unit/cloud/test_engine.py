@@ -49,6 +49,14 @@ def test_a_recorded_resource_is_created_read_listed_and_deleted(cloud):
     assert cloud.code("GET", SITE) == cloud.code("PATCH", SITE, {}) == "ResourceNotFound"
 
 
+def test_a_recorded_null_field_is_not_returned(cloud):
+    """azurerm sends such a definition for a logic app, and crashes if the null is returned."""
+    definition = {"parameters": None, "actions": {}, "steps": [None, {"id": None, "retries": 0}]}
+    written = cloud.call("PUT", SITE, {**PLACED, "properties": {"definition": definition}})
+    for response in (written, cloud.call("GET", SITE)):
+        assert response.value["properties"]["definition"] == {"actions": {}, "steps": [None, {"retries": 0}]}
+
+
 def test_a_subnet_is_both_inline_and_a_child_resource(cloud):
     network = f"{GROUP}/providers/Microsoft.Network/virtualNetworks/net"
     subnets, changed = f"{network}/subnets", {"properties": {"addressPrefix": "10.0.0.0/24"}}

@@ -34,7 +34,7 @@ from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import vaults
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
-from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, without_secrets
+from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, returned_fields
 from hsm_pool.common import event_feed
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
@@ -63,7 +63,7 @@ class EventGrid:
 
     def types(self) -> Sequence[ResourceType]:
         """Return the types and their actions."""
-        stored = StoredResources(self._documents, _build_topic, None, render=without_secrets)
+        stored = StoredResources(self._documents, _build_topic, None, render=returned_fields)
         topics = self._identities.add_to(stored.type(TOPIC_TYPE))
         delete_topic = partial(self._delete_topic, topics.delete)
         found = [replace(topics, put=partial(self._put_topic, topics.put), delete=delete_topic)]
@@ -193,7 +193,7 @@ class EventGrid:
 
     def _render(self, stored: Document) -> Document:
         """Return a subscription without its URL's query. Azure does not have the field ``delivery``."""
-        shown: Document = without_secrets(json.loads(json.dumps(stored)))
+        shown: Document = returned_fields(json.loads(json.dumps(stored)))
         if subscriptions.url_of(stored):
             _destination(shown).update(endpointUrl=None, endpointBaseUrl=_base_url(stored))
         if shown.pop(SOURCE, None):

@@ -19,7 +19,7 @@ from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import subnets
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.subscription import register_action
-from hsm_pool.cloud.resource_manager.stored import StoredResources, without_secrets
+from hsm_pool.cloud.resource_manager.stored import StoredResources, returned_fields
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import SUBSCRIPTION_TYPE, ResourceId
 
@@ -84,8 +84,8 @@ class RecordedTypes:
     """The handlers for every type that has no provider."""
 
     def __init__(self, documents: DocumentStore, identities: IdentityBlocks, written: WrittenTypes) -> None:
-        self._resources = StoredResources(documents, _record, None, render=without_secrets)
-        self._subnets = subnets.Subnets(documents, without_secrets).type()
+        self._resources = StoredResources(documents, _record, None, render=returned_fields)
+        self._subnets = subnets.Subnets(documents, returned_fields).type()
         self._register = register_action(documents)
         self._identities = identities
         self._written = written
