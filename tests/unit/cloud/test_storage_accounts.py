@@ -101,3 +101,21 @@ def test_the_settings_that_azurerm_reads_exist_with_their_parent(cloud, parent, 
     assert cloud.code("GET", f"{parent}/{child}/other") == "ResourceNotFound"
     cloud.call("PUT", settings, {"properties": {"state": "Enabled"}}).result()
     assert cloud.properties(settings)["state"] == "Enabled"
+
+
+@pytest.mark.parametrize(
+    ("child", "properties"),
+    [
+        ("transparentDataEncryption/current", {"state": "Enabled"}),
+        ("backupLongTermRetentionPolicies/default", {}),
+        ("backupShortTermRetentionPolicies/default", {"retentionDays": 7}),
+        ("geoBackupPolicies/Default", {"state": "Enabled"}),
+    ],
+)
+def test_a_database_has_the_settings_that_azurerm_reads(cloud, child, properties):
+    database = f"{SERVER}/databases/orders"
+    cloud.call("PUT", SERVER, PLACED).result()
+    assert cloud.code("GET", f"{database}/{child}") == "ResourceNotFound"
+    cloud.call("PUT", database, {**PLACED, "sku": {"name": "S0"}}).result()
+    assert cloud.properties(database)["currentServiceObjectiveName"] == "S0"
+    assert cloud.properties(f"{database}/{child}") == properties

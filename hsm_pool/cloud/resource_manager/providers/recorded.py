@@ -47,15 +47,20 @@ PARTLY_RECORDED_TYPES: Final = (
     "microsoft.compute/diskencryptionsets",
 )
 """The types whose provider simulates encryption, and records the other fields."""
+_ACCOUNT, _SERVER = "microsoft.storage/storageaccounts", "microsoft.sql/servers"
 _DEFAULT_CHILDREN: Final[dict[str, Document]] = {
-    "microsoft.storage/storageaccounts/blobservices": {},
-    "microsoft.storage/storageaccounts/fileservices": {},
-    "microsoft.storage/storageaccounts/queueservices": {},
-    "microsoft.storage/storageaccounts/tableservices": {},
-    "microsoft.sql/servers/connectionpolicies": {"connectionType": "Default"},
-    "microsoft.sql/servers/sqlvulnerabilityassessments": {"state": "Disabled"},
+    f"{_ACCOUNT}/blobservices/default": {},
+    f"{_ACCOUNT}/fileservices/default": {},
+    f"{_ACCOUNT}/queueservices/default": {},
+    f"{_ACCOUNT}/tableservices/default": {},
+    f"{_SERVER}/connectionpolicies/default": {"connectionType": "Default"},
+    f"{_SERVER}/sqlvulnerabilityassessments/default": {"state": "Disabled"},
+    f"{_SERVER}/databases/backuplongtermretentionpolicies/default": {},
+    f"{_SERVER}/databases/backupshorttermretentionpolicies/default": {"retentionDays": 7},
+    f"{_SERVER}/databases/geobackuppolicies/default": {"state": "Enabled"},
+    f"{_SERVER}/databases/transparentdataencryption/current": {"state": "Enabled"},
 }
-"""The properties of the children named ``default`` that Azure creates together with their parent."""
+"""The properties of the children that Azure creates together with their parent, by type and name."""
 
 
 class WrittenTypes:
@@ -108,7 +113,7 @@ class RecordedTypes:
         if name == subnets.TYPE.lower():
             return replace(self._subnets, put=partial(self._write, self._subnets.put))
         kind = self._identities.add_to(self._resources.type(target.type))
-        if name in _DEFAULT_CHILDREN:
+        if f"{name}/{target.name.lower()}" in _DEFAULT_CHILDREN:
             kind = replace(kind, find=partial(_find_or_default, kind))
         return replace(kind, put=partial(self._write, kind.put), patch=partial(self._write, kind.patch))
 
@@ -123,9 +128,9 @@ class RecordedTypes:
 def _find_or_default(kind: ResourceType, call: Call) -> Document | None:
     assert kind.find
     found, target = kind.find(call), call.id
-    if found or target.name.lower() != "default":
+    if found or not call.engine.find(call.to(target.parent)):
         return found
-    properties = dict(_DEFAULT_CHILDREN[target.type.lower()])
+    properties = dict(_DEFAULT_CHILDREN[f"{target.type}/{target.name}".lower()])
     return {"id": str(target), "name": target.name, "type": target.type, "properties": properties}
 
 

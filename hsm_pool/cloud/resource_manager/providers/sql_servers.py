@@ -186,7 +186,8 @@ def _server(call: Call, body: JsonFields, stored: Document | None) -> Document:
 def _database(_: Call, body: JsonFields, __: Document | None) -> Document:
     """Azure's default SKU fills in for a missing one, without which az fails."""
     sku = {"name": "GP_Gen5", "tier": "GeneralPurpose", "family": "Gen5", "capacity": 2}
-    return {"sku": sku} | encrypted.record(body, status=None)
+    objective = body.nested("sku").string("name") or "GP_Gen5_2"  # azurerm reads the SKU from this field
+    return {"sku": sku} | encrypted.record(body, status=None, currentServiceObjectiveName=objective)
 
 
 def _key(server: ResourceId, text: str) -> Document:
