@@ -92,7 +92,7 @@ def _guard_us(pool: BenchmarkPool, vault: str, host: str) -> float:
     caller = Caller("token/benchmark", Kind.CLIENT, audience="https://vault.azure.net" if vault else "")
     record = Operation("KeySign", caller.uri, algorithm="ES256")
     call = Call(caller, OPERATIONS[_SIGN], record, Deadline(math.inf), vault=vault)
-    call.key(_KEY, "0" * 32)
+    call.select_object(_KEY, "0" * 32)
     http = HttpRequest("POST", _TARGET, {"host": host, "content-type": "application/json"}, _BODY)
     request, response = RestCall(http, call, {"name": _KEY}), Response({})
     route = Route("POST", "/keys/<name>/sign", _SIGN, lambda _: response)

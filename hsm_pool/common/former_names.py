@@ -53,7 +53,7 @@ _MOVED: Final = {
     ("partition.tokens", "common"): ("development_authority issuer_server"),
     ("partition.observability", "common"): ("logs"),
     ("partition.store", "common"): ("etcd_versions"),
-    ("partition.core", "partition.core.objects"): ("lifecycle key_names pool_limits vaults rotation"),
+    ("partition.core", "partition.core.objects"): ("lifecycle pool_limits vaults rotation"),
     ("partition.core", "partition.core.keys"): (
         "key_use key_release key_transfer release_policy secure_wrap external_keys external_endpoints "
         "host_names"
@@ -185,7 +185,9 @@ _RENAMED: Final = {
     "partition.ceremony_start": "partition.ceremony.ceremony_start",
     "partition.command_counter": "partition.runtime.command_counter",
     "partition.core.document_members": "common.json_fields",
+    "partition.core.key_names": "partition.core.objects.object_names",
     "partition.core.keys.host_names": "common.host_names",
+    "partition.core.objects.key_names": "partition.core.objects.object_names",
     "partition.core.places": "partition.core.objects.ids",
     "partition.core.requests": "partition.core.idempotency",
     "partition.core.store_room": "partition.core.cluster.store_space",
@@ -204,7 +206,7 @@ _RENAMED: Final = {
     "partition.services.bearers": "partition.services.pipeline.bearer_tokens",
     "partition.services.external_keys": "partition.services.keys.external.external_keys",
     "partition.services.key_making": "partition.services.keys.key_creation",
-    "partition.services.keys.named_keys": "partition.services.pipeline.named_keys",
+    "partition.services.keys.named_keys": "partition.services.pipeline.named_objects",
     "partition.services.load": "partition.services.pipeline.admission",
     "partition.services.offer": "partition.services.registry",
     "partition.services.passage": "partition.services.pipeline.pipeline",

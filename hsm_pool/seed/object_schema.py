@@ -177,7 +177,9 @@ def certificate(node: Node, vault: str, name: str, files: Files) -> Certificate:
     if is_imported:
         return _imported_certificate(entry, fields, given, files)
     with node.checking():
-        policy = certificate_requests.new_policy(certificate_policy.merged(given, _policy(fields, given)))
+        policy = certificate_requests.new_policy(
+            certificate_policy.merge_documents(given, _policy(fields, given))
+        )
     if policy.issuer.name != certificate_policy.SELF:
         raise fields["policy"].error(
             "the issuer must be Self (self-signed); to import any other certificate, use the 'file' field"

@@ -13,7 +13,7 @@ from functools import cache
 from asn1crypto import parser
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from hsm_pool.partition.core.certificates.certificate_policy import of_document
+from hsm_pool.partition.core.certificates.certificate_policy import parse_document
 from hsm_pool.partition.pki import certificates
 from security_domain.certificates import CERTIFICATES_MAX
 from security_domain.key_derivation import ITERATIONS_MAX
@@ -21,7 +21,7 @@ from tests.unit.partition.pki import crafted
 from tests.unit.partition.pki.crafted import armored, integer, octet_string, oid, sequence
 from tests.unit.partition.pki.sample_keys import NOW_MS, key, pkcs8
 
-_POLICY = of_document({"x509_props": {"subject": "CN=leaf"}})
+_POLICY = parse_document({"x509_props": {"subject": "CN=leaf"}})
 LARGE_PRIME = 2**9689 - 1
 """Testing that it is prime, as cryptography does for Diffie-Hellman parameters, takes about a minute."""
 DIFFIE_HELLMAN = sequence(oid("1.2.840.113549.1.3.1"), sequence(integer(LARGE_PRIME), integer(2)))

@@ -74,7 +74,7 @@ def _key_inputs() -> Iterator[tuple[str, RestInput]]:
     actions = REQUESTS["rotation policy"].body["lifetimeActions"] * (limits.REST_BODY_VALUES_MAX // 6)
     yield "rotation policy", RestInput(_with("rotation policy", {"lifetimeActions": actions}), 400)
     snapshot = bundle.Snapshot("p", 1, bytes(32), 1)
-    backup = bundle.seal_key_backup(bundle.Domain("p", 1), SecretBytes(bytes(32)), snapshot, b"")
+    backup = bundle.seal_object_backup(bundle.Domain("p", 1), SecretBytes(bytes(32)), snapshot, b"")
     for name, count in (("key backup", 49_000), ("key backup beyond the limit", _BODY_BYTES // 4 - 1000)):
         crowded = canonical({**json.loads(backup), "parts": [[]] * count})
         yield name, RestInput(Request("POST", "/keys/restore", {"value": encode(crowded)}), 400)

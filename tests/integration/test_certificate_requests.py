@@ -50,10 +50,12 @@ class Certificate:
         return self.session.ok(method, f"/{kind}/{self.name}{suffix}", body, vault="kv1")
 
     def create(self, policy: dict[str, Any] | None = None, **body: Any) -> Any:
-        return self.ok("POST", "/create", {"policy": certificate_policy.merged(BASE, policy or {}), **body})
+        return self.ok(
+            "POST", "/create", {"policy": certificate_policy.merge_documents(BASE, policy or {}), **body}
+        )
 
     def import_(self, policy: dict[str, Any] | None = None, **body: Any) -> Reply:
-        der = certificates.create_self_signed(certificate_policy.of_document(BASE), key(), NOW_MS)
+        der = certificates.create_self_signed(certificate_policy.parse_document(BASE), key(), NOW_MS)
         value = certificate_files.as_pem(key(), [der]).reveal().decode()
         return self.send("POST", "/import", {"value": value, "policy": policy, **body})
 
@@ -202,7 +204,7 @@ def test_every_policy_field_is_classified():
 def test_a_policy_restriction_is_enforced(web, field):
     value, holds = ENFORCED[field]
     ca = nested("x509_props.basic_constraints.ca", True)
-    web.create(certificate_policy.merged(ca, nested(field, value)))
+    web.create(certificate_policy.merge_documents(ca, nested(field, value)))
     assert holds(web)
 
 
@@ -279,7 +281,7 @@ def test_a_software_key_is_not_reused_as_an_hsm_key(web):
 
 
 def test_grpc_rejects_an_unknown_policy_field(api_pool, web):
-    policy = certificate_policy.merged(BASE, nested("key_props.exportible", False))
+    policy = certificate_policy.merge_documents(BASE, nested("key_props.exportible", False))
     with api_pool.client() as client, pytest.raises(InvalidField, match=r"policy\.key_props\.exportible"):
         client.create_certificate(f"vaults/kv1/certificates/{web.name}", policy)
 

@@ -19,15 +19,14 @@ from hsm_pool.errors import KeyChanged, MHSMError
 from hsm_pool.partition.core import dispatch, idempotency, read_sets
 from hsm_pool.partition.core.commands import (
     Command,
-    CreateKeyVersion,
-    DeleteKey,
+    CreateObjectVersion,
+    DeleteObject,
     DrainPartition,
-    PurgeDeletedKey,
-    PurgeDueKey,
-    RecoverDeletedKey,
+    PurgeDeletedObject,
+    PurgeDueObject,
+    RecoverDeletedObject,
     ResumePartition,
     RotateKey,
-    UpdateKeyVersion,
     UpdateRotationPolicy,
 )
 from hsm_pool.partition.core.keys import key_use
@@ -51,7 +50,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import lifecycle, rotation
 from hsm_pool.partition.core.state import Overlay, pool_record
 from tests.model.reference import Policy, ReferencePool, Refused, Version
-from tests.support.core_commands import oid
+from tests.support.core_commands import oid, update_command
 from tests.support.states import MutableState
 
 KEYS_MAX = 4
@@ -168,7 +167,7 @@ class CoreMachine(RuleBasedStateMachine):
     ) -> None:
         self.created_count += 1
         version_id = f"{self.created_count:032x}"
-        command = CreateKeyVersion(
+        command = CreateObjectVersion(
             self.now_ms,
             oid(key),
             version_id,
@@ -217,7 +216,7 @@ class CoreMachine(RuleBasedStateMachine):
         tags: dict[str, str] | None,
     ) -> None:
         version_id = self.version_id(key, position)
-        command = UpdateKeyVersion(
+        command = update_command(
             time_ms=self.now_ms,
             object_id=oid(key),
             version_id=version_id,
@@ -240,7 +239,7 @@ class CoreMachine(RuleBasedStateMachine):
     @rule(key=keys)
     def delete(self, key: str) -> None:
         outcome = self.compare(
-            DeleteKey(self.now_ms, oid(key)), lambda: self.reference.delete(key, self.now_ms)
+            DeleteObject(self.now_ms, oid(key)), lambda: self.reference.delete(key, self.now_ms)
         )
         if outcome:
             (record,) = outcome.changes.values()
@@ -249,11 +248,13 @@ class CoreMachine(RuleBasedStateMachine):
 
     @rule(key=keys)
     def recover(self, key: str) -> None:
-        self.compare(RecoverDeletedKey(self.now_ms, oid(key)), lambda: self.reference.recover(key))
+        self.compare(RecoverDeletedObject(self.now_ms, oid(key)), lambda: self.reference.recover(key))
 
     @rule(key=keys)
     def purge(self, key: str) -> None:
-        self.compare(PurgeDeletedKey(self.now_ms, oid(key)), lambda: self.reference.purge(key, self.now_ms))
+        self.compare(
+            PurgeDeletedObject(self.now_ms, oid(key)), lambda: self.reference.purge(key, self.now_ms)
+        )
 
     @rule(key=keys, policy=st.sampled_from(list(POLICIES)))
     def set_policy(self, key: str, policy: RotationPolicy) -> None:
@@ -287,7 +288,7 @@ class CoreMachine(RuleBasedStateMachine):
             for _ in range(holders):
                 if isinstance(action, rotation.PurgeDue):
                     purge = partial(self.reference.purge, action.object_id.name, self.now_ms)
-                    done += self.wanted(PurgeDueKey(self.now_ms, action.object_id), purge, read_set)
+                    done += self.wanted(PurgeDueObject(self.now_ms, action.object_id), purge, read_set)
                 else:
                     command = self.rotation(action.object_id.name)
                     rotate = partial(
@@ -349,7 +350,7 @@ class CoreMachine(RuleBasedStateMachine):
         for operation, now_ms in itertools.product(KeyOperation, MOMENTS):
             try:
                 record = lifecycle.version_of(
-                    self.overlay, lifecycle.active_key(self.overlay, oid(key)), version_id
+                    self.overlay, lifecycle.active_object(self.overlay, oid(key)), version_id
                 )
                 key_use.check_use(record, operation, now_ms)
                 seen = record.version_id
@@ -381,7 +382,7 @@ class CoreMachine(RuleBasedStateMachine):
     def the_records_are_those_of_the_reference(self) -> None:
         reference, view = self.reference, self.overlay
         everything = {**reference.active, **reference.deleted}
-        assert view.key_count() == len(everything)
+        assert view.object_count() == len(everything)
         for key, versions in everything.items():
             record = view.get(object_name(oid(key)))
             assert isinstance(record, ObjectRecord)

@@ -39,7 +39,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "chaos detects that an update is acknowledged but not applied",
         "G1",
         "hsm_pool/partition/core/objects/lifecycle.py",
-        "        tags=old.tags if command.tags is None else dict(command.tags),\n",
+        "        tags=old.tags if given.tags is None else dict(given.tags),\n",
         "        tags=old.tags,\n",
         (_KILLS,),
     ),

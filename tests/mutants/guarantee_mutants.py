@@ -192,7 +192,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "partition replacements are not rate-limited",
         "G5",
         "hsm_pool/partition/core/cluster/membership.py",
-        "    if made_up_ms > command.time_ms + ADMISSIONS_AT_ONCE * ADMISSION_MS:\n",
+        "    if refill_time_ms > command.time_ms + ADMISSIONS_AT_ONCE * ADMISSION_MS:\n",
         "    if False:\n",
         (
             "tests/unit/partition/core/test_core.py::test_a_partition_is_replaced_four_times_at_once_and_then_once_an_hour",
@@ -540,7 +540,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a cryptographic operation skips the RBAC check on its key",
         "G2",
         "hsm_pool/partition/services/keys/crypto.py",
-        "            roles.check(view, call.access_to_key(use.key, operation))\n",
+        "            roles.check(view, call.access_to_object(use.key, operation))\n",
         "",
         ("tests/integration/test_roles.py::test_a_role_at_a_key_holds_for_that_key_only",),
     ),

@@ -94,7 +94,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/services/vaults/certificates.py",
         "operation=pending, forget=forget)\n\n        read = partial(_read_operation, certificate)\n",
         "operation=pending, forget=forget)\n\n        read = partial(_read_operation, certificate)\n"
-        "        access = call.access_to_key(certificate)\n"
+        "        access = call.access_to_object(certificate)\n"
         "        previous = mutations.stored_response(serving, call, access, request)\n"
         "        if previous is not None:\n"
         "            return previous\n"

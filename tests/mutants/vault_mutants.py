@@ -38,7 +38,7 @@ MUTANTS = (
         "a pending non-exportable key can be made exportable",
         "G3",
         "hsm_pool/partition/core/certificates/certificates.py",
-        "        _check_pending_key(record, command.policy)\n",
+        "        _check_pending_key(shared, command.policy)\n",
         "",
         ("tests/integration/test_certificate_requests.py::test_a_pending_key_does_not_become_exportable",),
     ),

@@ -21,6 +21,7 @@ _MODULES = (
     "hsm_pool.partition.runtime.activation",
     "hsm_pool.partition.services.keys.crypto",
     "hsm_pool.partition.services.keys.keys",
+    "hsm_pool.partition.services.objects.objects",
     "hsm_pool.partition.services.vaults.certificates",
     "hsm_pool.partition.services.vaults.secrets",
     "hsm_pool.partition.services.vaults.vaults",

@@ -14,7 +14,13 @@ from greenlet import getcurrent
 from hsm_pool import limits
 from hsm_pool.errors import AuditUnavailable, MHSMError
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core.commands import CreateKeyVersion, DrainPartition, ResumePartition
+from hsm_pool.partition.core.commands import (
+    Attributes,
+    CreateObjectVersion,
+    DrainPartition,
+    KeyChange,
+    ResumePartition,
+)
 from hsm_pool.partition.core.model import (
     Curve,
     KeyOperation,
@@ -29,10 +35,11 @@ from hsm_pool.partition.crypto.loaded_keys import LoadedKey
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.keys.crypto import Crypto, Use
-from hsm_pool.partition.services.keys.keys import KeyChange, Keys
+from hsm_pool.partition.services.keys.keys import Keys
+from hsm_pool.partition.services.objects.objects import Objects
 from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.authorization import Caller, authorize
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.pipeline.operations import Kind
 from hsm_pool.partition.store.committer import Committer, Mutation
@@ -199,13 +206,13 @@ class Partition:
         assert serving
         partition = cast("Any", SimpleNamespace(serving=lambda: serving))
         call = Call(CALLER, RULES[verb], record, Deadline.after(seconds))
-        key = call.key(key_id)
+        key = call.select_object(key_id)
         if verb == "sign":
             done = Crypto(partition).sign(call, Use(key, "ES256"), [DIGEST])
             return ("ok", done.version.version_id)
-        keys = Keys(partition, cast("Any", None))
+        objects = Objects(partition, cast("Any", None))
         if verb == "get":
-            version = keys.get(call, key).version
+            version = objects.get(call, key).version
             return ("ok", version.version_id, version.enabled)
         request: Request[str] = Request(
             key=lambda: request_id,
@@ -218,24 +225,27 @@ class Partition:
             case "create":
                 return ("ok", self._create(serving, call, key, argument, request))
             case "update":
-                return ("ok", keys.update(call, key, KeyChange(enabled=argument), request))
+                return (
+                    "ok",
+                    Keys(partition).update(call, key, Attributes(enabled=argument), KeyChange(), request),
+                )
             case "delete":
-                keys.delete(call, key, request)
+                objects.delete(call, key, request)
             case "recover":
-                keys.recover(call, key, request)
+                objects.recover(call, key, request)
             case "purge":
-                keys.purge(call, key, request)
+                objects.purge(call, key, request)
         return ("ok",)
 
     @staticmethod
     def _create(
-        serving: Serving, call: Call, key: KeyReference, must_not_exist: bool, request: Request[str]
+        serving: Serving, call: Call, key: ObjectReference, must_not_exist: bool, request: Request[str]
     ) -> str:
-        access = call.access_to_key(key)
+        access = call.access_to_object(key)
         stored = mutations.stored_response(serving, call, access, request)
         if stored is not None:
             return stored
-        command = CreateKeyVersion(
+        command = CreateObjectVersion(
             serving.now_ms(),
             key.object_id,
             os.urandom(16).hex(),

@@ -20,12 +20,12 @@ from hsm_pool.partition.core.model import Curve, KeyType
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.services.keys.crypto import Crypto, Use
-from hsm_pool.partition.services.keys.key_creation import KeyCreation, KeyKind, NewVersion
+from hsm_pool.partition.services.keys.key_creation import KeyCreation, KeyKind, NewKey
 from hsm_pool.partition.services.pipeline.authorization import authorize
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.vaults.certificates import CertificateOptions, Certificates, FoundCertificate
-from hsm_pool.partition.services.vaults.secrets import Secrets
+from hsm_pool.partition.services.vaults.secrets import NewSecret, Secrets
 from hsm_pool.partition.services.vaults.vaults import NewVault, Vaults
 from hsm_pool.tools.chaos.checkers.certificate_parts import fingerprint, mismatches
 from hsm_pool.tools.chaos.checkers.signatures import is_signature
@@ -130,7 +130,9 @@ class VaultServices:
         if name == "secret":
             return [] if self._value(name, version_id) == content.encode() else ["a secret has another value"]
         call = self._call("get")
-        leaf = self._certificates.get(call, call.key(name, version_id, kind=ObjectKind.CERTIFICATE)).leaf
+        leaf = self._certificates.get(
+            call, call.select_object(name, version_id, kind=ObjectKind.CERTIFICATE)
+        ).leaf
         key = x509.load_der_x509_certificate(leaf).public_key()
         key_der = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
         problems = mismatches(leaf, key_der, self._value(name, version_id))
@@ -142,12 +144,16 @@ class VaultServices:
 
     def _sign(self, name: str, version_id: str = "") -> Any:
         call = self._call("sign")
-        return Crypto(self._partition).sign(call, Use(call.key(name, version_id), "ES256"), [DIGEST])
+        return Crypto(self._partition).sign(
+            call, Use(call.select_object(name, version_id), "ES256"), [DIGEST]
+        )
 
     def _value(self, name: str, version_id: str = "") -> bytes:
         call = self._call("get-secret")
         return (
-            Secrets(self._partition).get(call, call.key(name, version_id, kind=ObjectKind.SECRET))[1].reveal()
+            Secrets(self._partition)
+            .get(call, call.select_object(name, version_id, kind=ObjectKind.SECRET))[1]
+            .reveal()
         )
 
     def _key(self, operation: tuple[Any, ...]) -> list[str]:
@@ -156,7 +162,7 @@ class VaultServices:
         call, queues = self._call("create-key"), None
         version_id = KeyCreation(self._partition, queues).create(
             call,
-            NewVersion(call.key("key")),
+            NewKey(call.select_object("key")),
             KeyKind(KeyType.EC, Curve.P256),
             self._request(operation, lambda reply: reply.version.version_id),
         )
@@ -169,7 +175,7 @@ class VaultServices:
         call, value = self._call("set-secret"), operation[1]
         version_id = Secrets(self._partition).set(
             call,
-            NewVersion(call.key("secret", kind=ObjectKind.SECRET)),
+            NewSecret(call.select_object("secret", kind=ObjectKind.SECRET)),
             value.encode(),
             self._request(operation, lambda reply: reply.version.version_id),
         )
@@ -178,7 +184,7 @@ class VaultServices:
 
     def _certificate(self, operation: tuple[Any, ...]) -> list[str]:
         service, call = self._certificates, self._call(operation[0])
-        reference: KeyReference = call.key("certificate", kind=ObjectKind.CERTIFICATE)
+        reference: ObjectReference = call.select_object("certificate", kind=ObjectKind.CERTIFICATE)
         request = self._request(operation, lambda reply: self._summary(service.open_reply(reply)))
         match operation:
             case ("create", external, subject, months):

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Any
 
 from hsm_pool.partition.core import dispatch, read_sets
-from hsm_pool.partition.core.commands import CreateKeyVersion
+from hsm_pool.partition.core.commands import Attributes, CreateObjectVersion, KeyChange, UpdateObjectVersion
 from hsm_pool.partition.core.model import (
     CertificatePayload,
     Curve,
@@ -39,13 +39,22 @@ def payload_for(stored_id: str) -> Payload:
     return payloads[oid(stored_id).kind]
 
 
-def create(key_id: str, version: int, **changes: Any) -> CreateKeyVersion:
+def create(key_id: str, version: int, **changes: Any) -> CreateObjectVersion:
     """Build the command that creates an EC key. ``changes`` are fields of the command or of its payload."""
     payload = KeyPayload(KeyType.EC, Curve.P256, 256, b"p", (KeyOperation.SIGN, KeyOperation.VERIFY))
     payload = replace(
         payload, **{name: changes.pop(name) for name in KeyPayload.__slots__ if name in changes}
     )
-    return replace(CreateKeyVersion(1_000, oid(key_id), f"{version:032x}", payload, MATERIAL), **changes)
+    return replace(CreateObjectVersion(1_000, oid(key_id), f"{version:032x}", payload, MATERIAL), **changes)
+
+
+def update_command(
+    time_ms: int, object_id: ObjectId, version_id: str = "", **changes: Any
+) -> UpdateObjectVersion:
+    """Build the command that updates a version. ``changes`` are fields of Attributes or of KeyChange."""
+    of_key = {name: changes.pop(name) for name in KeyChange.__slots__ if name in changes}
+    change = KeyChange(**of_key) if object_id.kind is ObjectKind.KEY else None
+    return UpdateObjectVersion(time_ms, object_id, version_id, Attributes(**changes), change)
 
 
 def run(state: MutableState, command: object) -> object:

@@ -27,7 +27,7 @@ def policy(claim: str = "tee", value: Any = "good", *, immutable: bool = False) 
 
 
 def newest(state: MutableState, key_id: str = "a") -> ObjectVersion:
-    return lifecycle.version_of(state, lifecycle.active_key(state, oid(key_id)))
+    return lifecycle.version_of(state, lifecycle.active_object(state, oid(key_id)))
 
 
 SIGNER = ECKey.generate_key("P-256", {"kid": "signer"})

@@ -222,7 +222,7 @@ def part_digest(part: bytes) -> bytes:
     return hashlib.sha256(part).digest()
 
 
-def seal_key_backup(
+def seal_object_backup(
     domain: Domain, backup_private_key: SecretBytes, snapshot: Snapshot, plaintext: bytes
 ) -> bytes:
     """Create the encrypted backup of a single key.
@@ -234,7 +234,7 @@ def seal_key_backup(
     return canonical({**sealer.manifest(snapshot, [part_digest(content)]), "content": encode(content)})
 
 
-def open_key_backup(backup: bytes, pool_id: str, key_of: KeyOf) -> SecretBytes:
+def open_object_backup(backup: bytes, pool_id: str, key_of: KeyOf) -> SecretBytes:
     """Verify and decrypt the backup of a single key.
 
     Raises:

@@ -38,18 +38,18 @@ split across parts.
 
 
 @dataclass(frozen=True, slots=True)
-class StoredKey:
-    """A key and its versions, oldest first, with key material encrypted under the pool's storage keys."""
+class StoredObject:
+    """An object and its versions, oldest first, with material encrypted under the pool's storage keys."""
 
-    key: ObjectRecord
+    record: ObjectRecord
     versions: tuple[ObjectVersion, ...]
     split: bool = False
-    """Whether ``versions`` contains only some of the key's versions."""
+    """Whether ``versions`` contains only some of the object's versions."""
 
     @property
     def records(self) -> tuple[ObjectRecord | ObjectVersion, ...]:
-        """The records to store for this entry: first the key itself, then each of its versions."""
-        return (self.key, *self.versions)
+        """The records to store for this entry: first the object itself, then each of its versions."""
+        return (self.record, *self.versions)
 
     @property
     def size_about(self) -> int:
@@ -77,7 +77,7 @@ class StoredAccess:
         return estimated_bytes(self.record)
 
 
-Stored = StoredKey | StoredAccess
+Stored = StoredObject | StoredAccess
 
 
 def into_parts(everything: Iterable[Stored]) -> list[tuple[Stored, ...]]:
@@ -106,11 +106,11 @@ def _pieces(stored: Stored) -> Iterable[Stored]:
     size = 0
     for version in stored.versions:
         if piece and size + estimated_bytes(version) > PART_BYTES:
-            yield StoredKey(stored.key, tuple(piece), split=True)
+            yield StoredObject(stored.record, tuple(piece), split=True)
             piece, size = [], 0
         piece.append(version)
         size += estimated_bytes(version)
-    yield StoredKey(stored.key, tuple(piece), split=True)
+    yield StoredObject(stored.record, tuple(piece), split=True)
 
 
 def into_batches(everything: Iterable[Stored]) -> list[tuple[Restorable, ...]]:
@@ -150,7 +150,7 @@ def serialize_part(keys: PoolKeys, part: Sequence[Stored]) -> SecretBytes:
                     message.vaults.append(codec.encode_vault(replace(stored.record, authority=None)))
                     message.vault_authorities.append(vault_authority.secret_of(keys, stored.record).reveal())
             continue
-        entry = message.keys.add(key=codec.encode_key(stored.key), split=stored.split)
+        entry = message.keys.add(key=codec.encode_object(stored.record), split=stored.split)
         for version in stored.versions:
             encoded = codec.encode_version(version)
             encoded.ClearField("sealed_material")
@@ -171,7 +171,7 @@ def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
         lmks = [SecretBytes(message.payment_lmks)] if message.HasField("payment_lmks") else []
         return [
             *(StoredAccess(lmk_record.seal(keys, entry)) for entry in lmks),
-            *(_restore_key(keys, entry) for entry in message.keys),
+            *(_restore_object(keys, entry) for entry in message.keys),
             *(StoredAccess(codec.decode_principal(entry)) for entry in message.principals),
             *(StoredAccess(codec.decode_role_definition(entry)) for entry in message.role_definitions),
             *(
@@ -187,12 +187,12 @@ def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
         ) from None
 
 
-def move_to_vault(keys: PoolKeys, stored: StoredKey, vault: str) -> StoredKey:
+def move_to_vault(keys: PoolKeys, stored: StoredObject, vault: str) -> StoredObject:
     """Return a copy of the backed-up object ``stored`` that belongs to ``vault`` and has the same name.
 
     The secret material of each version is encrypted again for the new vault.
     """
-    source = stored.key.object_id
+    source = stored.record.object_id
     object_id = source._replace(vault=vault)
     if object_id == source:
         return stored
@@ -200,7 +200,7 @@ def move_to_vault(keys: PoolKeys, stored: StoredKey, vault: str) -> StoredKey:
         _seal(keys, replace(version, object_id=object_id), open_version(keys, version))
         for version in stored.versions
     )
-    return replace(stored, key=replace(stored.key, object_id=object_id), versions=versions)
+    return replace(stored, record=replace(stored.record, object_id=object_id), versions=versions)
 
 
 def _seal(keys: PoolKeys, version: ObjectVersion, material: SecretBytes) -> ObjectVersion:
@@ -213,8 +213,8 @@ def _vault(keys: PoolKeys, entry: record_pb2.VaultRecord, secret: bytes) -> Vaul
     return vault_authority.with_secret(keys, vault, SecretBytes(secret)) if secret else vault
 
 
-def _restore_key(keys: PoolKeys, entry: record_pb2.BackupKey) -> StoredKey:
-    key = codec.decode_key(entry.key)
+def _restore_object(keys: PoolKeys, entry: record_pb2.BackupKey) -> StoredObject:
+    key = codec.decode_object(entry.key)
     versions = [
         _seal(keys, codec.decode_version(encoded), SecretBytes(material))
         for encoded, material in zip(entry.versions, entry.materials, strict=True)
@@ -229,4 +229,4 @@ def _restore_key(keys: PoolKeys, entry: record_pb2.BackupKey) -> StoredKey:
         expected = tuple(version_id for version_id in expected if version_id in stated)
     if not versions or stated != expected or {one.object_id for one in versions} != {key.object_id}:
         raise BackupRefused("a part of the backup is not readable: its decrypted contents are malformed")
-    return StoredKey(key, tuple(versions), entry.split)
+    return StoredObject(key, tuple(versions), entry.split)

@@ -39,7 +39,7 @@ from hsm_pool.partition.core.objects.ids import ObjectId
 
 
 @dataclass(frozen=True, slots=True)
-class CreateKeyVersion:
+class CreateObjectVersion:
     """Adds a version to a key or secret, creating the object if it does not exist."""
 
     time_ms: int
@@ -58,45 +58,64 @@ class CreateKeyVersion:
 
 
 @dataclass(frozen=True, slots=True)
-class UpdateKeyVersion:
-    """Updates the properties of one version of a key, secret or certificate.
+class Attributes:
+    """The fields that a request can set on a version of any kind of object.
 
-    A field that is None leaves its property unchanged. An empty ``version_id`` selects the latest version.
+    None leaves a field unchanged in an update, and selects its default in a new version. A time of 0 clears
+    that time.
     """
 
-    time_ms: int
-    object_id: ObjectId
-    version_id: str = ""
     enabled: bool | None = None
     not_before_ms: int | None = None
     expires_ms: int | None = None
-    key_operations: tuple[KeyOperation, ...] | None = None
     tags: Mapping[str, str] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class KeyChange:
+    """The key-specific part of an update. None leaves a field unchanged."""
+
+    key_operations: tuple[KeyOperation, ...] | None = None
     release_policy: KeyReleasePolicy | None = None
-    content_type: str | None = None
-    certificate: ChangeCertificate | None = None
-    """A change of the certificate's policy that is committed together with this update."""
 
 
 @dataclass(frozen=True, slots=True)
-class DeleteKey:
-    """Soft-deletes a key."""
+class SecretChange:
+    """The secret-specific part of an update: new values for some ``SecretProperties``, by name."""
+
+    properties: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class UpdateObjectVersion:
+    """Updates one version of a key, secret or certificate. An empty ``version_id`` selects the latest."""
+
+    time_ms: int
+    object_id: ObjectId
+    version_id: str
+    attributes: Attributes
+    change: KeyChange | SecretChange | ChangeCertificate | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteObject:
+    """Soft-deletes a key, secret or certificate."""
 
     time_ms: int
     object_id: ObjectId
 
 
 @dataclass(frozen=True, slots=True)
-class RecoverDeletedKey:
-    """Makes a soft-deleted key usable again."""
+class RecoverDeletedObject:
+    """Makes a soft-deleted object usable again."""
 
     time_ms: int
     object_id: ObjectId
 
 
 @dataclass(frozen=True, slots=True)
-class PurgeDeletedKey:
-    """Purges a soft-deleted key.
+class PurgeDeletedObject:
+    """Purges a soft-deleted object.
 
     ``time_ms`` is the current time, as agreed by the clocks of a majority of the partitions.
     """
@@ -106,8 +125,8 @@ class PurgeDeletedKey:
 
 
 @dataclass(frozen=True, slots=True)
-class PurgeDueKey:
-    """Purges a soft-deleted key. The command is rejected if the key's retention period has not ended."""
+class PurgeDueObject:
+    """Purges a soft-deleted object. The command is rejected if its retention period has not ended."""
 
     time_ms: int
     object_id: ObjectId
@@ -314,13 +333,13 @@ class AdvanceRestore:
 
 
 @dataclass(frozen=True, slots=True)
-class RestoreKey:
-    """Restores one key with all its versions. The key must not already exist."""
+class RestoreObject:
+    """Restores one object with all its versions. The object must not already exist."""
 
-    key: ObjectRecord
+    record: ObjectRecord
     versions: tuple[ObjectVersion, ...]
     accept_existing: bool = False
-    """Whether to succeed without changes if the key already exists with all these versions."""
+    """Whether to succeed without changes if the object already exists with all these versions."""
     linked: tuple[tuple[ObjectRecord, tuple[ObjectVersion, ...]], ...] = ()
     """For a certificate: its key and its secret, each with all its versions."""
 
@@ -646,12 +665,12 @@ class NoteCheckpoint:
 
 
 Command = (
-    CreateKeyVersion
-    | UpdateKeyVersion
-    | DeleteKey
-    | RecoverDeletedKey
-    | PurgeDeletedKey
-    | PurgeDueKey
+    CreateObjectVersion
+    | UpdateObjectVersion
+    | DeleteObject
+    | RecoverDeletedObject
+    | PurgeDeletedObject
+    | PurgeDueObject
     | UpdateRotationPolicy
     | RotateKey
     | DrainPartition
@@ -671,7 +690,7 @@ Command = (
     | CommitRestore
     | CancelRestore
     | AdvanceRestore
-    | RestoreKey
+    | RestoreObject
     | CreateRoleDefinition
     | DeleteRoleDefinition
     | CreateRoleAssignment
@@ -717,10 +736,10 @@ class VersionReply:
 
 
 @dataclass(frozen=True, slots=True)
-class DeletedKeyReply:
-    """The reply to a soft-delete command. It contains the deleted key and its newest version."""
+class DeletedObjectReply:
+    """The reply to a soft-delete command. It contains the deleted object and its newest version."""
 
-    key: ObjectRecord
+    record: ObjectRecord
     version: ObjectVersion
     retention: Retention
     managed: bool = False
@@ -740,9 +759,7 @@ class EmptyReply:
 
 
 @dataclass(frozen=True, slots=True)
-class PurgedKeyReply:
-    """The id of the key that was purged."""
-
+class PurgedObjectReply:
     object_id: ObjectId
 
 
@@ -771,7 +788,7 @@ class ExternalKeyManagerReply:
 class CertificateReply:
     """The reply that contains the certificate that a command created or changed."""
 
-    key: ObjectRecord
+    record: ObjectRecord
     version: ObjectVersion
     retention: Retention
 
@@ -804,10 +821,10 @@ class FaultsReply:
 
 Reply = (
     VersionReply
-    | DeletedKeyReply
+    | DeletedObjectReply
     | RotationPolicyReply
     | EmptyReply
-    | PurgedKeyReply
+    | PurgedObjectReply
     | RoleDefinitionReply
     | RoleAssignmentReply
     | ExternalKeyManagerReply

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from hsm_pool.common.key_kinds import Curve as Curve  # noqa: PLC0414 - exported
 from hsm_pool.common.key_kinds import KeyOperation as KeyOperation  # noqa: PLC0414 - exported
 from hsm_pool.common.key_kinds import KeyType as KeyType  # noqa: PLC0414 - exported
+from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.partition.core.objects.ids import ObjectId
 
 
@@ -212,7 +213,7 @@ class KeyPayload:
 class SecretPayload:
     """The properties of a secret version. The secret's value is stored separately, encrypted."""
 
-    content_type: str = ""
+    properties: SecretProperties = field(default_factory=SecretProperties)
     origin: KeyOrigin = KeyOrigin.IMPORTED
     keep_order: bool = False
     """If the secret belongs to a certificate, ``origin`` and ``keep_order`` are copied from its payload."""
@@ -404,7 +405,7 @@ class Admission:
     """The etcd member to remove; 0 for none."""
     ready: bool = False
     """Whether the etcd membership has been updated, so the new partition may start."""
-    made_up_ms: int = 0
+    refill_time_ms: int = 0
     """When the rate limit on replacements will allow a full burst again, in Unix milliseconds."""
 
 

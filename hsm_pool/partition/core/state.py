@@ -38,7 +38,7 @@ class View(Protocol):
     def get(self, name: RecordName) -> Record | None:
         """Return a record, or None when it does not exist."""
 
-    def key_count(self, vault: str | None = None) -> int:
+    def object_count(self, vault: str | None = None) -> int:
         """Return the number of keys, secrets and certificates, including soft-deleted ones.
 
         ``vault`` selects what to count: the vault with that name, the Managed HSM if it is "", or the whole
@@ -142,7 +142,7 @@ class State:
         record = self._records.get(POOL)
         return record if isinstance(record, PoolRecord) else PoolRecord()
 
-    def key_count(self, vault: str | None = None) -> int:
+    def object_count(self, vault: str | None = None) -> int:
         """Return the number of keys, secrets and certificates, including soft-deleted ones.
 
         ``vault`` selects what to count: the vault with that name, the Managed HSM if it is "", or the whole
@@ -271,7 +271,7 @@ class Overlay:
         """The net change in stored bytes, by record kind."""
         self._counts: defaultdict[str, int] = defaultdict(int)
         """The net change in the number of records, by record kind."""
-        self._key_counts: defaultdict[str, int] = defaultdict(int)
+        self._object_counts: defaultdict[str, int] = defaultdict(int)
         """The net change in the number of objects, by vault."""
         self._objects: dict[ObjectId, ObjectId] = {}
         """The lowercase id of each object that was created, changed or removed."""
@@ -289,14 +289,14 @@ class Overlay:
             return self._changes[name]
         return self._base.get(name)
 
-    def key_count(self, vault: str | None = None) -> int:
+    def object_count(self, vault: str | None = None) -> int:
         """Return how many keys, secrets and certificates there will be once the changes are committed.
 
         ``vault`` selects what to count: the vault with that name, the Managed HSM if it is "", or the whole
         pool if it is None.
         """
-        added = self._counts["key"] if vault is None else self._key_counts[vault]
-        return self._base.key_count(vault) + added
+        added = self._counts["key"] if vault is None else self._object_counts[vault]
+        return self._base.object_count(vault) + added
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
         """Return up to ``count`` of the responses stored for idempotent retries, oldest first.
@@ -363,7 +363,7 @@ class Overlay:
             self._bytes[name[0]] += stored_bytes(record) - stored_bytes(before)
             self._counts[name[0]] += added
             if isinstance(changed := record or before, ObjectRecord):
-                self._key_counts[changed.object_id.vault] += added
+                self._object_counts[changed.object_id.vault] += added
                 self._objects[changed.object_id] = changed.object_id.folded()
             self._changes[name] = record
 

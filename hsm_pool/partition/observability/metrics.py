@@ -211,7 +211,7 @@ class PartitionCollector:
         snapshot = replica.snapshot if replica else None
         sequence = snapshot.head.sequence if snapshot else 0
         yield _gauge("mhsm_applied_sequence", "Sequence number of the last applied transaction.", sequence)
-        keys = snapshot.state.key_count() if snapshot else 0
+        keys = snapshot.state.object_count() if snapshot else 0
         yield _gauge("mhsm_keys", "Keys in the pool, including soft-deleted keys.", keys)
         room = serving.committer.room if serving else None
         in_use, size, quota = (room.in_use_bytes, room.size_bytes, room.quota_bytes) if room else (0, 0, 0)

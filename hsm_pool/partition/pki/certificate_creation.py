@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from cryptography.hazmat.primitives.serialization import load_der_private_key, load_der_public_key
 
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.partition.core.certificates import certificate_issuers, certificate_policy, certificates
 from hsm_pool.partition.core.certificates.certificate_policy import PKCS12, SELF, UNKNOWN, CertificatePolicy
 from hsm_pool.partition.core.commands import StoreCertificate
@@ -113,7 +114,7 @@ def versions(keys: PoolKeys, new: NewCertificate, now_ms: int) -> tuple[ObjectVe
         software=not new.policy.key_props.hsm,
         keep_order=new.keep_order,
     )
-    secret = SecretPayload(new.policy.content_type, origin, new.keep_order)
+    secret = SecretPayload(SecretProperties(content_type=new.policy.content_type), origin, new.keep_order)
     return (
         certificate,
         version(ObjectKind.KEY, key, material.material),
@@ -188,7 +189,7 @@ def reusable_material(
 def _includes_private_key(keys: PoolKeys, version: ObjectVersion) -> bool:
     """Return whether a certificate's secret includes its private key."""
     value = open_version(keys, version).reveal()
-    if version.secret.content_type != PKCS12:
+    if version.secret.properties.content_type != PKCS12:
         return b"PRIVATE KEY" in value
     return bool(pfx.load(base64.b64decode(value), "").keys)
 

@@ -97,7 +97,7 @@ def derived_policy(found: Imported, given: Mapping[str, Any] | None = None) -> C
         given: A complete or partial policy in Azure's JSON format.
 
     Raises:
-        InvalidField: The resulting policy is invalid. See :func:`certificate_policy.of_document`.
+        InvalidField: The resulting policy is invalid. See :func:`certificate_policy.parse_document`.
     """
     key = found.key
     kind: dict[str, Any] = {"kty": key.key_type.azure_name, "key_size": key.size_bits}
@@ -108,7 +108,7 @@ def derived_policy(found: Imported, given: Mapping[str, Any] | None = None) -> C
         "secret_props": {"contentType": found.content_type},
         "x509_props": certificate_reading.x509_props(found.leaf),
     }
-    policy = certificate_policy.of_document(derived)
+    policy = certificate_policy.parse_document(derived)
     return policy if given is None else certificate_requests.imported_policy(policy, given)
 
 

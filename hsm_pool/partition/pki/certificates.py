@@ -113,7 +113,7 @@ def create_ca(name: str, key: PrivateKey, now_ms: int) -> bytes:
         "validity_months": _CA_VALIDITY_MONTHS,
         "basic_constraints": {"ca": True},
     }
-    policy = certificate_policy.of_document({"x509_props": x509_props})
+    policy = certificate_policy.parse_document({"x509_props": x509_props})
     public = key.public_key()
     serial = x509.SubjectKeyIdentifier.from_public_key(public).digest[:_SERIAL_BYTES]
     return _certificate(policy, public, _subject(policy), key, now_ms, serial)

@@ -21,6 +21,7 @@ from hsm_pool.partition.services.keys.key_creation import KeyCreation
 from hsm_pool.partition.services.keys.key_release import KeyReleases
 from hsm_pool.partition.services.keys.keys import Keys
 from hsm_pool.partition.services.keys.secure_wrap import SecureWraps
+from hsm_pool.partition.services.objects.objects import Objects
 from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.partition.services.pipeline.error_translation import ErrorTranslator
 from hsm_pool.partition.services.pipeline.pipeline import RequestPipeline
@@ -54,7 +55,8 @@ class Services:
         """The pipeline of the peer, fabric and node planes."""
         self.backups = Backups(partition)
         self.backup_jobs = BackupJobs(settings)
-        self.keys = Keys(partition, self.backups)
+        self.objects = Objects(partition, self.backups)
+        self.keys = Keys(partition)
         self.key_creation = KeyCreation(partition, self.queues)
         self.key_releases = KeyReleases(partition, attestations)
         self.external_keys = ExternalKeys(partition)

@@ -10,6 +10,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import Any, assert_never
 
+from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.partition.core.model import (
     AccessPolicy,
     Admission,
@@ -93,7 +94,7 @@ def encode(record: Record) -> tuple[int, bytes]:  # noqa: C901 - one case per re
     message = record_pb2.Record()
     match record:
         case ObjectRecord():
-            message.key.CopyFrom(encode_key(record))
+            message.key.CopyFrom(encode_object(record))
             kind = KEY
         case ObjectVersion():
             message.key_version.CopyFrom(encode_version(record))
@@ -125,7 +126,7 @@ def encode(record: Record) -> tuple[int, bytes]:  # noqa: C901 - one case per re
                             incarnation=admission.incarnation,
                             member_id=admission.member_id,
                             ready=admission.ready,
-                            made_up_ms=admission.made_up_ms,
+                            made_up_ms=admission.refill_time_ms,
                         )
                         for index, admission in sorted(record.admissions.items())
                     ],
@@ -235,7 +236,7 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
         raise ValueError("a stored record is not readable as protobuf") from None
     which = message.WhichOneof("record")
     if which == "key" and record_type == KEY:
-        return decode_key(message.key)
+        return decode_object(message.key)
     if which == "key_version" and record_type == KEY_VERSION:
         return decode_version(message.key_version)
     if which == "request" and record_type == REQUEST:
@@ -374,7 +375,7 @@ def _decode_baseline(message: record_pb2.BaselineRecord) -> BaselineRecord:
 def _encode_staged(record: StagedRecord) -> record_pb2.StagedRecord:
     match record.record:
         case ObjectRecord():
-            return record_pb2.StagedRecord(key=encode_key(record.record))
+            return record_pb2.StagedRecord(key=encode_object(record.record))
         case ObjectVersion():
             return record_pb2.StagedRecord(key_version=encode_version(record.record))
         case PrincipalRecord():
@@ -390,7 +391,7 @@ def _encode_staged(record: StagedRecord) -> record_pb2.StagedRecord:
 def _decode_staged(message: record_pb2.StagedRecord) -> StagedRecord:
     match message.WhichOneof("record"):
         case "key":
-            return StagedRecord(decode_key(message.key))
+            return StagedRecord(decode_object(message.key))
         case "key_version":
             return StagedRecord(decode_version(message.key_version))
         case "principal":
@@ -560,7 +561,7 @@ def _decode_certificate(message: record_pb2.CertificateRecord) -> CertificateRec
     )
 
 
-def encode_key(record: ObjectRecord) -> record_pb2.KeyRecord:
+def encode_object(record: ObjectRecord) -> record_pb2.KeyRecord:
     """Convert the record of a key, secret or certificate to its stored protobuf message."""
     policy = record.rotation_policy
     return record_pb2.KeyRecord(
@@ -585,7 +586,7 @@ def encode_key(record: ObjectRecord) -> record_pb2.KeyRecord:
     )
 
 
-def decode_key(message: record_pb2.KeyRecord) -> ObjectRecord:
+def decode_object(message: record_pb2.KeyRecord) -> ObjectRecord:
     """Convert a stored protobuf message to the record of a key, secret or certificate."""
     policy = message.rotation_policy
     return ObjectRecord(
@@ -659,7 +660,7 @@ def _payload_fields(payload: Payload) -> dict[str, Any]:
                     data=policy.data, immutable=policy.immutable
                 )
         case SecretPayload():
-            fields["content_type"] = payload.content_type
+            fields["content_type"] = payload.properties.content_type
         case CertificatePayload():
             fields["public_key_der"] = payload.public_key_der
         case _:
@@ -715,7 +716,8 @@ def _decode_payload(kind: ObjectKind, message: record_pb2.KeyVersionRecord) -> P
                 keep_order=message.keep_order,
             )
         case ObjectKind.SECRET:
-            return SecretPayload(message.content_type, origin, message.keep_order)
+            properties = SecretProperties(content_type=message.content_type)
+            return SecretPayload(properties, origin, message.keep_order)
         case ObjectKind.CERTIFICATE:
             return CertificatePayload(
                 key_type=_KEY_TYPES[message.key_type],

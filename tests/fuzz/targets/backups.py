@@ -42,7 +42,7 @@ def _manifests() -> list[bytes]:
     return [canonical(sealer.manifest(_SNAPSHOT, [bundle.part_digest(b"part")] * 2))]
 
 
-def _stored_key(key: ObjectRecord) -> contents.StoredKey:
+def _stored_key(key: ObjectRecord) -> contents.StoredObject:
     payload = payload_for(str(key.object_id))
     versions = []
     for version in key.version_ids:
@@ -50,7 +50,7 @@ def _stored_key(key: ObjectRecord) -> contents.StoredKey:
         versions.append(
             ObjectVersion(key.object_id, version, payload, sealed, True, 1, 2, 3, 4, {"tag": "value"})
         )
-    return contents.StoredKey(key, tuple(versions))
+    return contents.StoredObject(key, tuple(versions))
 
 
 def _parts() -> list[bytes]:
@@ -81,9 +81,9 @@ TARGET = Target(
         ),
         Parser(
             "key backup",
-            lambda data: bundle.open_key_backup(_authenticated(data), _DOMAIN.pool_id, _KEY_OF),
+            lambda data: bundle.open_object_backup(_authenticated(data), _DOMAIN.pool_id, _KEY_OF),
             (BackupRefused,),
-            lambda: [bundle.seal_key_backup(_DOMAIN, _KEY, _SNAPSHOT, _parts()[0])],
+            lambda: [bundle.seal_object_backup(_DOMAIN, _KEY, _SNAPSHOT, _parts()[0])],
         ),
         Parser("backup part", _read_part, (BackupRefused,), _parts, fixed_seconds=0.5),
     ],

@@ -44,7 +44,7 @@ TARGET = Target(
         ),
         _parser("endpoint", host_names.endpoint, "key-manager.example.test:8443"),
         _parser("machine", machines.is_host, "machine-1.example.test", "127.0.0.2"),
-        _parser("key name", values.key_id, "key-1"),
+        _parser("key name", values.object_name, "key-1"),
         _parser("version", values.version_id, "0123456789abcdef" * 2),
         _parser("principal", values.principal_id, "client/name", _GUID),
         _parser("scope", roles.parse_scope, "/", "/keys/key-1", "/vaults/kv1/secrets/name"),

@@ -28,7 +28,7 @@ _SANS = {
     "ipAddresses": ["192.0.2.1", "2001:db8::1"],
     "uris": ["urn:a"],
 }
-_POLICY = certificate_policy.of_document({"x509_props": {"subject": "CN=a, O=b", "sans": _SANS}})
+_POLICY = certificate_policy.parse_document({"x509_props": {"subject": "CN=a, O=b", "sans": _SANS}})
 _CERTIFICATE_POLICIES = [
     certificate_policy.as_document(_POLICY),
     {
@@ -70,9 +70,9 @@ def _seeds(*documents: object) -> Callable[[], list[bytes]]:
 
 def _certificate_policy(data: bytes) -> None:
     """An accepted policy is stored as JSON, and must be accepted when it is read again."""
-    stored = json.dumps(certificate_policy.as_document(certificate_policy.of_document(_body(data))))
+    stored = json.dumps(certificate_policy.as_document(certificate_policy.parse_document(_body(data))))
     try:
-        certificate_policy.key_operations(certificate_policy.of_document(json.loads(stored)))
+        certificate_policy.key_operations(certificate_policy.parse_document(json.loads(stored)))
     except InvalidField as error:
         raise AssertionError("the stored policy is rejected") from error
 
@@ -103,7 +103,7 @@ TARGET = Target(
         Parser("certificate policy", _certificate_policy, _ERRORS, _seeds(*_CERTIFICATE_POLICIES)),
         Parser(
             "certificate policy update",
-            lambda data: certificate_policy.changed(_POLICY, _body(data)),
+            lambda data: certificate_policy.apply_changes(_POLICY, _body(data)),
             _ERRORS,
             _seeds(*_CERTIFICATE_POLICIES),
         ),

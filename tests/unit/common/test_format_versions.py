@@ -41,7 +41,7 @@ READERS: dict[str, tuple[str | int, Callable[[Path, bytes], object]]] = {
     "backup": ("mhsm-backup/2", lambda _, data: bundle.open_manifest(data, "pool", lambda _: None)),
     "key backup": (
         "mhsm-key-backup/2",
-        lambda _, data: bundle.open_key_backup(data, "p", lambda _: None),
+        lambda _, data: bundle.open_object_backup(data, "p", lambda _: None),
     ),
     "transcript": ("mhsm-ceremony-transcript/2", lambda _, data: verify(data)),
     "audit log": (2, lambda _, data: Header.parse(data, "records-0.jsonl")),

@@ -17,6 +17,7 @@ from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.services.keys.crypto import Crypto
 from hsm_pool.partition.services.keys.key_creation import KeyCreation
 from hsm_pool.partition.services.keys.keys import Keys
+from hsm_pool.partition.services.objects.objects import Objects
 from hsm_pool.partition.services.pipeline.admission import CallQueues
 from hsm_pool.pkcs11.application import Application
 from hsm_pool.pkcs11.constants import ReturnValue
@@ -47,7 +48,11 @@ class PartitionPool(Methods):
         partition: Any = SimpleNamespace(serving=lambda: self.served.serving, key_generator=KeyGenerator())
         self._services = {
             "mhsm.keys.v1.KeyService": KeyService(
-                Keys(partition, _NOTHING), KeyCreation(partition, CallQueues()), _NOTHING, _NOTHING
+                Objects(partition, _NOTHING),
+                Keys(partition),
+                KeyCreation(partition, CallQueues()),
+                _NOTHING,
+                _NOTHING,
             ),
             "mhsm.crypto.v1.CryptoService": CryptoService(Crypto(partition), _NOTHING, _NOTHING),
         }

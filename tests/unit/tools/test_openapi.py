@@ -13,7 +13,7 @@ from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest.call import RestCall, Route
 from hsm_pool.partition.api.rest.server import all_routes
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import openapi_document
 from hsm_pool.tools.openapi.exchanges import EXCHANGES
@@ -92,7 +92,9 @@ def read(route: Route, query: dict[str, str], body: Any) -> set[str]:
         headers={"host": "localhost", "authorization": "Bearer TOKEN"},
         parts=[part for part in route.path.split("/") if part],
     )
-    call = SimpleNamespace(vault="", key=lambda name, version, **_: KeyReference(oid(name), version))
+    call = SimpleNamespace(
+        vault="", select_object=lambda name, version, **_: ObjectReference(oid(name), version)
+    )
     names = dict.fromkeys(("name", "version", "job", "setting", "endpoint"), "a")
     names["id"] = "00000000-0000-0000-0000-000000000001"
     with pytest.raises(Reached):

@@ -78,7 +78,7 @@ class BackupService:
     def RestoreKeyFromPart(
         self, request: backup_pb2.RestoreKeyFromPartRequest, call: Call
     ) -> backup_pb2.RestoreKeyFromPartResponse:
-        key = convert.key(call, request.name, version_allowed=False)
+        key = convert.select_key(call, request.name, version_allowed=False)
         # The idempotent response is stored in the same format as that of RestoreKey.
         response = keys_pb2.RestoreKeyResponse
         mutation = convert.mutation(call, request, response, lambda reply: key_response(reply, response))

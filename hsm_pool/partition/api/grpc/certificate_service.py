@@ -18,7 +18,7 @@ from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.core.certificates import certificate_policy_fields
 from hsm_pool.partition.core.certificates.certificate_issuers import VAULT_CA_PROVIDER, given_contacts
 from hsm_pool.partition.core.commands import (
-    DeletedKeyReply,
+    DeletedObjectReply,
     Reply,
     SetIssuer,
     UpdateVault,
@@ -27,9 +27,9 @@ from hsm_pool.partition.core.commands import (
 )
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.admin.backups import Backups
-from hsm_pool.partition.services.keys.keys import Keys
+from hsm_pool.partition.services.objects.objects import Objects
 from hsm_pool.partition.services.pipeline import values
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.vaults.certificates import (
     CertificateOptions,
@@ -59,9 +59,9 @@ _STATES: Final = {
 class CertificateService:
     """The gRPC service for a vault's certificates, certificate contacts and issuers."""
 
-    def __init__(self, certificates: Certificates, keys: Keys, backups: Backups) -> None:
+    def __init__(self, certificates: Certificates, objects: Objects, backups: Backups) -> None:
         self._certificates = certificates
-        self._keys = keys
+        self._objects = objects
         self._backups = backups
 
     # -- creating ------------------------------------------------------------------------
@@ -138,7 +138,7 @@ class CertificateService:
     # -- reading -------------------------------------------------------------------------
 
     def GetCertificate(self, request: pb.GetCertificateRequest, call: Call) -> pb.GetCertificateResponse:
-        found = self._certificates.get(call, convert.in_vault(call, request.name, _KIND))
+        found = self._certificates.get(call, convert.select_in_vault(call, request.name, _KIND))
         return pb.GetCertificateResponse(certificate=_message(found))
 
     def ListCertificates(
@@ -146,7 +146,7 @@ class CertificateService:
     ) -> pb.ListCertificatesResponse:
         call.vault = convert.vault_field(request.vault)
         after = convert.page_position(request.page_token)
-        page = self._keys.list_keys(call, request.page_size, after, _KIND)
+        page = self._objects.list_objects(call, request.page_size, after, _KIND)
         return pb.ListCertificatesResponse(
             certificates=self._listed(page.items, include_pending=request.include_pending),
             next_page_token=convert.page_token(page.last),
@@ -156,7 +156,7 @@ class CertificateService:
         self, request: pb.ListCertificateVersionsRequest, call: Call
     ) -> pb.ListCertificateVersionsResponse:
         certificate, after = _unversioned(call, request.name), convert.page_position(request.page_token)
-        page = self._keys.list_versions(call, certificate, request.page_size, after)
+        page = self._objects.list_versions(call, certificate, request.page_size, after)
         return pb.ListCertificateVersionsResponse(
             certificates=self._listed(page.items), next_page_token=convert.page_token(page.last)
         )
@@ -185,7 +185,9 @@ class CertificateService:
             ),
         )
         mutation = self._mutation(call, request, pb.UpdateCertificateResponse)
-        return self._certificates.update(call, convert.in_vault(call, request.name, _KIND), change, mutation)
+        return self._certificates.update(
+            call, convert.select_in_vault(call, request.name, _KIND), change, mutation
+        )
 
     def UpdateCertificatePolicy(
         self, request: pb.UpdateCertificatePolicyRequest, call: Call
@@ -202,12 +204,12 @@ class CertificateService:
         self, request: pb.DeleteCertificateRequest, call: Call
     ) -> pb.DeleteCertificateResponse:
         mutation = self._mutation(call, request, pb.DeleteCertificateResponse)
-        return self._keys.delete(call, _unversioned(call, request.name), mutation)
+        return self._objects.delete(call, _unversioned(call, request.name), mutation)
 
     def GetDeletedCertificate(
         self, request: pb.GetDeletedCertificateRequest, call: Call
     ) -> pb.GetDeletedCertificateResponse:
-        found = self._keys.get_deleted(call, _unversioned(call, request.name))
+        found = self._objects.get_deleted(call, _unversioned(call, request.name))
         return pb.GetDeletedCertificateResponse(deleted_certificate=self._deleted(found, _message))
 
     def ListDeletedCertificates(
@@ -215,7 +217,7 @@ class CertificateService:
     ) -> pb.ListDeletedCertificatesResponse:
         call.vault = convert.vault_field(request.vault)
         after = convert.page_position(request.page_token)
-        page = self._keys.list_deleted(call, request.page_size, after, _KIND)
+        page = self._objects.list_deleted(call, request.page_size, after, _KIND)
         return pb.ListDeletedCertificatesResponse(
             deleted_certificates=[self._deleted(item, _item) for item in page.items],
             next_page_token=convert.page_token(page.last),
@@ -225,18 +227,18 @@ class CertificateService:
         self, request: pb.RecoverDeletedCertificateRequest, call: Call
     ) -> pb.RecoverDeletedCertificateResponse:
         mutation = self._mutation(call, request, pb.RecoverDeletedCertificateResponse)
-        return self._keys.recover(call, _unversioned(call, request.name), mutation)
+        return self._objects.recover(call, _unversioned(call, request.name), mutation)
 
     def PurgeDeletedCertificate(
         self, request: pb.PurgeDeletedCertificateRequest, call: Call
     ) -> pb.PurgeDeletedCertificateResponse:
         mutation = convert.empty_mutation(call, request, pb.PurgeDeletedCertificateResponse)
-        return self._keys.purge(call, _unversioned(call, request.name), mutation)
+        return self._objects.purge(call, _unversioned(call, request.name), mutation)
 
     def BackupCertificate(
         self, request: pb.BackupCertificateRequest, call: Call
     ) -> pb.BackupCertificateResponse:
-        backup = self._backups.backup_key(call, _unversioned(call, request.name))
+        backup = self._backups.backup_object(call, _unversioned(call, request.name))
         return pb.BackupCertificateResponse(backup=backup)
 
     def RestoreCertificate(
@@ -244,7 +246,7 @@ class CertificateService:
     ) -> pb.RestoreCertificateResponse:
         call.vault = convert.vault_field(request.vault)
         mutation = self._mutation(call, request, pb.RestoreCertificateResponse)
-        return self._keys.restore(call, request.backup, mutation, _KIND)
+        return self._objects.restore(call, request.backup, mutation, _KIND)
 
     # -- contacts and issuers ------------------------------------------------------------
 
@@ -332,25 +334,25 @@ class CertificateService:
         """
 
         def render(reply: Reply) -> R:
-            if isinstance(reply, DeletedKeyReply):
+            if isinstance(reply, DeletedObjectReply):
                 return response(deleted_certificate=self._deleted(reply, _message))
             return response(certificate=_message(self._certificates.open_reply(reply)))
 
         return convert.mutation(call, request, response, render)
 
     def _deleted(
-        self, reply: DeletedKeyReply, render: Callable[[FoundCertificate], pb.Certificate]
+        self, reply: DeletedObjectReply, render: Callable[[FoundCertificate], pb.Certificate]
     ) -> pb.DeletedCertificate:
         return pb.DeletedCertificate(
             certificate=render(self._certificates.open_reply(reply)),
-            deleted_time=convert.timestamp(reply.key.deleted_time_ms),
-            scheduled_purge_time=convert.timestamp(reply.key.scheduled_purge_time_ms),
+            deleted_time=convert.timestamp(reply.record.deleted_time_ms),
+            scheduled_purge_time=convert.timestamp(reply.record.scheduled_purge_time_ms),
         )
 
 
-def _unversioned(call: Call, name: str) -> KeyReference:
+def _unversioned(call: Call, name: str) -> ObjectReference:
     """Parse a certificate name that must not include a version, and add it to the audit record."""
-    return convert.in_vault(call, name, _KIND, version_allowed=False)
+    return convert.select_in_vault(call, name, _KIND, version_allowed=False)
 
 
 def _issuer_name(call: Call, name: str) -> str:
@@ -362,7 +364,7 @@ def _issuer_name(call: Call, name: str) -> str:
     if len(parts) != 4 or (parts[0], parts[2]) != ("vaults", "issuers"):
         raise InvalidField("name must have the form vaults/{vault}/issuers/{issuer}", field="name")
     call.vault = checked_name(parts[1])
-    return values.key_id(parts[3], "name")
+    return values.object_name(parts[3], "name")
 
 
 def _policy(policy_json: str) -> Mapping[str, Any] | None:

@@ -15,7 +15,12 @@ from hsm_pool import limits
 from hsm_pool.common.key_kinds import contract_name
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.audit.record import Operation
-from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, VersionReply
+from hsm_pool.partition.core.commands import (
+    Attributes,
+    DeletedObjectReply,
+    Reply,
+    VersionReply,
+)
 from hsm_pool.partition.core.model import (
     Curve,
     KeyOperation,
@@ -28,7 +33,7 @@ from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys.azure_fields import RELEASE_POLICY_CONTENT_TYPE
 from hsm_pool.partition.services.keys.release_payload import ReleaseFormat
 from hsm_pool.partition.services.pipeline import values
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.vaults.vaults import checked_name
 from mhsm.keys.v1 import keys_pb2
@@ -39,8 +44,8 @@ R = TypeVar("R", bound=Message)
 KeysMessage = keys_pb2.CreateKeyRequest | keys_pb2.ImportKeyRequest | keys_pb2.UpdateKeyRequest
 
 
-def key(call: Call, name: str, *, version_allowed: bool = True) -> KeyReference:
-    """Parse a key's resource name, note the key in the call's audit record, and return a reference to it.
+def select_key(call: Call, name: str, *, version_allowed: bool = True) -> ObjectReference:
+    """Make the key that ``name`` refers to the target of the call: set the call's vault and audit record.
 
     ``name`` has the form ``[vaults/{vault}/]keys/{key}[/versions/{version}]``.
     """
@@ -48,13 +53,13 @@ def key(call: Call, name: str, *, version_allowed: bool = True) -> KeyReference:
     if len(parts) > 2 and parts[0] == "vaults":
         call.vault, parts = checked_name(parts[1]), parts[2:]
     if len(parts) == 2 and parts[0] == "keys":
-        return call.key(parts[1])
+        return call.select_object(parts[1])
     if version_allowed and len(parts) == 4 and parts[0] == "keys" and parts[2] == "versions":
         if not parts[3]:
             raise InvalidField(
                 "the key version in 'name' must be 32 hexadecimal digits, got an empty string", field="name"
             )
-        return call.key(parts[1], parts[3])
+        return call.select_object(parts[1], parts[3])
     raise InvalidField("name must have the form keys/{key} or keys/{key}/versions/{version}", field="name")
 
 
@@ -72,17 +77,18 @@ def vault_field(vault: str) -> str:
         raise InvalidField(error.message, field="vault") from None
 
 
-def in_vault(call: Call, name: str, kind: ObjectKind, *, version_allowed: bool = True) -> KeyReference:
-    """Parse the resource name of an object in a vault, and return a reference to that object.
+def select_in_vault(
+    call: Call, name: str, kind: ObjectKind, *, version_allowed: bool = True
+) -> ObjectReference:
+    """Like :func:`select_key`, for an object that must be in a vault.
 
-    ``name`` has the form ``vaults/{vault}/{kind}/{name}[/versions/{version}]``. The object is also noted in
-    the call's audit record.
+    ``name`` has the form ``vaults/{vault}/{kind}/{name}[/versions/{version}]``.
     """
     parts = name.split("/")
     versioned = version_allowed and len(parts) == 6 and parts[4] == "versions"
     if (len(parts) == 4 or versioned) and parts[0] == "vaults" and parts[2] == kind.value:
         call.vault = checked_name(parts[1])
-        return call.key(parts[3], parts[5] if versioned else "", kind=kind)
+        return call.select_object(parts[3], parts[5] if versioned else "", kind=kind)
     form = f"vaults/{{vault}}/{kind.value}/{{{kind.noun}}}"
     raise InvalidField(
         f"name must have the form {form}, followed by /versions/{{version}} to select a version", field="name"
@@ -190,6 +196,13 @@ def time_ms(attributes: keys_pb2.KeyAttributes | secrets_pb2.SecretAttributes, f
     return values.time_ms(given.seconds * 1000 + given.nanos // 1_000_000 if valid_nanos else 0, field)
 
 
+def parse_attributes(
+    given: keys_pb2.KeyAttributes | secrets_pb2.SecretAttributes, tags: Mapping[str, str] | None
+) -> Attributes:
+    enabled = given.enabled if given.HasField("enabled") else None
+    return Attributes(enabled, time_ms(given, "not_before"), time_ms(given, "expires"), tags)
+
+
 def updated_tags(
     given: Mapping[str, str], *, replace_tags: bool, kind: ObjectKind = ObjectKind.KEY
 ) -> dict[str, str] | None:
@@ -255,7 +268,7 @@ _LEVELS = {
 """Recovery levels, keyed by (retention is shorter than the maximum, purge protection is on)."""
 
 
-def key_message(found: VersionReply | DeletedKeyReply) -> keys_pb2.Key:
+def key_message(found: VersionReply | DeletedObjectReply) -> keys_pb2.Key:
     """Build the Key message for a key version. It contains no private material."""
     version, retention = found.version, found.retention
     days = retention.recoverable_days
@@ -291,12 +304,12 @@ def key_message(found: VersionReply | DeletedKeyReply) -> keys_pb2.Key:
     )
 
 
-def deleted_key_message(found: DeletedKeyReply) -> keys_pb2.DeletedKey:
+def deleted_key_message(found: DeletedObjectReply) -> keys_pb2.DeletedKey:
     """Build the DeletedKey message for a soft-deleted key."""
     return keys_pb2.DeletedKey(
         key=key_message(found),
-        deleted_time=timestamp(found.key.deleted_time_ms),
-        scheduled_purge_time=timestamp(found.key.scheduled_purge_time_ms),
+        deleted_time=timestamp(found.record.deleted_time_ms),
+        scheduled_purge_time=timestamp(found.record.scheduled_purge_time_ms),
     )
 
 

@@ -194,4 +194,4 @@ def _ciphertext(item: crypto_pb2.Ciphertext) -> Ciphertext:
 
 
 def _use(call: Call, request: _UsesKey) -> Use:
-    return Use(convert.key(call, request.name), request.algorithm)
+    return Use(convert.select_key(call, request.name), request.algorithm)

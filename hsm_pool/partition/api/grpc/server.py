@@ -174,7 +174,9 @@ class PlaneServers:
 
         def client_plane(server: grpc.Server) -> None:
             index, backups = settings.index, services.backups
-            keys = KeyService(services.keys, services.key_creation, services.key_releases, backups)
+            keys = KeyService(
+                services.objects, services.keys, services.key_creation, services.key_releases, backups
+            )
             ceremony = SecurityDomainService(index, services.security_domain)
             keys_pb2_grpc.add_KeyServiceServicer_to_server(_servicer(keys), server)
             backup_pb2_grpc.add_BackupServiceServicer_to_server(
@@ -190,10 +192,10 @@ class PlaneServers:
                 _servicer(VaultService(services.vaults)), server
             )
             secrets_pb2_grpc.add_SecretServiceServicer_to_server(
-                _servicer(SecretService(services.secrets, services.keys, backups)), server
+                _servicer(SecretService(services.secrets, services.objects, backups)), server
             )
             certificates_pb2_grpc.add_CertificateServiceServicer_to_server(
-                _servicer(CertificateService(services.certificates, services.keys, backups)), server
+                _servicer(CertificateService(services.certificates, services.objects, backups)), server
             )
             audit_pb2_grpc.add_AuditServiceServicer_to_server(
                 _servicer(AuditService(services.audit_records)), server

@@ -48,7 +48,7 @@ class BackupRoutes:
         return self._begin_restore(request, "check_restore", "folderToRestore")
 
     def _restore_key(self, request: RestCall) -> Response:
-        return self._begin_restore(request, "restore_key", "folder", str(request.key().object_id))
+        return self._begin_restore(request, "restore_key", "folder", str(request.select_object().object_id))
 
     def _begin_restore(self, request: RestCall, kind: Kind, field_name: str, key: str = "") -> Response:
         fields = request.fields()

@@ -22,7 +22,7 @@ from hsm_pool.partition.api.rest import spelling
 from hsm_pool.partition.api.rest.challenge import HOST
 from hsm_pool.partition.core.commands import Reply
 from hsm_pool.partition.core.objects.ids import ObjectKind
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from security_domain.encoding import decode, encode
 from security_domain.errors import InvalidFile
@@ -128,13 +128,13 @@ class RestCall:
             )
         return int(text)
 
-    def key(self, kind: ObjectKind = ObjectKind.KEY) -> KeyReference:
+    def select_object(self, kind: ObjectKind = ObjectKind.KEY) -> ObjectReference:
         """Return the key, secret or certificate named in the path, and add it to the audit record.
 
         Raises:
             InvalidField: The name or version in the path is invalid.
         """
-        return self.call.key(self.names["name"], self.names.get("version", ""), kind=kind)
+        return self.call.select_object(self.names["name"], self.names.get("version", ""), kind=kind)
 
     def mutation(self, render: Callable[[Reply], Mapping[str, Any]]) -> Request[Mapping[str, Any]]:
         """Convert this REST request to the ``Request`` object that a service needs to change stored data.

@@ -15,7 +15,7 @@ from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.object_routes import Document, ObjectRoutes
 from hsm_pool.partition.core.certificates import certificate_issuers
 from hsm_pool.partition.core.commands import (
-    DeletedKeyReply,
+    DeletedObjectReply,
     Reply,
     SetIssuer,
     UpdateVault,
@@ -69,7 +69,7 @@ class CertificateRoutes(ObjectRoutes):
         return documents.bundle(request, self._certificates.open_reply(reply))
 
     def _item(
-        self, request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool
+        self, request: RestCall, found: VersionReply | DeletedObjectReply, *, with_version: bool
     ) -> Document | None:
         certificate = self._certificates.open_version(found)
         pending = not with_version and request.parameter("includePending").lower() == "true"
@@ -194,7 +194,7 @@ class CertificateRoutes(ObjectRoutes):
         return Response(_issuer_document(request, self._certificates.vault(request.call)))
 
     def _set_issuer(self, request: RestCall) -> Response:
-        return self._store_issuer(request, values.key_id(request.names["name"], "name"), replace=True)
+        return self._store_issuer(request, values.object_name(request.names["name"], "name"), replace=True)
 
     def _update_issuer(self, request: RestCall) -> Response:
         return self._store_issuer(request, request.names["name"], replace=False)

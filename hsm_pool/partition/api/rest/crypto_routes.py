@@ -146,7 +146,7 @@ def _reject_additional_data(body: JsonFields) -> None:
 
 def _use(request: RestCall, body: JsonFields) -> Use:
     request.resource("/")  # reject an invalid Host header before the key is used
-    return Use(request.key(), body.string("alg"))
+    return Use(request.select_object(), body.string("alg"))
 
 
 def _result_response(request: RestCall, use: Use, version: ObjectVersion, value: bytes) -> Response:

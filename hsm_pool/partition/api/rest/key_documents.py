@@ -12,7 +12,8 @@ from typing import Any, Final, TypeVar
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest.call import RestCall
-from hsm_pool.partition.core.commands import DeletedKeyReply, VersionReply
+from hsm_pool.partition.api.rest.object_documents import parse_attributes
+from hsm_pool.partition.core.commands import DeletedObjectReply, VersionReply
 from hsm_pool.partition.core.model import (
     Curve,
     KeyOperation,
@@ -21,12 +22,12 @@ from hsm_pool.partition.core.model import (
     ObjectVersion,
     RotationPolicy,
 )
-from hsm_pool.partition.core.objects.ids import ObjectId
+from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.services.keys import azure_fields
-from hsm_pool.partition.services.keys.key_creation import NewVersion
+from hsm_pool.partition.services.keys.key_creation import NewKey
 from hsm_pool.partition.services.keys.release_payload import ReleaseFormat
 from hsm_pool.partition.services.pipeline import values
-from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.call import ObjectReference
 
 K = TypeVar("K")
 
@@ -84,19 +85,13 @@ def key_operations(body: JsonFields) -> tuple[KeyOperation, ...]:
     return tuple(dict.fromkeys(_parse_choice(_OPERATIONS, name, body, "key_ops") for name in names))
 
 
-def new_version(key: KeyReference, body: JsonFields, operations: tuple[KeyOperation, ...]) -> NewVersion:
+def new_version(key: ObjectReference, body: JsonFields, operations: tuple[KeyOperation, ...]) -> NewKey:
     """Parse the attributes, tags and release policy of the key version to create or import."""
-    attributes = body.nested("attributes")
-    enabled = attributes.flag("enabled")
-    return NewVersion(
+    return NewKey(
         key=key,
         key_operations=operations,
-        enabled=True if enabled is None else enabled,
-        not_before_ms=time_ms(attributes, "nbf") or 0,
-        expires_ms=time_ms(attributes, "exp") or 0,
-        exportable=attributes.flag("exportable") or False,
-        tags=values.tags(body.string_map("tags") or {}),
-        empty_tags=bool(key.object_id.vault) and body.string_map("tags") == {},
+        attributes=parse_attributes(body, ObjectKind.KEY),
+        exportable=body.nested("attributes").flag("exportable") or False,
         release_policy=release_policy(body),
         external_key_id=external_key_id(body),
         software=bool(key.object_id.vault) and not requests_hsm_key(body),
@@ -134,15 +129,6 @@ def requests_hsm_key(body: JsonFields) -> bool:
     return kind.upper().endswith(_HSM) or bool(body.flag("Hsm"))
 
 
-def time_ms(attributes: JsonFields, name: str) -> int | None:
-    """Read the attribute ``name``, a Unix time in seconds, and convert it to milliseconds.
-
-    Return None if the attribute is absent or zero.
-    """
-    seconds = attributes.number(name)
-    return values.time_ms(seconds * 1000, name) if seconds else None
-
-
 def release_policy(body: JsonFields) -> KeyReleasePolicy | None:
     """Return the key release policy in a request body, or None if there is none.
 
@@ -172,7 +158,7 @@ def release_format(request: RestCall) -> ReleaseFormat:
     return ReleaseFormat(request.api_version, lambda version: key_url(request, version))
 
 
-def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str, Any]:
+def bundle(request: RestCall, found: VersionReply | DeletedObjectReply) -> dict[str, Any]:
     """Build the KeyBundle for a key version."""
     version = found.version
     public = azure_fields.public_key(version)
@@ -194,7 +180,9 @@ def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str
     return document
 
 
-def item(request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool) -> dict[str, Any]:
+def item(
+    request: RestCall, found: VersionReply | DeletedObjectReply, *, with_version: bool
+) -> dict[str, Any]:
     """Build a KeyItem for a list response.
 
     The item's ``kid`` includes the key version only if ``with_version`` is true.
@@ -269,7 +257,7 @@ def rotation_policy_document(
     }
 
 
-def _attributes(found: VersionReply | DeletedKeyReply) -> dict[str, Any]:
+def _attributes(found: VersionReply | DeletedObjectReply) -> dict[str, Any]:
     attributes = azure_fields.attributes(found.version, found.retention)
     if found.version.key.external_key_id:
         attributes["external_key"] = {"id": found.version.key.external_key_id}

@@ -13,12 +13,17 @@ from hsm_pool.partition.api.rest import key_documents as documents
 from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.compat.contents import with_import_key_expiry
+from hsm_pool.partition.api.rest.object_documents import parse_attributes
 from hsm_pool.partition.api.rest.object_routes import Document, ObjectRoutes
-from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, RotationPolicyReply, VersionReply
+from hsm_pool.partition.core.commands import (
+    DeletedObjectReply,
+    KeyChange,
+    Reply,
+    RotationPolicyReply,
+    VersionReply,
+)
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys import key_creation
-from hsm_pool.partition.services.keys.keys import KeyChange
-from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.registry import Services
 from security_domain.encoding import encode
 
@@ -33,6 +38,7 @@ class KeyRoutes(ObjectRoutes):
 
     def __init__(self, services: Services) -> None:
         super().__init__(services)
+        self._keys = services.keys
         self._creation = services.key_creation
         self._external_keys = services.external_keys
         self._releases = services.key_releases
@@ -61,26 +67,26 @@ class KeyRoutes(ObjectRoutes):
         )
 
     def _bundle(self, request: RestCall, reply: Reply) -> Document:
-        assert isinstance(reply, VersionReply | DeletedKeyReply)
+        assert isinstance(reply, VersionReply | DeletedObjectReply)
         return documents.bundle(request, reply)
 
     def _item(
-        self, request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool
+        self, request: RestCall, found: VersionReply | DeletedObjectReply, *, with_version: bool
     ) -> Document:
         return documents.item(request, found, with_version=with_version)
 
     # -- reading -------------------------------------------------------------------------
 
     def _get(self, request: RestCall) -> Response:
-        return Response(documents.bundle(request, self._keys.get(request.call, request.key())))
+        return Response(documents.bundle(request, self._objects.get(request.call, request.select_object())))
 
     def _rotation_policy(self, request: RestCall) -> Response:
-        key = request.key()
+        key = request.select_object()
         policy = self._keys.rotation_policy(request.call, key)
         return Response(documents.rotation_policy_document(request, key.object_id, policy))
 
     def _attestation(self, request: RestCall) -> Response:
-        found, attestation = self._keys.attestation(request.call, request.key())
+        found, attestation = self._keys.attestation(request.call, request.select_object())
         document = documents.bundle(request, found)
         document["attributes"]["attestation"] = {
             "certificatePemFile": encode(attestation.certificates_pem),
@@ -95,13 +101,13 @@ class KeyRoutes(ObjectRoutes):
     def _create(self, request: RestCall) -> Response:
         body = request.fields(restrictions.CREATE_KEY)
         if documents.external_key_id(body):
-            new = documents.new_version(request.key(), body, documents.key_operations(body))
+            new = documents.new_version(request.select_object(), body, documents.key_operations(body))
             return Response(self._external_keys.create(request.call, new, self._mutation(request)))
         key_type = documents.key_type(body)
         curve = documents.curve(body, key_type)
         size_bits = documents.size_bits(body, key_type)
         kind = key_creation.KeyKind(key_type, curve, size_bits, body.number("public_exponent"))
-        new = documents.new_version(request.key(), body, documents.key_operations(body))
+        new = documents.new_version(request.select_object(), body, documents.key_operations(body))
         new = with_import_key_expiry(new, self._compatibility)
         return Response(self._creation.create(request.call, new, kind, self._mutation(request)))
 
@@ -115,33 +121,28 @@ class KeyRoutes(ObjectRoutes):
         form, material = (
             (key_creation.Form.KEY_TRANSFER_BLOB, blob) if blob else key_creation.material_of_jwk(key.value)
         )
-        new = documents.new_version(request.key(), body, documents.key_operations(key))
+        new = documents.new_version(request.select_object(), body, documents.key_operations(key))
         return Response(self._creation.import_key(request.call, new, form, material, self._mutation(request)))
 
     def _rotate(self, request: RestCall) -> Response:
-        return Response(self._creation.rotate(request.call, request.key(), self._mutation(request)))
+        return Response(self._creation.rotate(request.call, request.select_object(), self._mutation(request)))
 
     # -- updating ------------------------------------------------------------------------
 
     def _update(self, request: RestCall) -> Response:
         body = request.fields(restrictions.UPDATE_KEY)
         documents.reject_external_key(body)
-        attributes, tags = body.nested("attributes"), body.string_map("tags")
-        change = KeyChange(
-            enabled=attributes.flag("enabled"),
-            not_before_ms=documents.time_ms(attributes, "nbf"),
-            expires_ms=documents.time_ms(attributes, "exp"),
-            key_operations=documents.key_operations(body) or None,
-            tags=None if tags is None else values.tags(tags),
-            release_policy=documents.release_policy(body),
-        )
-        key, exportable = request.key(), attributes.flag("exportable")
+        attributes = parse_attributes(body, ObjectKind.KEY)
+        change = KeyChange(documents.key_operations(body) or None, documents.release_policy(body))
+        key, exportable = request.select_object(), body.nested("attributes").flag("exportable")
         if exportable is not None:
-            version = self._keys.get(request.call, key).version
+            version = self._objects.get(request.call, key).version
             if version.key.exportable != exportable:
-                raise attributes.field_error("cannot be changed after a key version is created", "exportable")
+                raise body.nested("attributes").field_error(
+                    "cannot be changed after a key version is created", "exportable"
+                )
             key = key._replace(version_id=version.version_id)
-        return Response(self._keys.update(request.call, key, change, self._mutation(request)))
+        return Response(self._keys.update(request.call, key, attributes, change, self._mutation(request)))
 
     def _set_rotation_policy(self, request: RestCall) -> Response:
         def render(reply: Reply) -> Document:
@@ -151,14 +152,14 @@ class KeyRoutes(ObjectRoutes):
         policy = documents.rotation_policy(
             request.fields(restrictions.ROTATION_POLICY), in_vault=bool(request.call.vault)
         )
-        key, mutation = request.key(), request.mutation(render)
+        key, mutation = request.select_object(), request.mutation(render)
         return Response(self._keys.update_rotation_policy(request.call, key, policy, mutation))
 
     def _release(self, request: RestCall) -> Response:
         body = request.fields(restrictions.RELEASE_KEY)
         signed = self._releases.release(
             request.call,
-            request.key(),
+            request.select_object(),
             body.string("target"),
             documents.release_format(request),
             encryption_algorithm=body.string("enc"),

@@ -12,9 +12,9 @@ from typing import Any, ClassVar
 from hsm_pool.common import compat_rules
 from hsm_pool.errors import KeyNotFound
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
-from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, VersionReply
+from hsm_pool.partition.core.commands import DeletedObjectReply, Reply, VersionReply
 from hsm_pool.partition.core.objects.ids import ObjectKind
-from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.call import ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.registry import Services
 from security_domain.encoding import encode
@@ -28,7 +28,7 @@ class ObjectRoutes(ABC):
     _kind: ClassVar[ObjectKind]
 
     def __init__(self, services: Services) -> None:
-        self._keys = services.keys
+        self._objects = services.objects
         self._backups = services.backups
         self._compatibility = services.compatibility
 
@@ -55,7 +55,7 @@ class ObjectRoutes(ABC):
 
     @abstractmethod
     def _item(
-        self, request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool
+        self, request: RestCall, found: VersionReply | DeletedObjectReply, *, with_version: bool
     ) -> Document | None:
         """Build the JSON for one object in a list response, or return None to leave the object out.
 
@@ -74,9 +74,9 @@ class ObjectRoutes(ABC):
         service = f"/mhsm.{self._kind.value}.v1.{self._kind.noun.title()}Service/"
         return Route(method, path, service + operation, handle, inline)
 
-    def _named(self, request: RestCall) -> KeyReference:
+    def _named(self, request: RestCall) -> ObjectReference:
         """Return the object named in the path, and add it to the audit record."""
-        return request.key(self._kind)
+        return request.select_object(self._kind)
 
     def _mutation(self, request: RestCall) -> Request[Mapping[str, Any]]:
         """Convert a REST request to the ``Request`` object that a service needs to change stored data.
@@ -87,19 +87,19 @@ class ObjectRoutes(ABC):
 
     def _document(self, request: RestCall, reply: Reply) -> Document:
         document = self._bundle(request, reply)
-        return document | _deletion(request, reply) if isinstance(reply, DeletedKeyReply) else document
+        return document | _deletion(request, reply) if isinstance(reply, DeletedObjectReply) else document
 
     def _list(self, request: RestCall) -> Response:
-        page = self._keys.list_keys(request.call, request.page_size(), request.position(), self._kind)
+        page = self._objects.list_objects(request.call, request.page_size(), request.position(), self._kind)
         items = [self._item(request, found, with_version=False) for found in page.items]
         return request.page(f"/{self._kind.value}", list(filter(None, items)), page.last)
 
     def _list_versions(self, request: RestCall) -> Response:
-        key = self._named(request)
+        target = self._named(request)
         by_id = bool(request.call.vault) and self._compatibility.enforces(compat_rules.VERSION_ORDER)
         try:
-            page = self._keys.list_versions(
-                request.call, key, request.page_size(), request.position(), by_id=by_id
+            page = self._objects.list_versions(
+                request.call, target, request.page_size(), request.position(), by_id=by_id
             )
         except KeyNotFound:
             if not request.call.vault:
@@ -110,7 +110,7 @@ class ObjectRoutes(ABC):
         return request.page(path, list(filter(None, items)), page.last)
 
     def _list_deleted(self, request: RestCall) -> Response:
-        page = self._keys.list_deleted(request.call, request.page_size(), request.position(), self._kind)
+        page = self._objects.list_deleted(request.call, request.page_size(), request.position(), self._kind)
         items = [
             item | _deletion(request, found)
             for found in page.items
@@ -119,31 +119,33 @@ class ObjectRoutes(ABC):
         return request.page(f"/deleted{self._kind.value}", items, page.last)
 
     def _get_deleted(self, request: RestCall) -> Response:
-        return Response(self._document(request, self._keys.get_deleted(request.call, self._named(request))))
+        return Response(
+            self._document(request, self._objects.get_deleted(request.call, self._named(request)))
+        )
 
     def _delete(self, request: RestCall) -> Response:
-        return Response(self._keys.delete(request.call, self._named(request), self._mutation(request)))
+        return Response(self._objects.delete(request.call, self._named(request), self._mutation(request)))
 
     def _recover(self, request: RestCall) -> Response:
-        return Response(self._keys.recover(request.call, self._named(request), self._mutation(request)))
+        return Response(self._objects.recover(request.call, self._named(request), self._mutation(request)))
 
     def _purge(self, request: RestCall) -> Response:
-        self._keys.purge(request.call, self._named(request), request.mutation(lambda _: {}))
+        self._objects.purge(request.call, self._named(request), request.mutation(lambda _: {}))
         return Response(None, 204)
 
     def _backup(self, request: RestCall) -> Response:
-        return Response({"value": encode(self._backups.backup_key(request.call, self._named(request)))})
+        return Response({"value": encode(self._backups.backup_object(request.call, self._named(request)))})
 
     def _restore(self, request: RestCall) -> Response:
         backup = request.fields().base64url("value")
-        return Response(self._keys.restore(request.call, backup, self._mutation(request), self._kind))
+        return Response(self._objects.restore(request.call, backup, self._mutation(request), self._kind))
 
 
-def _deletion(request: RestCall, found: DeletedKeyReply) -> Document:
+def _deletion(request: RestCall, found: DeletedObjectReply) -> Document:
     """Build the JSON fields specific to a soft-deleted object: recovery ID, deletion date and purge date."""
-    prefix = f"/deleted{found.key.object_id.kind.value}/"
+    prefix = f"/deleted{found.record.object_id.kind.value}/"
     return {
-        "deletedDate": found.key.deleted_time_ms // 1000,
-        "recoveryId": request.resource(prefix + found.key.object_id.name),
-        "scheduledPurgeDate": found.key.scheduled_purge_time_ms // 1000,
+        "deletedDate": found.record.deleted_time_ms // 1000,
+        "recoveryId": request.resource(prefix + found.record.object_id.name),
+        "scheduledPurgeDate": found.record.scheduled_purge_time_ms // 1000,
     }

@@ -15,11 +15,11 @@ from hsm_pool.common.request_schema import Schema
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import key_documents, restrictions, secret_documents, spelling
 from hsm_pool.partition.api.rest.call import RestCall
-from hsm_pool.partition.core.commands import VersionReply
+from hsm_pool.partition.core.commands import Attributes, VersionReply
 from hsm_pool.partition.core.model import KeyType, ObjectVersion, RotationPolicy
 from hsm_pool.partition.services.keys import azure_fields
-from hsm_pool.partition.services.keys.key_creation import NewVersion
-from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.call import ObjectReference
+from hsm_pool.partition.services.vaults.secrets import NewSecret
 
 _ENVELOPE: Final = ("id", "name", "type", "location", "tags")
 _VALIDITY: Final = ("enabled", "nbf", "exp")
@@ -56,19 +56,16 @@ def secret_body(request: RestCall) -> JsonFields:
     return JsonFields({**body.nested("properties").value, "tags": body.string_map("tags")}, "properties")
 
 
-def patched_secret(secret: KeyReference, body: JsonFields, latest: ObjectVersion) -> NewVersion:
+def patched_secret(secret: ObjectReference, body: JsonFields, latest: ObjectVersion) -> NewSecret:
     """Describe a new version that has the latest version's metadata, except where ``body`` changes it."""
-    change = secret_documents.change(body)
-    kept = NewVersion(
-        secret,
-        enabled=latest.enabled,
-        not_before_ms=latest.not_before_ms,
-        expires_ms=latest.expires_ms,
-        tags=latest.tags,
-        content_type=latest.secret.content_type,
+    given, change = secret_documents.parse_update(body)
+    attributes = Attributes(
+        enabled=latest.enabled if given.enabled is None else given.enabled,
+        not_before_ms=given.not_before_ms or latest.not_before_ms,
+        expires_ms=given.expires_ms or latest.expires_ms,
+        tags=(latest.tags if given.tags is None else given.tags) or None,
     )
-    given = {name: getattr(change, name) for name in change.__slots__}
-    return replace(kept, **{name: value for name, value in given.items() if value is not None})
+    return NewSecret(secret, attributes, replace(latest.secret.properties, **change.properties))
 
 
 def key_body(request: RestCall) -> JsonFields:
@@ -107,7 +104,7 @@ def secret(parent: Parent, found: VersionReply) -> dict[str, Any]:
     version = found.version
     attributes = azure_fields.common_attributes(version, found.retention)
     properties = {
-        **({"contentType": version.secret.content_type} if version.secret.content_type else {}),
+        **secret_documents.property_fields(version.secret.properties),
         "attributes": {name: value for name, value in attributes.items() if not name.startswith("recover")},
     }
     return _resource(parent, version, properties)

@@ -29,11 +29,12 @@ from hsm_pool.partition.core.model import ObjectVersion, RotationPolicy, VaultRe
 from hsm_pool.partition.core.objects import lifecycle, vaults
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.core.state import View
-from hsm_pool.partition.services.keys.key_creation import KeyKind, NewVersion
+from hsm_pool.partition.services.keys.key_creation import KeyKind
 from hsm_pool.partition.services.pipeline import mutations
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS
 from hsm_pool.partition.services.registry import Services
+from hsm_pool.partition.services.vaults.secrets import NewSecret
 from hsm_pool.partition.services.vaults.vaults import checked_name
 
 _RESOURCES: Final = "/mhsm.resources.v1.ResourceManager/"
@@ -97,12 +98,12 @@ class ResourceChildRoutes:
 
     def _list_secrets(self, request: RestCall) -> Response:
         call, parent = self._enter(request)
-        page = self._services.keys.list_keys(call, *_paging(request), ObjectKind.SECRET)
+        page = self._services.objects.list_objects(call, *_paging(request), ObjectKind.SECRET)
         return resource_lists.page(request, [documents.secret(parent, one) for one in page.items], page.last)
 
     def _get_secret(self, request: RestCall) -> Response:
         call, parent = self._enter(request)
-        found = self._services.keys.get(call, _named(request, call, ObjectKind.SECRET))
+        found = self._services.objects.get(call, _named(request, call, ObjectKind.SECRET))
         return Response(documents.secret(parent, found))
 
     def _put_secret(self, request: RestCall) -> Response:
@@ -119,7 +120,7 @@ class ResourceChildRoutes:
         call, parent = self._enter(request)
         secret, body = _named(request, call, ObjectKind.SECRET), documents.secret_body(request)
 
-        def describe(latest: ObjectVersion | None) -> NewVersion:
+        def describe(latest: ObjectVersion | None) -> NewSecret:
             if latest is None:
                 raise lifecycle.not_found(secret.object_id)
             return documents.patched_secret(secret, body, latest)
@@ -131,8 +132,10 @@ class ResourceChildRoutes:
         if "value" in body:
             value = body.string("value").encode()
             return Response(render(self._services.secrets.set_if_changed(call, secret, value, describe)))
-        change = secret_documents.change(body)
-        return Response(self._services.keys.update(call, secret, change, request.mutation(render)))
+        attributes, change = secret_documents.parse_update(body)
+        return Response(
+            self._services.secrets.update(call, secret, attributes, change, request.mutation(render))
+        )
 
     def _deployment_secret(self, request: RestCall) -> Response:
         """Return the secret value that a template's parameter refers to."""
@@ -144,7 +147,7 @@ class ResourceChildRoutes:
         # The body names the scope, so the pipeline could not check the roles.
         rule = replace(call.rule, actions=(DataAction.SETTINGS_WRITE,))
         call = replace(call, rule=rule, vault=name, management=Management(_DEPLOY, target))
-        secret = call.key(
+        secret = call.select_object(
             body.string("secretName"), body.string("secretVersion"), "secretName", ObjectKind.SECRET
         )
 
@@ -160,12 +163,12 @@ class ResourceChildRoutes:
 
     def _list_keys(self, request: RestCall) -> Response:
         call, parent = self._enter(request)
-        page = self._services.keys.list_keys(call, *_paging(request))
+        page = self._services.objects.list_objects(call, *_paging(request), ObjectKind.KEY)
         return resource_lists.page(request, [documents.key(parent, one) for one in page.items], page.last)
 
     def _list_key_versions(self, request: RestCall) -> Response:
         call, parent = self._enter(request)
-        page = self._services.keys.list_versions(call, _named(request, call), *_paging(request))
+        page = self._services.objects.list_versions(call, _named(request, call), *_paging(request))
         items = [documents.key(parent, one, as_version=True) for one in page.items]
         return resource_lists.page(request, items, page.last)
 
@@ -173,8 +176,8 @@ class ResourceChildRoutes:
         call, parent = self._enter(request)
         return self._key(request, call, parent, _named(request, call))
 
-    def _key(self, request: RestCall, call: Call, parent: Parent, key: KeyReference) -> Response:
-        found = self._services.keys.get(call, key)
+    def _key(self, request: RestCall, call: Call, parent: Parent, key: ObjectReference) -> Response:
+        found = self._services.objects.get(call, key)
         call.record.key_version = found.version.version_id
         if key.version_id:
             return Response(documents.key(parent, found, as_version=True))
@@ -229,8 +232,8 @@ def _require(vault: VaultRecord, group: str) -> VaultRecord:
     return vault
 
 
-def _named(request: RestCall, call: Call, kind: ObjectKind = ObjectKind.KEY) -> KeyReference:
-    return call.key(request.names["object"], request.names.get("version", ""), kind=kind)
+def _named(request: RestCall, call: Call, kind: ObjectKind = ObjectKind.KEY) -> ObjectReference:
+    return call.select_object(request.names["object"], request.names.get("version", ""), kind=kind)
 
 
 def _paging(request: RestCall) -> tuple[int, str]:

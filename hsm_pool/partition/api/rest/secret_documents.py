@@ -8,46 +8,42 @@ from __future__ import annotations
 from typing import Any
 
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.secret_properties import PROPERTIES, SecretProperties
 from hsm_pool.partition.api.rest.call import RestCall
-from hsm_pool.partition.api.rest.key_documents import time_ms
-from hsm_pool.partition.core.commands import DeletedKeyReply, VersionReply
+from hsm_pool.partition.api.rest.object_documents import parse_attributes
+from hsm_pool.partition.core.commands import (
+    Attributes,
+    DeletedObjectReply,
+    SecretChange,
+    VersionReply,
+)
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys import azure_fields
-from hsm_pool.partition.services.keys.key_creation import NewVersion
-from hsm_pool.partition.services.keys.keys import KeyChange
-from hsm_pool.partition.services.pipeline import values
-from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.call import ObjectReference
+from hsm_pool.partition.services.vaults.secrets import NewSecret
 
 
-def new_version(secret: KeyReference, body: JsonFields) -> NewVersion:
-    """Parse the attributes, tags and content type of a new secret version."""
-    attributes = body.nested("attributes")
-    enabled = attributes.flag("enabled")
-    return NewVersion(
-        secret,
-        enabled=True if enabled is None else enabled,
-        not_before_ms=time_ms(attributes, "nbf") or 0,
-        expires_ms=time_ms(attributes, "exp") or 0,
-        tags=values.tags(body.string_map("tags") or {}, ObjectKind.SECRET),
-        empty_tags=body.string_map("tags") == {},
-        content_type=values.content_type(body.string("contentType")),
-    )
+def new_version(secret: ObjectReference, body: JsonFields) -> NewSecret:
+    attributes, change = parse_update(body)
+    return NewSecret(secret, attributes, SecretProperties(**change.properties))
 
 
-def change(body: JsonFields) -> KeyChange:
-    """Parse the changes in a secret update request."""
-    attributes, tags = body.nested("attributes"), body.string_map("tags")
-    given = body.value.get("contentType") is not None
-    return KeyChange(
-        enabled=attributes.flag("enabled"),
-        not_before_ms=time_ms(attributes, "nbf"),
-        expires_ms=time_ms(attributes, "exp"),
-        tags=None if tags is None else values.tags(tags, ObjectKind.SECRET),
-        content_type=values.content_type(body.string("contentType")) if given else None,
-    )
+def parse_update(body: JsonFields) -> tuple[Attributes, SecretChange]:
+    attributes = parse_attributes(body, ObjectKind.SECRET)
+    properties = {
+        declared.name: declared.validate(body.string(declared.rest_name))
+        for declared in PROPERTIES
+        if declared.rest_name in body
+    }
+    return attributes, SecretChange(properties)
 
 
-def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str, Any]:
+def property_fields(properties: SecretProperties) -> dict[str, str]:
+    """Return the JSON fields of the properties that are set."""
+    return {declared.rest_name: value for declared in PROPERTIES if (value := declared.read(properties))}
+
+
+def bundle(request: RestCall, found: VersionReply | DeletedObjectReply) -> dict[str, Any]:
     """Build the SecretBundle for a secret version, without the secret's value."""
     version = found.version
     name = version.object_id.name
@@ -59,7 +55,9 @@ def bundle(request: RestCall, found: VersionReply | DeletedKeyReply) -> dict[str
     return document
 
 
-def item(request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool) -> dict[str, Any]:
+def item(
+    request: RestCall, found: VersionReply | DeletedObjectReply, *, with_version: bool
+) -> dict[str, Any]:
     """Build a SecretItem for a list response.
 
     The item's ID includes the secret version only if ``with_version`` is true.
@@ -70,14 +68,13 @@ def item(request: RestCall, found: VersionReply | DeletedKeyReply, *, with_versi
     return _document(request, found, path)
 
 
-def _document(request: RestCall, found: VersionReply | DeletedKeyReply, path: str) -> dict[str, Any]:
+def _document(request: RestCall, found: VersionReply | DeletedObjectReply, path: str) -> dict[str, Any]:
     version = found.version
     document: dict[str, Any] = {
         "id": request.resource(path),
         "attributes": azure_fields.common_attributes(version, found.retention),
+        **property_fields(version.secret.properties),
     }
-    if version.secret.content_type:
-        document["contentType"] = version.secret.content_type
     if version.tags or version.empty_tags:
         document["tags"] = dict(version.tags)
     if found.managed:

@@ -14,7 +14,7 @@ from hsm_pool.partition.api.rest import secret_documents as documents
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.object_routes import Document, ObjectRoutes
 from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12
-from hsm_pool.partition.core.commands import DeletedKeyReply, Reply, VersionReply
+from hsm_pool.partition.core.commands import DeletedObjectReply, Reply, VersionReply
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.services.vaults import secrets
@@ -42,11 +42,11 @@ class SecretRoutes(ObjectRoutes):
         )
 
     def _bundle(self, request: RestCall, reply: Reply) -> Document:
-        assert isinstance(reply, VersionReply | DeletedKeyReply)
+        assert isinstance(reply, VersionReply | DeletedObjectReply)
         return documents.bundle(request, reply)
 
     def _item(
-        self, request: RestCall, found: VersionReply | DeletedKeyReply, *, with_version: bool
+        self, request: RestCall, found: VersionReply | DeletedObjectReply, *, with_version: bool
     ) -> Document:
         return documents.item(request, found, with_version=with_version)
 
@@ -54,7 +54,7 @@ class SecretRoutes(ObjectRoutes):
         found, value = self._secrets.get(request.call, self._named(request))
         document = documents.bundle(request, found)
         requested = request.parameter("outContentType").lower()
-        stored = found.version.secret.content_type if found.managed else ""
+        stored = found.version.secret.properties.content_type if found.managed else ""
         if requested and requested != stored:
             if (requested, stored) != (PEM, PKCS12):
                 raise InvalidField(
@@ -80,9 +80,11 @@ class SecretRoutes(ObjectRoutes):
         return Response(self._secrets.set(request.call, new, value.encode(), request.mutation(render)))
 
     def _update(self, request: RestCall) -> Response:
-        change = documents.change(request.fields(restrictions.SECRET))
+        attributes, change = documents.parse_update(request.fields(restrictions.SECRET))
         return Response(
-            self._keys.update(request.call, self._named(request), change, self._mutation(request))
+            self._secrets.update(
+                request.call, self._named(request), attributes, change, self._mutation(request)
+            )
         )
 
 

@@ -40,7 +40,7 @@ from hsm_pool.partition.core.model import (
     role_definition_name,
     vault_name,
 )
-from hsm_pool.partition.core.objects import key_names
+from hsm_pool.partition.core.objects import object_names
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.core.testing import failover
@@ -486,7 +486,7 @@ def _meets(view: View, access: Access, condition: str) -> bool:
     """
     vault = vault_of_scope(access.scope)
     _, _, requested = access.scope.partition(f"{vault_scope(vault)}/{ObjectKind.SECRET}/")
-    stored = key_names.find(view, ObjectId(vault, ObjectKind.SECRET, requested)) if requested else None
+    stored = object_names.find(view, ObjectId(vault, ObjectKind.SECRET, requested)) if requested else None
     names = {requested, stored.object_id.name} if stored else {requested}
     results = {conditions.evaluate(condition, access.action, vault, name) for name in names}
     return False not in results and (access.name_pending or None not in results)
@@ -578,7 +578,7 @@ def same_scope(view: View, scope: str, other: str) -> bool:
         return scope == other
     if scope.startswith(resource_scopes.RESOURCES) or other.startswith(resource_scopes.RESOURCES):
         return comparable(scope) == comparable(other)
-    return key_names.same(view, _key_in(scope), _key_in(other))
+    return object_names.same(view, _key_in(scope), _key_in(other))
 
 
 def comparable(scope: str) -> str:
@@ -595,8 +595,8 @@ def stored_scope(view: View, scope: str) -> str:
     Raises:
         InvalidField: Several keys differ from this name in case only.
     """
-    key = key_names.find(view, _key_in(scope)) if scope.startswith((_KEYS, _VAULTS)) else None
-    return key_scope(key.object_id) if key else scope
+    key = object_names.find(view, _key_in(scope)) if scope.startswith((_KEYS, _VAULTS)) else None
+    return object_scope(key.object_id) if key else scope
 
 
 def _key_in(scope: str) -> ObjectId:
@@ -630,7 +630,7 @@ def actions_of(view: View, role_definition_id: str) -> frozenset[Action]:
     return frozenset(known[value] for value in allowed if value in known)
 
 
-def key_scope(object_id: ObjectId) -> str:
+def object_scope(object_id: ObjectId) -> str:
     """Return the RBAC scope of a Managed HSM key or a vault object."""
     return (_VAULTS if object_id.vault else _KEYS) + str(object_id)
 

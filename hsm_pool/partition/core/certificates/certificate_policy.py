@@ -169,7 +169,7 @@ class CertificatePolicy:
     """Settings for certificates that Azure issues to its own services, stored as received."""
 
 
-def of_document(document: Mapping[str, Any]) -> CertificatePolicy:
+def parse_document(document: Mapping[str, Any]) -> CertificatePolicy:
     """Parse a policy from Azure's JSON, applying the service's defaults to omitted fields.
 
     Raises:
@@ -201,7 +201,7 @@ def of_document(document: Mapping[str, Any]) -> CertificatePolicy:
 
 def of_json(text: str) -> CertificatePolicy:
     """Parse a policy from its stored JSON string."""
-    return of_document(json.loads(text))
+    return parse_document(json.loads(text))
 
 
 def as_json(policy: CertificatePolicy) -> str:
@@ -236,29 +236,29 @@ def as_document(policy: CertificatePolicy) -> dict[str, Any]:
     }
 
 
-def changed(policy: CertificatePolicy, document: Mapping[str, Any]) -> CertificatePolicy:
+def apply_changes(policy: CertificatePolicy, document: Mapping[str, Any]) -> CertificatePolicy:
     """Apply the partial update in ``document`` to a certificate policy, and return the updated policy.
 
     Fields that the update omits keep their values, including the fields of nested objects.
 
     Raises:
-        InvalidField: As :func:`of_document`.
+        InvalidField: As :func:`parse_document`.
     """
     base = as_document(policy)
     base["key_props"] = _remaining_key_props(
         policy.key_props, JsonFields(document, "policy").nested("key_props")
     )
-    return of_document(merged(base, document))
+    return parse_document(merge_documents(base, document))
 
 
-def merged(base: Mapping[str, Any], document: Mapping[str, Any]) -> dict[str, Any]:
+def merge_documents(base: Mapping[str, Any], document: Mapping[str, Any]) -> dict[str, Any]:
     """Return ``base`` with the fields of ``document`` merged into it. Lists are replaced as a whole."""
     result = dict(base)
     for name, value in _without_nulls(document).items():
         old = base.get(name)
         if isinstance(old, Mapping) and isinstance(value, Mapping):
             ends_ca = name == "basic_constraints" and value.get("ca") is False
-            result[name] = merged({} if ends_ca else old, value)
+            result[name] = merge_documents({} if ends_ca else old, value)
         else:
             result[name] = value
     return result

@@ -93,7 +93,7 @@ def new_policy(document: Mapping[str, Any], stored: CertificatePolicy | None = N
         InvalidField: The policy is invalid.
     """
     _check_document(document)
-    return _with_checked_names(certificate_policy.of_document(document), stored)
+    return _with_checked_names(certificate_policy.parse_document(document), stored)
 
 
 def updated_policy(stored: CertificatePolicy, document: Mapping[str, Any], now_ms: int) -> CertificatePolicy:
@@ -109,7 +109,7 @@ def updated_policy(stored: CertificatePolicy, document: Mapping[str, Any], now_m
             "a policy cannot be disabled; disable the certificate instead", "enabled"
         )
     ValidityLimit.parse(attributes).check(now_ms)
-    return _with_checked_names(certificate_policy.changed(stored, document), stored)
+    return _with_checked_names(certificate_policy.apply_changes(stored, document), stored)
 
 
 def imported_policy(
@@ -134,7 +134,7 @@ def imported_policy(
     base = certificate_policy.as_document(derived)
     del base["lifetime_actions"]  # the default depends on the issuer
     base["key_props"] = {}
-    requested = certificate_policy.of_document(certificate_policy.merged(base, document))
+    requested = certificate_policy.parse_document(certificate_policy.merge_documents(base, document))
     x509_props = derived.x509_props
     days = max((action.days_before_expiry for action in requested.lifetime_actions), default=0)
     if days > certificate_policy.TRIGGER_DAYS_PER_MONTH * x509_props.validity_months:

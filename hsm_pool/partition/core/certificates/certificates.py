@@ -26,7 +26,7 @@ from hsm_pool.partition.core.model import (
     object_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import key_names, pool_limits, vaults
+from hsm_pool.partition.core.objects import object_names, pool_limits, vaults
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View
 
@@ -36,13 +36,13 @@ CANCELLED = "cancelled"
 """Statuses of a certificate operation, as Azure spells them."""
 
 
-def linked_records(view: View, key: ObjectRecord) -> list[ObjectRecord]:
+def linked_records(view: View, record: ObjectRecord) -> list[ObjectRecord]:
     """Return the records of the key and the secret that belong to a certificate.
 
-    ``key`` is the certificate's own record. If it is the record of another kind of object, the list is empty.
+    For the record of another kind of object, the list is empty.
     """
-    found = (view.get(object_name(key.object_id.with_kind(kind))) for kind in key.object_id.kind.parts)
-    return [record for record in found if isinstance(record, ObjectRecord)]
+    found = (view.get(object_name(record.object_id.with_kind(kind))) for kind in record.object_id.kind.parts)
+    return [part for part in found if isinstance(part, ObjectRecord)]
 
 
 def linked_versions(view: View, version: ObjectVersion) -> list[ObjectVersion]:
@@ -56,7 +56,7 @@ def linked_versions(view: View, version: ObjectVersion) -> list[ObjectVersion]:
 
 
 def operation_of(
-    view: View, key: ObjectRecord, request_id: str = ""
+    view: View, record: ObjectRecord, request_id: str = ""
 ) -> tuple[PendingCertificate, ObjectVersion]:
     """Return a certificate's latest operation and the version that the operation created.
 
@@ -65,11 +65,11 @@ def operation_of(
     Raises:
         CertificateNotFound: The certificate has no operation, or its id is not the given ``request_id``.
     """
-    pending = key.certificate.pending if key.certificate else None
+    pending = record.certificate.pending if record.certificate else None
     if pending is None or request_id not in {"", pending.request_id}:
-        raise no_operation(key.object_id)
-    version = view.get(version_name(key.object_id, pending.version_id))
-    version = version or view.get(version_name(key.object_id, key.version_ids[-1]))
+        raise no_operation(record.object_id)
+    version = view.get(version_name(record.object_id, pending.version_id))
+    version = version or view.get(version_name(record.object_id, record.version_ids[-1]))
     assert isinstance(version, ObjectVersion)
     return pending, version
 
@@ -95,39 +95,39 @@ def apply(command: StoreCertificate | ChangeCertificate, view: View) -> tuple[Ce
 def _store(command: StoreCertificate, view: View) -> tuple[CertificateReply, Changes]:
     version, linked = command.versions[0], command.versions[1:]
     retention = vaults.retention_of(view, version.object_id.vault)
-    key = key_names.find(view, version.object_id)
-    if key is None:
+    record = object_names.find(view, version.object_id)
+    if record is None:
         for kind in version.object_id.kind.parts:
-            other = key_names.find(view, version.object_id.with_kind(kind))
+            other = object_names.find(view, version.object_id.with_kind(kind))
             if other is not None:
                 state = "deleted" if other.deleted else "active"
                 raise KeyExists(f"the name is already used by {other.object_id.label}", state=state)
-        pool_limits.check_keys(view, 3, version.object_id.vault)
-        key = ObjectRecord(version.object_id, ())
-    _check(command, key)
+        pool_limits.check_objects(view, 3, version.object_id.vault)
+        record = ObjectRecord(version.object_id, ())
+    _check(command, record)
     changes: dict[RecordName, Record | None] = {}
-    newest = view.get(version_name(key.object_id, key.version_ids[-1])) if key.version_ids else None
+    newest = view.get(version_name(record.object_id, record.version_ids[-1])) if record.version_ids else None
     if isinstance(newest, ObjectVersion) and not newest.certificate.issued:
-        changes[version_name(key.object_id, newest.version_id)] = None
-        key = replace(key, version_ids=())
-    if version.certificate.issued or not key.version_ids:
-        key = replace(key, version_ids=(*key.version_ids, version.version_id))
-    key = replace(key, certificate=command.certificate)
-    changes[object_name(key.object_id)] = key
+        changes[version_name(record.object_id, newest.version_id)] = None
+        record = replace(record, version_ids=())
+    if version.certificate.issued or not record.version_ids:
+        record = replace(record, version_ids=(*record.version_ids, version.version_id))
+    record = replace(record, certificate=command.certificate)
+    changes[object_name(record.object_id)] = record
     changes[version_name(version.object_id, version.version_id)] = version
     for part in linked:
-        record = view.get(object_name(part.object_id))
-        record = record if isinstance(record, ObjectRecord) else ObjectRecord(part.object_id, ())
+        stored = view.get(object_name(part.object_id))
+        stored = stored if isinstance(stored, ObjectRecord) else ObjectRecord(part.object_id, ())
         changes[object_name(part.object_id)] = replace(
-            record, version_ids=(*record.version_ids, part.version_id)
+            stored, version_ids=(*stored.version_ids, part.version_id)
         )
         changes[version_name(part.object_id, part.version_id)] = part
-    pool_limits.check_versions(view, key.object_id, len(key.version_ids))
+    pool_limits.check_versions(view, record.object_id, len(record.version_ids))
     pool_limits.check_bytes(view, changes)
-    return CertificateReply(key, version, retention), changes
+    return CertificateReply(record, version, retention), changes
 
 
-def _check(command: StoreCertificate, key: ObjectRecord) -> None:
+def _check(command: StoreCertificate, record: ObjectRecord) -> None:
     """Check that the certificate's current state allows a new version to be stored.
 
     Raises:
@@ -135,14 +135,14 @@ def _check(command: StoreCertificate, key: ObjectRecord) -> None:
         KeyChanged: The certificate is stored under a name with different letter case.
         CertificateInProgress: Another certificate operation is pending.
     """
-    if key.deleted:
-        raise KeyExists(f"{key.object_id.label} is soft-deleted: recover or purge it", state="deleted")
-    if key.object_id != command.versions[0].object_id:
+    if record.deleted:
+        raise KeyExists(f"{record.object_id.label} is soft-deleted: recover or purge it", state="deleted")
+    if record.object_id != command.versions[0].object_id:
         raise KeyChanged(
-            f"the certificate already exists as {key.object_id.name}, which differs from the requested name "
-            "in letter case; try again"
+            f"the certificate already exists as {record.object_id.name}, which differs from the requested "
+            "name in letter case; try again"
         )
-    pending = key.certificate.pending if key.certificate else None
+    pending = record.certificate.pending if record.certificate else None
     operation = command.certificate.pending
     if pending and pending.in_progress and not (operation and operation.request_id == pending.request_id):
         raise CertificateInProgress(
@@ -174,28 +174,28 @@ def _check_pending_key(record: CertificateRecord, policy: str) -> None:
 
 
 def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, Changes]:
-    key = key_names.find(view, command.object_id)
-    if key is None or key.deleted or key.certificate is None:
+    record = object_names.find(view, command.object_id)
+    if record is None or record.deleted or record.certificate is None:
         raise CertificateNotFound(f"{command.object_id.label} does not exist")
-    record, changes = key.certificate, dict[RecordName, Record | None]()
+    shared, changes = record.certificate, dict[RecordName, Record | None]()
     if command.policy is not None:
-        _check_pending_key(record, command.policy)
-        updated_ms = max(command.time_ms, record.policy_created_ms)
-        record = replace(record, policy=command.policy, policy_updated_ms=updated_ms)
+        _check_pending_key(shared, command.policy)
+        updated_ms = max(command.time_ms, shared.policy_created_ms)
+        shared = replace(shared, policy=command.policy, policy_updated_ms=updated_ms)
     if command.operation is not None:
-        pending, _ = operation_of(view, key)
+        pending, _ = operation_of(view, record)
         ended = command.forget or not command.operation.in_progress
-        if pending.in_progress and ended and pending.version_id not in key.version_ids:
-            changes[version_name(key.object_id, pending.version_id)] = None
-        record = replace(record, pending=None if command.forget else command.operation)
-    changed = replace(key, certificate=record)
-    changes[object_name(key.object_id)] = changed
+        if pending.in_progress and ended and pending.version_id not in record.version_ids:
+            changes[version_name(record.object_id, pending.version_id)] = None
+        shared = replace(shared, pending=None if command.forget else command.operation)
+    changed = replace(record, certificate=shared)
+    changes[object_name(record.object_id)] = changed
     if command.policy is not None:
         pool_limits.check_bytes(view, changes)
-    retention = vaults.retention_of(view, key.object_id.vault)
+    retention = vaults.retention_of(view, record.object_id.vault)
     if command.forget:
-        return CertificateReply(key, operation_of(view, key)[1], retention), changes
-    version = view.get(version_name(key.object_id, key.version_ids[-1]))
+        return CertificateReply(record, operation_of(view, record)[1], retention), changes
+    version = view.get(version_name(record.object_id, record.version_ids[-1]))
     assert isinstance(version, ObjectVersion)
     return CertificateReply(changed, version, retention), changes
 

@@ -190,14 +190,14 @@ def _admit(command: AdmitPartition, pool: PoolRecord) -> Changes:
     number = last.number + 1 if last else 1
     if number > ADMISSIONS_MAX:
         raise LimitExceeded(f"a partition can be replaced at most {ADMISSIONS_MAX} times")
-    made_up_ms = max(last.made_up_ms if last else 0, command.time_ms) + ADMISSION_MS
-    if made_up_ms > command.time_ms + ADMISSIONS_AT_ONCE * ADMISSION_MS:
+    refill_time_ms = max(last.refill_time_ms if last else 0, command.time_ms) + ADMISSION_MS
+    if refill_time_ms > command.time_ms + ADMISSIONS_AT_ONCE * ADMISSION_MS:
         raise LimitExceeded(
             f"too many recent replacements: a partition can be replaced {ADMISSIONS_AT_ONCE} times in a row, "
             "then only once an hour"
         )
     incarnation = max(command.incarnation, number * INCARNATIONS_PER_ADMISSION)
-    admission = Admission(number, incarnation, command.member_id, made_up_ms=made_up_ms)
+    admission = Admission(number, incarnation, command.member_id, refill_time_ms=refill_time_ms)
     admissions = {**pool.admissions, command.index: admission}
     return {POOL: replace(pool, admissions=admissions, drained=pool.drained | {command.index})}
 

@@ -28,7 +28,7 @@ from hsm_pool.partition.core.commands import (
     AdvanceRestore,
     CancelRestore,
     CommitRestore,
-    RestoreKey,
+    RestoreObject,
     StageRecords,
     StartRestore,
 )
@@ -50,7 +50,7 @@ from hsm_pool.partition.core.model import (
     role_definition_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import key_names, pool_limits
+from hsm_pool.partition.core.objects import object_names, pool_limits
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View
 
@@ -197,36 +197,36 @@ def _advance(command: AdvanceRestore, view: View) -> Changes:
             return {}
 
 
-def restore_key(command: RestoreKey, view: View) -> Changes:
+def restore_object(command: RestoreObject, view: View) -> Changes:
     """Return the changes that restore one key, secret or certificate with all its versions."""
     refuse_while_restoring(view)
-    for key in (command.key, *(linked for linked, _ in command.linked)):
-        existing = key_names.spellings(view, key.object_id)
+    for record in (command.record, *(linked for linked, _ in command.linked)):
+        existing = object_names.spellings(view, record.object_id)
         if not existing:
             continue
-        exact = [record for record in existing if record.object_id == key.object_id]
-        found = (exact or existing)[0]
-        same = exact and not found.deleted and set(key.version_ids) <= set(found.version_ids)
+        exact = [other for other in existing if other.object_id == record.object_id]
+        conflict = (exact or existing)[0]
+        same = exact and not conflict.deleted and set(record.version_ids) <= set(conflict.version_ids)
         if command.accept_existing and same:
             return {}
-        why = "is soft-deleted, recover or purge it" if found.deleted else "already exists"
+        why = "is soft-deleted, recover or purge it" if conflict.deleted else "already exists"
         raise KeyExists(
-            f"{found.object_id.label} {why}: a restore never overwrites it",
-            state="deleted" if found.deleted else "active",
-            key=found.object_id.name,
+            f"{conflict.object_id.label} {why}: a restore never overwrites it",
+            state="deleted" if conflict.deleted else "active",
+            key=conflict.object_id.name,
         )
-    pool_limits.check_keys(view, vault=command.key.object_id.vault)
-    pool_limits.check_versions(view, command.key.object_id, len(command.key.version_ids))
+    pool_limits.check_objects(view, vault=command.record.object_id.vault)
+    pool_limits.check_versions(view, command.record.object_id, len(command.record.version_ids))
     changes: dict[RecordName, Record | None] = {}
-    for key, versions in ((command.key, command.versions), *command.linked):
-        # A key from a full backup may be soft-deleted, with a purge date that has passed.
-        changes[object_name(key.object_id)] = replace(
-            key, deleted_time_ms=0, scheduled_purge_time_ms=0, event_sequence=0
+    for record, versions in ((command.record, command.versions), *command.linked):
+        # An object from a full backup may be soft-deleted, with a purge date that has passed.
+        changes[object_name(record.object_id)] = replace(
+            record, deleted_time_ms=0, scheduled_purge_time_ms=0, event_sequence=0
         )
         for version in versions:
             changes[version_name(version.object_id, version.version_id)] = version
     pool_limits.check_bytes(view, changes)
-    _check_name_conflicts(view, command.key.object_id)
+    _check_name_conflicts(view, command.record.object_id)
     return changes
 
 
@@ -241,7 +241,7 @@ def _check_name_conflicts(view: View, object_id: ObjectId) -> None:
         return
     owner = object_id.kind.owner
     for kind in (owner,) if owner else object_id.kind.parts:
-        other = key_names.find(view, object_id.with_kind(kind))
+        other = object_names.find(view, object_id.with_kind(kind))
         if other is not None:
             raise KeyExists(
                 f"the name is already used by {other.object_id.label}",

@@ -16,7 +16,7 @@ from hsm_pool.partition.core.cluster import restore
 from hsm_pool.partition.core.commands import (
     AnnounceExpiry,
     Command,
-    CreateKeyVersion,
+    CreateObjectVersion,
     CreateVault,
     DeleteVault,
     RecoverDeletedVault,
@@ -79,7 +79,7 @@ def following(view: View, after: int) -> Iterator[tuple[int, Event]]:
 def caused_by(command: Command, changes: Changes, view: View, real_time_ms: int) -> Changes:
     """Return the changes to commit in addition to a command's own ``changes``, which they may replace."""
     match command:
-        case CreateKeyVersion() | RotateKey():
+        case CreateObjectVersion() | RotateKey():
             return _new_version(command.object_id, command.time_ms, changes, view)
         case StoreCertificate() if command.versions[0].certificate.issued:
             return _new_version(command.versions[0].object_id, command.time_ms, changes, view)
@@ -132,9 +132,9 @@ def announce_expiry(command: AnnounceExpiry, view: View) -> Changes:
         KeyChanged: No event is due.
     """
     restore.refuse_while_restoring(view)
-    key, due = rotation.event_still_due(view, command.object_id, command.time_ms)
-    event = _about(due.newest, due.event_type, command.time_ms)._replace(origin=key.event_sequence)
-    return {object_name(key.object_id): replace(key, last_event=due.event_type), **_append(view, event)}
+    record, due = rotation.event_still_due(view, command.object_id, command.time_ms)
+    event = _about(due.newest, due.event_type, command.time_ms)._replace(origin=record.event_sequence)
+    return {object_name(record.object_id): replace(record, last_event=due.event_type), **_append(view, event)}
 
 
 def discard_all(view: View) -> Changes:
@@ -147,12 +147,12 @@ def _new_version(object_id: ObjectId, time_ms: int, changes: Changes, view: View
     watch = view.get(watch_name(object_id.vault)) if object_id.vault else None
     if not isinstance(watch, WatchRecord) or not watch.watchers:
         return {}
-    key = changes[object_name(object_id)]
-    assert isinstance(key, ObjectRecord)
-    version = changes[version_name(object_id, key.version_ids[-1])]
+    record = changes[object_name(object_id)]
+    assert isinstance(record, ObjectRecord)
+    version = changes[version_name(object_id, record.version_ids[-1])]
     assert isinstance(version, ObjectVersion)
-    key = replace(key, event_sequence=latest(view).last + 1, last_event=EventType.NEW_VERSION)
-    return {object_name(object_id): key, **_append(view, _about(version, EventType.NEW_VERSION, time_ms))}
+    record = replace(record, event_sequence=latest(view).last + 1, last_event=EventType.NEW_VERSION)
+    return {object_name(object_id): record, **_append(view, _about(version, EventType.NEW_VERSION, time_ms))}
 
 
 def _about(version: ObjectVersion, event_type: EventType, time_ms: int) -> Event:

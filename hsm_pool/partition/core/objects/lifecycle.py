@@ -27,18 +27,21 @@ from hsm_pool.partition.core.certificates import certificates
 from hsm_pool.partition.core.cluster import restore
 from hsm_pool.partition.core.commands import (
     CertificateReply,
-    CreateKeyVersion,
-    DeletedKeyReply,
-    DeleteKey,
-    PurgeDeletedKey,
-    PurgedKeyReply,
-    PurgeDueKey,
-    RecoverDeletedKey,
+    ChangeCertificate,
+    CreateObjectVersion,
+    DeletedObjectReply,
+    DeleteObject,
+    KeyChange,
+    PurgeDeletedObject,
+    PurgedObjectReply,
+    PurgeDueObject,
+    RecoverDeletedObject,
     Reply,
-    RestoreKey,
+    RestoreObject,
     RotateKey,
     RotationPolicyReply,
-    UpdateKeyVersion,
+    SecretChange,
+    UpdateObjectVersion,
     UpdateRotationPolicy,
     VersionReply,
 )
@@ -57,25 +60,24 @@ from hsm_pool.partition.core.model import (
     Record,
     RecordName,
     RotationPolicy,
-    SecretPayload,
     object_name,
     stored_bytes,
     version_name,
 )
-from hsm_pool.partition.core.objects import key_names, pool_limits, rotation, vaults
+from hsm_pool.partition.core.objects import object_names, pool_limits, rotation, vaults
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View
 
 ObjectCommand = (
-    CreateKeyVersion
-    | UpdateKeyVersion
-    | DeleteKey
-    | RecoverDeletedKey
-    | PurgeDeletedKey
-    | PurgeDueKey
+    CreateObjectVersion
+    | UpdateObjectVersion
+    | DeleteObject
+    | RecoverDeletedObject
+    | PurgeDeletedObject
+    | PurgeDueObject
     | UpdateRotationPolicy
     | RotateKey
-    | RestoreKey
+    | RestoreObject
 )
 
 
@@ -86,35 +88,34 @@ def apply(command: ObjectCommand, view: View) -> tuple[Reply, Changes]:
         MHSMError: The command is rejected, and nothing changes. This is part of guarantee G8 (bounded input).
     """
     match command:
-        case CreateKeyVersion():
+        case CreateObjectVersion():
             return _create(command, view)
-        case UpdateKeyVersion():
+        case UpdateObjectVersion():
             return _update(command, view)
-        case DeleteKey():
+        case DeleteObject():
             return _delete(command, view)
-        case RecoverDeletedKey():
+        case RecoverDeletedObject():
             return _recover(command, view)
-        case PurgeDeletedKey() | PurgeDueKey():
+        case PurgeDeletedObject() | PurgeDueObject():
             return _purge(command, view)
         case UpdateRotationPolicy():
             return _update_rotation_policy(command, view)
         case RotateKey():
             return _rotate(command, view)
-        case RestoreKey():
-            changes = restore.restore_key(command, view)
-            newest = command.versions[len(command.key.version_ids) - 1]  # a pending version may follow it
-            return _reply(view, command.key, newest), changes
+        case RestoreObject():
+            changes = restore.restore_object(command, view)
+            newest = command.versions[len(command.record.version_ids) - 1]  # a pending version may follow it
+            return _reply(view, command.record, newest), changes
 
 
-def _reply(view: View, key: ObjectRecord, version: ObjectVersion) -> VersionReply | CertificateReply:
+def _reply(view: View, record: ObjectRecord, version: ObjectVersion) -> VersionReply | CertificateReply:
     """Build the reply to a command that created or changed a version of a key, secret or certificate.
 
-    ``key`` is the record of the object that ``version`` belongs to. Only the reply for a certificate
-    includes that record.
+    Only the reply for a certificate includes the object's record.
     """
-    retention = vaults.retention_of(view, key.object_id.vault)
-    if key.certificate:
-        return CertificateReply(key, version, retention)
+    retention = vaults.retention_of(view, record.object_id.vault)
+    if record.certificate:
+        return CertificateReply(record, version, retention)
     return VersionReply(version, retention)
 
 
@@ -129,7 +130,7 @@ def not_found(object_id: ObjectId, version_id: str = "") -> KeyNotFound:
 def managed(view: View, object_id: ObjectId) -> bool:
     """Return whether a key or secret belongs to a certificate of the same name."""
     owner = object_id.kind.owner if object_id.vault else None
-    return owner is not None and key_names.find(view, object_id.with_kind(owner)) is not None
+    return owner is not None and object_names.find(view, object_id.with_kind(owner)) is not None
 
 
 def refuse_managed(view: View, object_id: ObjectId) -> None:
@@ -144,17 +145,17 @@ def refuse_managed(view: View, object_id: ObjectId) -> None:
         )
 
 
-def active_key(view: View, object_id: ObjectId) -> ObjectRecord:
-    """Look up a key that is not deleted. The name is case-insensitive.
+def active_object(view: View, object_id: ObjectId) -> ObjectRecord:
+    """Look up an object that is not deleted. The name is case-insensitive.
 
     Raises:
-        KeyNotFound: No such key.
-        KeySoftDeleted: The key is soft-deleted.
-        InvalidField: Several keys differ from this name in case only.
+        KeyNotFound: No such object.
+        KeySoftDeleted: The object is soft-deleted.
+        InvalidField: Several objects differ from this name in case only.
         RestoreState: A restore is in progress.
     """
     restore.refuse_while_restoring(view)
-    record = key_names.find(view, object_id)
+    record = object_names.find(view, object_id)
     if record is None:
         raise not_found(object_id)
     if record.deleted:
@@ -162,50 +163,50 @@ def active_key(view: View, object_id: ObjectId) -> ObjectRecord:
     return record
 
 
-def deleted_key(view: View, object_id: ObjectId) -> ObjectRecord:
-    """Look up a soft-deleted key. The name is case-insensitive.
+def deleted_object(view: View, object_id: ObjectId) -> ObjectRecord:
+    """Look up a soft-deleted object. The name is case-insensitive.
 
     Raises:
-        DeletedKeyNotFound: No soft-deleted key of that id.
-        InvalidField: Several keys differ from this name in case only.
+        DeletedKeyNotFound: No soft-deleted object has that name.
+        InvalidField: Several objects differ from this name in case only.
         RestoreState: A restore is in progress.
     """
     restore.refuse_while_restoring(view)
-    record = key_names.find(view, object_id)
+    record = object_names.find(view, object_id)
     if record is None or not record.deleted:
         raise DeletedKeyNotFound(f"there is no soft-deleted {object_id.label}")
     return record
 
 
-def version_of(view: View, key: ObjectRecord, version_id: str = "") -> ObjectVersion:
-    """Return a version of a key. An empty ``version_id`` selects the latest.
+def version_of(view: View, record: ObjectRecord, version_id: str = "") -> ObjectVersion:
+    """Return a version of an object. An empty ``version_id`` selects the latest.
 
     Raises:
         KeyNotFound: No such version.
     """
-    wanted = version_id or key.version_ids[-1]
-    record = view.get(version_name(key.object_id, wanted))
-    if not isinstance(record, ObjectVersion):
-        raise not_found(key.object_id, wanted)
-    return record
+    wanted = version_id or record.version_ids[-1]
+    version = view.get(version_name(record.object_id, wanted))
+    if not isinstance(version, ObjectVersion):
+        raise not_found(record.object_id, wanted)
+    return version
 
 
-def _create(command: CreateKeyVersion, view: View) -> tuple[Reply, Changes]:
+def _create(command: CreateObjectVersion, view: View) -> tuple[Reply, Changes]:
     restore.refuse_while_restoring(view)
-    existing = key_names.find(view, command.object_id)
+    existing = object_names.find(view, command.object_id)
     if existing is not None and existing.deleted:
         raise KeyExists(f"{existing.object_id.label} is soft-deleted: recover or purge it", state="deleted")
     refuse_managed(view, command.object_id)
-    key, payload = ObjectRecord(command.object_id, ()), command.payload
+    record, payload = ObjectRecord(command.object_id, ()), command.payload
     if existing is not None:
         if command.must_not_exist:
             raise KeyExists(f"{existing.object_id.label} already exists", state="active")
         _check_sealed_for(existing, command)
         if isinstance(payload, KeyPayload):
             external_keys.check_new(version_of(view, existing), payload.external_key_id)
-        key = existing
+        record = existing
     else:
-        pool_limits.check_keys(view, vault=command.object_id.vault)
+        pool_limits.check_objects(view, vault=command.object_id.vault)
     if isinstance(payload, KeyPayload):
         key_transfer.check_new(payload.key_operations, exportable=payload.exportable)
         secure_wrap.check_new(payload.key_operations, exportable=payload.exportable)
@@ -219,86 +220,89 @@ def _create(command: CreateKeyVersion, view: View) -> tuple[Reply, Changes]:
         sealed_material=command.sealed_material,
         enabled=command.enabled,
         not_before_ms=command.not_before_ms,
-        expires_ms=command.expires_ms or rotation.expires_ms(key.rotation_policy, command.time_ms),
+        expires_ms=command.expires_ms or rotation.expires_ms(record.rotation_policy, command.time_ms),
         created_ms=command.time_ms,
         updated_ms=command.time_ms,
         tags=dict(command.tags or {}),
         empty_tags=command.empty_tags,
     )
     if command.rotation_policy:
-        key = _with_rotation_policy(key, command.rotation_policy, command.time_ms)
-    return _add_version(view, key, version)
+        record = _with_rotation_policy(record, command.rotation_policy, command.time_ms)
+    return _add_version(view, record, version)
 
 
-def _check_sealed_for(key: ObjectRecord, command: CreateKeyVersion | RotateKey) -> None:
+def _check_sealed_for(record: ObjectRecord, command: CreateObjectVersion | RotateKey) -> None:
     """Check that the command spells the key's name exactly as it is stored.
 
     The new key material is encrypted with the name as associated data, so it could not be decrypted under a
     name that differs in case.
     """
-    if command.object_id != key.object_id:
+    if command.object_id != record.object_id:
         raise KeyChanged(
-            f"the object already exists as {key.object_id.name}, which differs from the requested name "
+            f"the object already exists as {record.object_id.name}, which differs from the requested name "
             f"{command.object_id.name} in letter case: try again"
         )
 
 
-def _add_version(view: View, key: ObjectRecord, version: ObjectVersion) -> tuple[Reply, Changes]:
-    pool_limits.check_versions(view, key.object_id, len(key.version_ids) + 1)
+def _add_version(view: View, record: ObjectRecord, version: ObjectVersion) -> tuple[Reply, Changes]:
+    pool_limits.check_versions(view, record.object_id, len(record.version_ids) + 1)
     _check_times(version.not_before_ms, version.expires_ms)
-    _check_room(view, key.object_id, key.version_ids, version)
-    grown = replace(key, version_ids=(*key.version_ids, version.version_id))
+    _check_room(view, record.object_id, record.version_ids, version)
+    grown = replace(record, version_ids=(*record.version_ids, version.version_id))
     changes: Changes = {
-        object_name(key.object_id): grown,
-        version_name(key.object_id, version.version_id): version,
+        object_name(record.object_id): grown,
+        version_name(record.object_id, version.version_id): version,
     }
     pool_limits.check_bytes(view, changes)
-    return VersionReply(version, vaults.retention_of(view, key.object_id.vault)), changes
+    return VersionReply(version, vaults.retention_of(view, record.object_id.vault)), changes
 
 
-def _update(command: UpdateKeyVersion, view: View) -> tuple[Reply, Changes]:
-    key = active_key(view, command.object_id)
-    refuse_managed(view, key.object_id)
-    old = version_of(view, key, command.version_id)
+def _update(command: UpdateObjectVersion, view: View) -> tuple[Reply, Changes]:
+    record = active_object(view, command.object_id)
+    refuse_managed(view, record.object_id)
+    old, given = version_of(view, record, command.version_id), command.attributes
     new = replace(
         old,
-        enabled=old.enabled if command.enabled is None else command.enabled,
-        not_before_ms=old.not_before_ms if command.not_before_ms is None else command.not_before_ms,
-        expires_ms=old.expires_ms if command.expires_ms is None else command.expires_ms,
+        enabled=old.enabled if given.enabled is None else given.enabled,
+        not_before_ms=old.not_before_ms if given.not_before_ms is None else given.not_before_ms,
+        expires_ms=old.expires_ms if given.expires_ms is None else given.expires_ms,
         payload=_updated_payload(command, old),
-        tags=old.tags if command.tags is None else dict(command.tags),
+        tags=old.tags if given.tags is None else dict(given.tags),
         updated_ms=max(command.time_ms, old.updated_ms),
     )
-    if command.tags is not None and key.object_id.vault:
-        new = replace(new, empty_tags=not command.tags)
+    if given.tags is not None and record.object_id.vault:
+        new = replace(new, empty_tags=not given.tags)
     _check_times(new.not_before_ms, new.expires_ms)
-    _check_room(view, key.object_id, [other for other in key.version_ids if other != new.version_id], new)
+    _check_room(
+        view, record.object_id, [other for other in record.version_ids if other != new.version_id], new
+    )
     changes: dict[RecordName, Record | None] = {version_name(new.object_id, new.version_id): new}
     for other in certificates.linked_versions(view, new):
         changed = replace(
             other, enabled=new.enabled, tags=new.tags, empty_tags=new.empty_tags, updated_ms=new.updated_ms
         )
         changes[version_name(other.object_id, other.version_id)] = changed
-    if command.certificate:
-        reply, policy_changes = certificates.apply(command.certificate, view)
-        key = reply.key
+    if isinstance(command.change, ChangeCertificate):
+        reply, policy_changes = certificates.apply(command.change, view)
+        record = reply.record
         changes.update(policy_changes)
     pool_limits.check_bytes(view, changes)
-    return _reply(view, key, new), changes
+    return _reply(view, record, new), changes
 
 
-def _updated_payload(command: UpdateKeyVersion, old: ObjectVersion) -> Payload:
+def _updated_payload(command: UpdateObjectVersion, old: ObjectVersion) -> Payload:
     """Validate an update, and return the version's key-specific or secret-specific properties after it."""
-    match old.payload:
-        case KeyPayload(key_operations=before):
-            operations = before if command.key_operations is None else command.key_operations
-            policy = key_release.replaced(old, command.release_policy)
+    match command.change:
+        case KeyChange(key_operations=given, release_policy=release_policy):
+            before = old.key.key_operations
+            operations = before if given is None else given
+            policy = key_release.replaced(old, release_policy)
             key_transfer.check_changed(before, operations)
             secure_wrap.check_changed(before, operations)
             external_keys.check_changed(old, operations)
-            return replace(old.payload, key_operations=operations, release_policy=policy)
-        case SecretPayload() if command.content_type is not None:
-            return replace(old.payload, content_type=command.content_type)
+            return replace(old.key, key_operations=operations, release_policy=policy)
+        case SecretChange(properties=properties):
+            return replace(old.secret, properties=replace(old.secret.properties, **properties))
     return old.payload
 
 
@@ -321,51 +325,51 @@ def _check_times(not_before_ms: int, expires_ms: int) -> None:
         raise InvalidField("'expires' must be later than 'not_before'", field="attributes.expires")
 
 
-def _delete(command: DeleteKey, view: View) -> tuple[Reply, Changes]:
-    key = active_key(view, command.object_id)
-    refuse_managed(view, key.object_id)
-    retention = vaults.retention_of(view, key.object_id.vault)
+def _delete(command: DeleteObject, view: View) -> tuple[Reply, Changes]:
+    record = active_object(view, command.object_id)
+    refuse_managed(view, record.object_id)
+    retention = vaults.retention_of(view, record.object_id.vault)
     purge_ms = command.time_ms + retention.recoverable_days * rotation.DAY_MS
-    deleted = replace(key, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)
-    changes: dict[RecordName, Record | None] = {object_name(key.object_id): deleted}
-    for other in certificates.linked_records(view, key):
-        record = replace(other, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)
-        changes[object_name(other.object_id)] = record
-    return DeletedKeyReply(deleted, version_of(view, key), retention), changes
+    deleted = replace(record, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)
+    changes: dict[RecordName, Record | None] = {object_name(record.object_id): deleted}
+    for other in certificates.linked_records(view, record):
+        linked = replace(other, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)
+        changes[object_name(other.object_id)] = linked
+    return DeletedObjectReply(deleted, version_of(view, record), retention), changes
 
 
-def _recover(command: RecoverDeletedKey, view: View) -> tuple[Reply, Changes]:
-    key = deleted_key(view, command.object_id)
-    refuse_managed(view, key.object_id)
-    recovered = replace(key, deleted_time_ms=0, scheduled_purge_time_ms=0)
-    reply = _reply(view, recovered, version_of(view, key))
-    changes: dict[RecordName, Record | None] = {object_name(key.object_id): recovered}
-    for other in certificates.linked_records(view, key):
+def _recover(command: RecoverDeletedObject, view: View) -> tuple[Reply, Changes]:
+    record = deleted_object(view, command.object_id)
+    refuse_managed(view, record.object_id)
+    recovered = replace(record, deleted_time_ms=0, scheduled_purge_time_ms=0)
+    reply = _reply(view, recovered, version_of(view, record))
+    changes: dict[RecordName, Record | None] = {object_name(record.object_id): recovered}
+    for other in certificates.linked_records(view, record):
         changes[object_name(other.object_id)] = replace(other, deleted_time_ms=0, scheduled_purge_time_ms=0)
     return reply, changes
 
 
-def _purge(command: PurgeDeletedKey | PurgeDueKey, view: View) -> tuple[Reply, Changes]:
-    key = deleted_key(view, command.object_id)
-    refuse_managed(view, key.object_id)
-    if not rotation.purge_due(key, command.time_ms):
-        if isinstance(command, PurgeDueKey):
-            raise KeyChanged(f"the retention period of {key.object_id.label} has not ended")
-        if vaults.retention_of(view, key.object_id.vault).purge_protection:
+def _purge(command: PurgeDeletedObject | PurgeDueObject, view: View) -> tuple[Reply, Changes]:
+    record = deleted_object(view, command.object_id)
+    refuse_managed(view, record.object_id)
+    if not rotation.purge_due(record, command.time_ms):
+        if isinstance(command, PurgeDueObject):
+            raise KeyChanged(f"the retention period of {record.object_id.label} has not ended")
+        if vaults.retention_of(view, record.object_id.vault).purge_protection:
             raise PurgeProtected(
-                f"purge protection is on: {key.object_id.label} cannot be purged before its scheduled "
+                f"purge protection is on: {record.object_id.label} cannot be purged before its scheduled "
                 "purge date"
             )
     changes: dict[RecordName, Record | None] = {}
-    for record in (key, *certificates.linked_records(view, key)):
-        changes[object_name(record.object_id)] = None
-        for version_id in record.stored_version_ids:
-            changes[version_name(record.object_id, version_id)] = None
-    if len(key_names.spellings(view, key.object_id)) > 1:
+    for purged in (record, *certificates.linked_records(view, record)):
+        changes[object_name(purged.object_id)] = None
+        for version_id in purged.stored_version_ids:
+            changes[version_name(purged.object_id, version_id)] = None
+    if len(object_names.spellings(view, record.object_id)) > 1:
         # This name will now resolve to the key with the other spelling, so its role assignments must not
         # carry over.
-        changes.update(role_management.without_scope(view, roles.key_scope(key.object_id)))
-    return PurgedKeyReply(key.object_id), changes
+        changes.update(role_management.without_scope(view, roles.object_scope(record.object_id)))
+    return PurgedObjectReply(record.object_id), changes
 
 
 def rotatable_version(view: View, object_id: ObjectId) -> ObjectVersion:
@@ -378,7 +382,7 @@ def rotatable_version(view: View, object_id: ObjectId) -> ObjectVersion:
         RotationPolicyMissing: The key is a Managed HSM key and has no rotation policy. A vault key does not
             need one.
     """
-    key = active_key(view, object_id)
+    key = active_object(view, object_id)
     refuse_managed(view, key.object_id)
     newest = version_of(view, key)
     external_keys.check_stored_in_pool(newest, "rotate")
@@ -390,7 +394,7 @@ def rotatable_version(view: View, object_id: ObjectId) -> ObjectVersion:
 
 
 def _update_rotation_policy(command: UpdateRotationPolicy, view: View) -> tuple[Reply, Changes]:
-    key = active_key(view, command.object_id)
+    key = active_object(view, command.object_id)
     refuse_managed(view, key.object_id)
     external_keys.check_stored_in_pool(version_of(view, key), "rotate")
     changed = _with_rotation_policy(key, command.policy, command.time_ms)
@@ -408,7 +412,7 @@ def _with_rotation_policy(key: ObjectRecord, given: RotationPolicy, time_ms: int
 def _rotate(command: RotateKey, view: View) -> tuple[Reply, Changes]:
     """Add a version with new key material, which must have the type and size of the latest version."""
     newest = rotatable_version(view, command.object_id)
-    key = active_key(view, command.object_id)
+    key = active_object(view, command.object_id)
     _check_sealed_for(key, command)
     if (newest.key.key_type, newest.key.curve, newest.key.size_bits) != (
         command.key_type,

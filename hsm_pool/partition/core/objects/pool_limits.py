@@ -11,7 +11,7 @@ from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View, pool_record
 
 
-def check_keys(view: View, added: int = 1, vault: str = "") -> None:
+def check_objects(view: View, added: int = 1, vault: str = "") -> None:
     """Check that adding ``added`` objects would not exceed the limit on the number of objects.
 
     ``vault`` is the name of the vault to check, or "" for the Managed HSM.
@@ -20,13 +20,13 @@ def check_keys(view: View, added: int = 1, vault: str = "") -> None:
         LimitExceeded: The object limit would be exceeded.
     """
     if vault:
-        if view.key_count(vault) + added > limits.VAULT_OBJECTS_MAX:
+        if view.object_count(vault) + added > limits.VAULT_OBJECTS_MAX:
             raise LimitExceeded(
                 f"vault {vault} can hold at most {limits.VAULT_OBJECTS_MAX} objects", limit="keys"
             )
         return
     maximum = pool_record(view).keys_max or limits.KEYS_MAX
-    if view.key_count("") + added > maximum:
+    if view.object_count("") + added > maximum:
         raise LimitExceeded(
             f"the pool can hold at most {maximum} keys, soft-deleted ones included", limit="keys"
         )
@@ -89,7 +89,7 @@ def check_restored(view: View, keys: int) -> None:
     Raises:
         LimitExceeded: The backup has more keys than this pool allows.
     """
-    check_keys(view, keys - view.key_count(""))
+    check_objects(view, keys - view.object_count(""))
 
 
 def check_backup(object_id: ObjectId, records: Iterable[Record]) -> None:

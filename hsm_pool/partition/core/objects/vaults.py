@@ -55,7 +55,7 @@ def apply(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
         MHSMError: The command is rejected.
     """
     reply, changes = _dispatch(command, view)
-    held = view.key_count(reply.vault.name) if reply.vault else 0
+    held = view.object_count(reply.vault.name) if reply.vault else 0
     return replace(reply, object_count=held), changes
 
 

@@ -195,7 +195,7 @@ def _newest_version(view: View, object_id: ObjectId) -> tuple[Restorable, ...]:
     Older versions are omitted to keep the saved state small.
     """
     vaults.retention_of(view, object_id.vault)  # raises an error if the vault is deleted
-    key = lifecycle.active_key(view, object_id)
+    key = lifecycle.active_object(view, object_id)
     lifecycle.refuse_managed(view, key.object_id)
     newest = lifecycle.version_of(view, key)
     if (

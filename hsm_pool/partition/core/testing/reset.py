@@ -33,7 +33,7 @@ from hsm_pool.partition.core.model import (
     vault_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import events, key_names
+from hsm_pool.partition.core.objects import events, object_names
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import Changes, Overlay, State, View, pool_record
 from hsm_pool.partition.core.testing import baseline, faults
@@ -148,7 +148,7 @@ def _objects(view: View, vault: str, name: str) -> Changes:
     object_ids = [ObjectId(vault, kind, name) for kind in (ObjectKind if vault else (ObjectKind.KEY,))]
     wanted: dict[RecordName, Record | None] = {}
     for object_id in object_ids:
-        for record in key_names.spellings(view, object_id):
+        for record in object_names.spellings(view, object_id):
             wanted[object_name(record.object_id)] = None
             for version_id in record.stored_version_ids:
                 wanted[version_name(record.object_id, version_id)] = None
@@ -171,7 +171,7 @@ def _vault(view: View, name: str) -> Record | None:
     if seeded := baseline.saved(view, vault_name(name)):
         return seeded[0]
     current = view.get(vault_name(name))
-    if isinstance(current, VaultRecord) and view.key_count(name):
+    if isinstance(current, VaultRecord) and view.object_count(name):
         # Objects were added during the reset. A purge hides them now, and removes them with the vault.
         return replace(current, deleted_time_ms=current.deleted_time_ms or current.created_ms, purging=True)
     return None

@@ -22,7 +22,7 @@ from hsm_pool import limits
 from hsm_pool.errors import KeyChanged, LimitExceeded, MHSMError
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.certificates import certificates
-from hsm_pool.partition.core.commands import AnnounceExpiry, Command, PurgeDueKey, RotateKey
+from hsm_pool.partition.core.commands import AnnounceExpiry, Command, PurgeDueObject, RotateKey
 from hsm_pool.partition.core.model import (
     EventType,
     ObjectRecord,
@@ -202,7 +202,9 @@ class DueWork(PeriodicJob):
         """
         try:
             if isinstance(action, PurgeDue):
-                mutation = self._mutation(PurgeDueKey(now_ms, action.object_id), "KeyPurge", action.object_id)
+                mutation = self._mutation(
+                    PurgeDueObject(now_ms, action.object_id), "KeyPurge", action.object_id
+                )
                 self._committer.submit(mutation, Deadline.after(limits.MUTATION_SECONDS_MAX))
                 return "purged"
             if isinstance(action, EventDue):

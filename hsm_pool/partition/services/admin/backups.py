@@ -15,7 +15,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, InvalidField, RestoreState, VersionsDiffer
 from hsm_pool.partition.backup import bundle, contents
 from hsm_pool.partition.backup.bundle import Domain, Manifest, Sealer, Snapshot
-from hsm_pool.partition.backup.contents import Stored, StoredAccess, StoredKey
+from hsm_pool.partition.backup.contents import Stored, StoredAccess, StoredObject
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.roles import Access
 from hsm_pool.partition.core.certificates import certificates
@@ -24,7 +24,7 @@ from hsm_pool.partition.core.commands import (
     CancelRestore,
     Command,
     CommitRestore,
-    RestoreKey,
+    RestoreObject,
     StageRecords,
     StartRestore,
 )
@@ -43,8 +43,8 @@ from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
-from hsm_pool.partition.services.pipeline import mutations, named_keys, values
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline import mutations, named_objects, values
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.committer import Mutation
@@ -126,7 +126,7 @@ class Backups:
             assigned = [StoredAccess(record) for record in source.state.access_records()]
             if isinstance(payment := source.state.get(PAYMENT), PaymentRecord):
                 assigned.append(StoredAccess(payment))
-            head, keys = source.head, all_keys(source.state)
+            head, keys = source.head, all_objects(source.state)
             partition = self._partition
             checkpoints = (*partition.audit.newest_checkpoints(), *partition.noted_checkpoints())
             snapshot = Snapshot(
@@ -208,7 +208,7 @@ class Backups:
         serving = self._partition.serving()
         opened = self._open(serving, _manifest(manifest))
         return opened.snapshot.keys, serving.replica.read_all(
-            roles.permitted(call.access(), State.key_count), call.deadline
+            roles.permitted(call.access(), State.object_count), call.deadline
         )
 
     def start_restore(self, call: Call, manifest: bytes, request_key: bytes) -> RestoreStatus:
@@ -305,7 +305,7 @@ class Backups:
             left = 0
             if not record.phase.over:
                 removing = record.phase is RestorePhase.REMOVING
-                left = state.staged_count() + (state.key_count() if removing else 0)
+                left = state.staged_count() + (state.object_count() if removing else 0)
             backup_id = self._open(serving, record.manifest).backup_id if record.manifest else ""
             return RestoreStatus(record, left, backup_id)
 
@@ -313,7 +313,7 @@ class Backups:
 
     # -- single keys ---------------------------------------------------------------------
 
-    def backup_key(self, call: Call, key: KeyReference) -> bytes:
+    def backup_object(self, call: Call, target: ObjectReference) -> bytes:
         """Return an encrypted backup of a key, secret or certificate, including all its versions.
 
         The backup is encrypted with the security domain's backup key.
@@ -328,29 +328,29 @@ class Backups:
         """
         serving = self._partition.serving()
 
-        def decide(view: View) -> list[StoredKey]:
-            found = named_keys.active_key(call, view, key)
-            lifecycle.refuse_managed(view, found.object_id)
-            external_keys.check_stored_in_pool(lifecycle.version_of(view, found), "back up")
-            linked = certificates.linked_records(view, found)
-            stored = [_stored(view, entry.object_id) for entry in (found, *linked)]
+        def decide(view: View) -> list[StoredObject]:
+            owner = named_objects.active_object(call, view, target)
+            lifecycle.refuse_managed(view, owner.object_id)
+            external_keys.check_stored_in_pool(lifecycle.version_of(view, owner), "back up")
+            linked = certificates.linked_records(view, owner)
+            stored = [_stored(view, entry.object_id) for entry in (owner, *linked)]
             pool_limits.check_backup(
-                found.object_id, (record for entry in stored for record in entry.records)
+                owner.object_id, (record for entry in stored for record in entry.records)
             )
             return stored
 
-        def sealed(stored: list[StoredKey]) -> bytes:
+        def sealed(stored: list[StoredObject]) -> bytes:
             source = serving.replica.snapshot
             head, keys = source.head, source.keys
             snapshot = Snapshot(self._partition.settings.pool_id, head.sequence, head.digest, 1)
             plaintext, domain = contents.serialize_part(keys, stored), self._domain()
-            return bundle.seal_key_backup(domain, _backup_key(keys, domain), snapshot, plaintext.reveal())
+            return bundle.seal_object_backup(domain, _backup_key(keys, domain), snapshot, plaintext.reveal())
 
-        decision = roles.permitted(call.access_to_key(key), decide)
-        conflict_message = f"{key.object_id.label} or the caller's roles kept changing during the backup"
+        decision = roles.permitted(call.access_to_object(target), decide)
+        conflict_message = f"{target.object_id.label} or the caller's roles kept changing during the backup"
         return serving.replica.respond(decision, sealed, call.deadline, conflict_message)
 
-    def open_key_backup(self, backup: bytes, vault: str) -> RestoreKey:
+    def open_object_backup(self, backup: bytes, vault: str) -> RestoreObject:
         """Decrypt the backup of a single object, and return the command that restores it.
 
         If the object came from a vault and ``vault`` is given, the command restores it into ``vault``.
@@ -364,14 +364,14 @@ class Backups:
             BackupRefused: The backup is invalid, empty or cannot be decrypted by this pool.
         """
         keys = self._partition.serving().keyring()
-        plaintext = bundle.open_key_backup(backup, self._domain().pool_id, keys.backup_private_key)
-        found = [entry for entry in contents.parse_part(keys, plaintext) if isinstance(entry, StoredKey)]
-        if not found:
+        plaintext = bundle.open_object_backup(backup, self._domain().pool_id, keys.backup_private_key)
+        entries = [entry for entry in contents.parse_part(keys, plaintext) if isinstance(entry, StoredObject)]
+        if not entries:
             raise BackupRefused("the backup is empty")
-        if vault and found[0].key.object_id.vault:
-            found = [contents.move_to_vault(keys, entry, vault) for entry in found]
-        linked = tuple((entry.key, entry.versions) for entry in found[1:])
-        return RestoreKey(found[0].key, found[0].versions, linked=linked)
+        if vault and entries[0].record.object_id.vault:
+            entries = [contents.move_to_vault(keys, entry, vault) for entry in entries]
+        linked = tuple((entry.record, entry.versions) for entry in entries[1:])
+        return RestoreObject(entries[0].record, entries[0].versions, linked=linked)
 
     def restore_key(
         self,
@@ -379,7 +379,7 @@ class Backups:
         manifest: bytes,
         index: int,
         content: bytes,
-        key: KeyReference,
+        key: ObjectReference,
         request: Request[A],
         *,
         accept_existing: bool = False,
@@ -398,7 +398,7 @@ class Backups:
             BackupRefused: The backup cannot be restored here.
             MHSMError: The restore is rejected, for example because the key exists.
         """
-        serving, access = self._partition.serving(), call.access_to_key(key)
+        serving, access = self._partition.serving(), call.access_to_object(key)
         manifest, content = _manifest(manifest), _part(content)
         serving.replica.read(lambda view: roles.check(view, access), call.deadline)
         opened = self._open(serving, manifest)
@@ -406,13 +406,13 @@ class Backups:
         named = [
             stored
             for stored in part
-            if isinstance(stored, StoredKey) and stored.key.object_id.folded() == key.object_id.folded()
+            if isinstance(stored, StoredObject) and stored.record.object_id.folded() == key.object_id.folded()
         ]
         for stored in named:
-            if stored.key.object_id == key.object_id:
-                command = RestoreKey(stored.key, stored.versions, accept_existing)
+            if stored.record.object_id == key.object_id:
+                command = RestoreObject(stored.record, stored.versions, accept_existing)
                 return mutations.commit(serving, call, access, command, request)
-        return [str(stored.key.object_id) for stored in named]
+        return [str(stored.record.object_id) for stored in named]
 
     # -- shared --------------------------------------------------------------------------
 
@@ -460,17 +460,17 @@ def _part(data: bytes) -> bytes:
     return values.bounded_bytes(data, limits.BACKUP_PART_BYTES_MAX, "part", "content")
 
 
-def all_keys(state: State) -> list[StoredKey]:
+def all_objects(state: State) -> list[StoredObject]:
     """Return all keys of the Managed HSM and all objects in vaults, each with its stored versions."""
-    return [_stored(state, object_id) for object_id in state.object_ids(state.key_count())]
+    return [_stored(state, object_id) for object_id in state.object_ids(state.object_count())]
 
 
-def _stored(view: View, object_id: ObjectId) -> StoredKey:
+def _stored(view: View, object_id: ObjectId) -> StoredObject:
     record = view.get(object_name(object_id))
     if not isinstance(record, ObjectRecord):
         raise BackupRefused("cannot take the backup: one of the keys to back up no longer exists")
     versions = (lifecycle.version_of(view, record, version) for version in record.stored_version_ids)
-    return StoredKey(record, tuple(versions))
+    return StoredObject(record, tuple(versions))
 
 
 def _backup_key(keys: PoolKeys, domain: Domain) -> SecretBytes:

@@ -155,7 +155,7 @@ class PoolStatus:
             audit_notes=sum(record.notes for record in noted if isinstance(record, CheckpointRecord)),
             head_digest_prefix=head.digest[:8].hex(),
             secret_memory=snapshot.keys.memory_kind,
-            key_count=snapshot.state.key_count(),
+            key_count=snapshot.state.object_count(),
             half_replaced=sorted(replica.half_replaced()),
             store_full=room is not None and room.full,
             clock_offset_ms=snapshot.state.pool().clock_offset_ms,

@@ -33,7 +33,7 @@ from hsm_pool.partition.services.compat import findings
 from hsm_pool.partition.services.compat.budgets import Budgets
 from hsm_pool.partition.services.compat.findings import Finding, FindingLog
 from hsm_pool.partition.services.compat.transitions import Phase, Transition, Transitions
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.store.leases import system_time_ms
 from mhsm.peer.v1 import peer_pb2
 
@@ -100,7 +100,7 @@ class Compatibility:
             for entry in response.findings
             if entry.rule in compat_rules.RULES  # a peer with newer firmware may have more rules
         )
-        return Report(findings.merged(found), missing, sum(response.discarded for response in responses))
+        return Report(findings.merge(found), missing, sum(response.discarded for response in responses))
 
     def clear_findings(self, call: Call) -> Sequence[int]:
         """Clear the recorded violations of Azure compatibility rules on all partitions.
@@ -195,13 +195,13 @@ class Compatibility:
 
     # -- what the checks read ------------------------------------------------------------
 
-    def authorize(self, call: Call, key: KeyReference | None = None) -> None:
+    def authorize(self, call: Call, key: ObjectReference | None = None) -> None:
         """Check the caller's permission for the call, at the scope of ``key`` if one is given.
 
         Raises:
             PermissionDenied: The caller's roles do not allow the call.
         """
-        access = call.access_to_key(key) if key else replace(call.access(), name_pending=True)
+        access = call.access_to_object(key) if key else replace(call.access(), name_pending=True)
         self._partition.serving().replica.read(partial(roles.check, access=access), call.deadline)
 
     def now_ms(self) -> int:

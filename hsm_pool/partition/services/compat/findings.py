@@ -86,7 +86,7 @@ class FindingLog:
             self.discarded = 0
 
 
-def merged(findings: Iterable[Finding]) -> list[Finding]:
+def merge(findings: Iterable[Finding]) -> list[Finding]:
     """Combine the rule violations of several partitions, and sort them by rule, vault and message."""
     combined: dict[tuple[str, str, str], Finding] = {}
     for finding in findings:

@@ -24,8 +24,8 @@ from hsm_pool.partition.crypto.loaded_keys import LoadedKey
 from hsm_pool.partition.crypto.operations import EncryptedData as EncryptedData  # noqa: PLC0414 - exported
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.keys.external.external_keys import ExternalKeys
-from hsm_pool.partition.services.pipeline import named_keys
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline import named_objects
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 
 _PRIVATE = frozenset({KeyOperation.SIGN, KeyOperation.DECRYPT, KeyOperation.UNWRAP_KEY})
 _SLOW = frozenset({KeyType.RSA, KeyType.AKP})
@@ -56,7 +56,7 @@ class Batch(Protocol[I_co]):
 class Use:
     """The key and algorithm for a batch of operations."""
 
-    key: KeyReference
+    key: ObjectReference
     algorithm: str
     """The algorithm's Azure name, such as RS256."""
 
@@ -201,8 +201,8 @@ class Crypto:
         cache_key = call.caller.principals, operation, use.key, call.origin
 
         def decide(view: View) -> _Usable:
-            roles.check(view, call.access_to_key(use.key, operation))
-            return _Usable(named_keys.active_version(call, view, use.key))
+            roles.check(view, call.access_to_object(use.key, operation))
+            return _Usable(named_objects.active_version(call, view, use.key))
 
         def compute(usable: _Usable) -> BatchResult[O]:
             record, version, payload = call.record, usable.version, usable.version.key

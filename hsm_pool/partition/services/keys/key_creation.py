@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -14,8 +13,8 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField, NotFresh, PayloadTooLarge
 from hsm_pool.limits import IMPORT_BYTES_MAX
 from hsm_pool.partition.core.access import roles
-from hsm_pool.partition.core.access.roles import key_scope
-from hsm_pool.partition.core.commands import CreateKeyVersion
+from hsm_pool.partition.core.access.roles import object_scope
+from hsm_pool.partition.core.commands import Attributes
 from hsm_pool.partition.core.keys import key_transfer, key_use, secure_wrap
 from hsm_pool.partition.core.model import (
     Curve,
@@ -26,7 +25,6 @@ from hsm_pool.partition.core.model import (
     KeyType,
     ObjectVersion,
     RotationPolicy,
-    SecretPayload,
 )
 from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
@@ -37,44 +35,36 @@ from hsm_pool.partition.crypto.loaded_keys import RSAKey
 from hsm_pool.partition.runtime.jobs import scheduled_work
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.objects import versions
+from hsm_pool.partition.services.objects.versions import Content
 from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.admission import CallQueues
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.pipeline.operations import Load
-from hsm_pool.partition.store.sealing import seal_material
 
 A = TypeVar("A")
-Content = tuple[KeyPayload | SecretPayload, SecretBytes]
-"""A new version's metadata, and its key material or secret value."""
 _GENERATED_KEYS_ONLY = frozenset({KeyOperation.IMPORT, *secure_wrap.OPERATIONS})
 """Operations not allowed on imported keys: anyone with a copy could decrypt data meant only for the pool or
 an attested environment."""
 
 
 @dataclass(frozen=True, slots=True)
-class NewVersion:
+class NewKey:
     """The options that the caller requested for a new key version. The key material is not included."""
 
-    key: KeyReference
+    key: ObjectReference
+    attributes: Attributes = field(default_factory=Attributes)
     key_operations: tuple[KeyOperation, ...] = ()
     """Empty to use the default operations for the key type."""
-    enabled: bool = True
-    not_before_ms: int = 0
-    expires_ms: int = 0
     exportable: bool = False
-    tags: Mapping[str, str] = field(default_factory=dict)
     must_not_exist: bool = False
     release_policy: KeyReleasePolicy | None = None
     external_key_id: str = ""
     """The key's id in the external key manager; "" if the pool stores the material."""
-    content_type: str = ""
-    """A secret's content type."""
     software: bool = False
     """Whether this is a software key in a vault, that is, its key type was requested without the -HSM suffix.
     """
-    empty_tags: bool = False
-    """Whether a request to a vault explicitly set the tags to {}. Responses then include the empty object."""
     rotation_policy: RotationPolicy | None = None
 
     def key_payload(
@@ -119,10 +109,10 @@ def material_of_jwk(fields: Mapping[str, Any]) -> tuple[Form, bytes]:
     Raises:
         InvalidField: The JWK is not a valid private or symmetric key.
     """
-    found = jwk.material(fields)
-    if "octets" in found:
-        return Form.KEY_BYTES, found["octets"]
-    return Form.PKCS8_DER, found["pkcs8_der"]
+    material = jwk.material(fields)
+    if "octets" in material:
+        return Form.KEY_BYTES, material["octets"]
+    return Form.PKCS8_DER, material["pkcs8_der"]
 
 
 class KeyCreation:
@@ -132,7 +122,7 @@ class KeyCreation:
         self._partition = partition
         self._queues = queues
 
-    def create(self, call: Call, new: NewVersion, kind: KeyKind, request: Request[A]) -> A:
+    def create(self, call: Call, new: NewKey, kind: KeyKind, request: Request[A]) -> A:
         """Generate a key, or a new version of an existing key.
 
         Raises:
@@ -158,7 +148,7 @@ class KeyCreation:
 
         return commit(serving, call, new, generate, request)
 
-    def import_key(self, call: Call, new: NewVersion, form: Form, data: bytes, request: Request[A]) -> A:
+    def import_key(self, call: Call, new: NewKey, form: Form, data: bytes, request: Request[A]) -> A:
         """Import key material as a new key, or as a new version of an existing key.
 
         Raises:
@@ -170,13 +160,13 @@ class KeyCreation:
         serving = self._partition.serving()
         return commit(serving, call, new, lambda: _imported(serving, call, new, form, data), request)
 
-    def rotate(self, call: Call, key: KeyReference, request: Request[A]) -> A:
+    def rotate(self, call: Call, key: ObjectReference, request: Request[A]) -> A:
         """Add a key version with new material and the same type and size as the latest version.
 
         Raises:
             MHSMError: The command is rejected.
         """
-        serving, access = self._partition.serving(), call.access_to_key(key)
+        serving, access = self._partition.serving(), call.access_to_object(key)
         previous = mutations.stored_response(serving, call, access, request)
         if previous is not None:
             return previous
@@ -206,63 +196,25 @@ class KeyCreation:
 
 
 def commit(
-    serving: Serving, call: Call, new: NewVersion, produce: Callable[[], Content], request: Request[A]
+    serving: Serving, call: Call, new: NewKey, produce: Callable[[], Content], request: Request[A]
 ) -> A:
-    """Encrypt the key material for storage, commit the new version and return the response.
-
-    Key names are case-insensitive, but the encryption binds the material to the exact spelling of the key's
-    stored name. If another request concurrently creates the same key with different letter case, the commit
-    fails with a conflict. The material is then encrypted again with the spelling that was stored.
-
-    ``produce`` supplies the material and may be slow. It is called at most once, and only if the request is
-    authorized and is not a retry.
-    """
-    version_id = os.urandom(16).hex()
-    content: Content | None = None
-
-    def read_name(view: View) -> ObjectId:
-        # This looks up no record, so concurrent writers of one key do not conflict and can share a batch.
-        names = view.spellings(new.key.object_id)
-        return next(iter(names)) if len(names) == 1 else new.key.object_id
-
-    def prepare(object_id: ObjectId) -> CreateKeyVersion:
-        nonlocal content
-        content = content or produce()
-        call.record.key_version = version_id
-        return create_command(serving, new, object_id, *content, version_id)
-
-    return mutations.transact(serving, call, call.access_to_key(new.key), read_name, prepare, request)
-
-
-def create_command(
-    serving: Serving,
-    new: NewVersion,
-    object_id: ObjectId,
-    payload: KeyPayload | SecretPayload,
-    material: SecretBytes,
-    version_id: str,
-) -> CreateKeyVersion:
-    """Build the command that adds a version. ``object_id`` must be spelled as it is stored."""
+    """Commit a new key version; see :func:`versions.create`."""
     policy = new.rotation_policy
     if policy and not mutations.stores_client_details(serving):
         policy = replace(policy, notify_first=False)
-    return CreateKeyVersion(
-        time_ms=serving.now_ms(),
-        object_id=object_id,
-        version_id=version_id,
-        payload=payload,
-        sealed_material=seal_material(serving.keyring(), object_id, version_id, payload, material),
-        enabled=new.enabled,
-        not_before_ms=new.not_before_ms,
-        expires_ms=new.expires_ms,
-        tags=new.tags,
+    return versions.create(
+        serving,
+        call,
+        new.key,
+        new.attributes,
+        produce,
+        request,
         must_not_exist=new.must_not_exist,
-        empty_tags=new.empty_tags,
         rotation_policy=policy,
     )
 
 
-def _imported(serving: Serving, call: Call, new: NewVersion, form: Form, data: bytes) -> Content:
+def _imported(serving: Serving, call: Call, new: NewKey, form: Form, data: bytes) -> Content:
     material = imported_material(serving, call, form, data)
     kind = material.key_type, material.size_bits
     operations = new.key_operations or algorithms.default_key_operations(*kind)
@@ -305,11 +257,11 @@ def _transferred(serving: Serving, call: Call, document: bytes) -> KeyMaterial:
     object_id = ObjectId(call.vault, ObjectKind.KEY, blob.key_id)
 
     def decide(view: View) -> ObjectVersion:
-        version = lifecycle.version_of(view, lifecycle.active_key(view, object_id), blob.version_id)
+        version = lifecycle.version_of(view, lifecycle.active_object(view, object_id), blob.version_id)
         key_use.check_use(version, KeyOperation.IMPORT, serving.replica.object_time_ms())
         return version
 
-    decision = roles.permitted(call.access(key_scope(object_id)), decide)
+    decision = roles.permitted(call.access(object_scope(object_id)), decide)
     read_result = serving.replica.read(decision, call.deadline)
     key = serving.load_key(read_result.value)
     assert isinstance(key, RSAKey)

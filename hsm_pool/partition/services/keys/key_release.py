@@ -15,8 +15,8 @@ from hsm_pool.partition.core.state import View, pool_record
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.keys.release_payload import ReleaseFormat, encrypted_key, released_key
-from hsm_pool.partition.services.pipeline import named_keys
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline import named_objects
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
 from security_domain.encoding import canonical
 
@@ -31,7 +31,7 @@ class KeyReleases:
     def release(
         self,
         call: Call,
-        key: KeyReference,
+        key: ObjectReference,
         target_attestation_token: str,
         release_format: ReleaseFormat,
         *,
@@ -58,7 +58,7 @@ class KeyReleases:
             )
 
         def decide(view: View) -> tuple[ObjectVersion, KeyReleasePolicy, Retention]:
-            version = named_keys.active_version(call, view, key)
+            version = named_objects.active_version(call, view, key)
             policy = key_release.check_exportable(version)
             return version, policy, pool_record(view).retention
 
@@ -79,6 +79,6 @@ class KeyReleases:
                 canonical({"request": request, "response": response})
             )
 
-        decision = roles.permitted(call.access_to_key(key), decide)
+        decision = roles.permitted(call.access_to_object(key), decide)
         conflict_message = "the key or the caller's roles kept changing while it was released"
         return serving.replica.respond(decision, released, call.deadline, conflict_message)

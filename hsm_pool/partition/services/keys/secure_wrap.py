@@ -23,7 +23,7 @@ from hsm_pool.partition.crypto.loaded_keys import LoadedKey
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.keys.crypto import Use
 from hsm_pool.partition.services.keys.release_payload import ReleaseFormat, encrypted_key
-from hsm_pool.partition.services.pipeline import named_keys
+from hsm_pool.partition.services.pipeline import named_objects
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
 from security_domain.encoding import canonical, encode
@@ -119,7 +119,7 @@ class SecureWraps:
         replica = serving.replica
 
         def decide(view: View) -> ObjectVersion:
-            version = named_keys.active_version(call, view, use.key)
+            version = named_objects.active_version(call, view, use.key)
             key_use.check_use(version, operation, replica.object_time_ms())
             return version
 
@@ -130,6 +130,6 @@ class SecureWraps:
             call.record.key_version, call.record.algorithm = version.version_id, algorithm.name
             return compute(serving.load_key(version), version, algorithm)
 
-        decision = roles.permitted(call.access_to_key(use.key), decide)
+        decision = roles.permitted(call.access_to_object(use.key), decide)
         conflict_message = "the key or the caller's roles kept changing while it was used"
         return replica.respond(decision, run, call.deadline, conflict_message)

@@ -16,7 +16,7 @@ from hsm_pool.partition.core.access.roles import (
     WHOLE_POOL,
     Access,
     Action,
-    key_scope,
+    object_scope,
     vault_scope,
 )
 from hsm_pool.partition.core.model import KeyOperation
@@ -28,7 +28,7 @@ from hsm_pool.partition.services.pipeline.operations import Rule
 from hsm_pool.partition.store.committer import Requester
 
 
-class KeyReference(NamedTuple):
+class ObjectReference(NamedTuple):
     """A reference to a key, secret or certificate version, as the caller named it. Case is ignored."""
 
     object_id: ObjectId
@@ -116,20 +116,20 @@ class Call:
         """
         return Requester(self.access(), self.record)
 
-    def access_to_key(self, key: KeyReference, operation: KeyOperation | None = None) -> Access:
-        """Return the RBAC permission that this call needs on a key.
+    def access_to_object(self, target: ObjectReference, operation: KeyOperation | None = None) -> Access:
+        """Return the RBAC permission that this call needs on a key, secret or certificate.
 
         For a message on a stream, pass ``operation``: each message can request a different key operation, so
         the stream's method does not determine the permission.
         """
-        scope = key_scope(key.object_id)
+        scope = object_scope(target.object_id)
         if operation is None:
             return self.access(scope)
         return self._access(ACTION_OF_OPERATION[operation], scope)
 
-    def key(
+    def select_object(
         self, name: str, version_id: str = "", field: str = "name", kind: ObjectKind = ObjectKind.KEY
-    ) -> KeyReference:
+    ) -> ObjectReference:
         """Validate the object name and version in a request, and add them to the audit record.
 
         Args:
@@ -141,9 +141,9 @@ class Call:
         Raises:
             InvalidField: The name or version id is malformed.
         """
-        found = _reference(name, version_id, field, self.vault, kind)
-        self.record.object_id, self.record.key_version = found
-        return found
+        target = _reference(name, version_id, field, self.vault, kind)
+        self.record.object_id, self.record.key_version = target
+        return target
 
 
 def wall_time_ms() -> int:
@@ -152,7 +152,7 @@ def wall_time_ms() -> int:
 
 
 @lru_cache(maxsize=4_096)
-def _reference(name: str, version_id: str, field: str, vault: str, kind: ObjectKind) -> KeyReference:
+def _reference(name: str, version_id: str, field: str, vault: str, kind: ObjectKind) -> ObjectReference:
     # An error reports only one problem, and the version takes precedence.
     checked = values.version_id(version_id, field) if version_id else ""
-    return KeyReference(ObjectId(vault, kind, values.key_id(name, field)), checked)
+    return ObjectReference(ObjectId(vault, kind, values.object_name(name, field)), checked)

@@ -14,8 +14,8 @@ from hsm_pool.partition.core.access.roles import Access
 from hsm_pool.partition.core.commands import (
     CertificateReply,
     Command,
-    DeletedKeyReply,
-    PurgedKeyReply,
+    DeletedObjectReply,
+    PurgedObjectReply,
     Reply,
     RoleAssignmentReply,
     RotationPolicyReply,
@@ -194,9 +194,11 @@ def _note(record: Operation, reply: Reply) -> None:
     match reply:
         case VersionReply() | CertificateReply():
             record.object_id = reply.version.object_id
-        case DeletedKeyReply() | RotationPolicyReply():
+        case DeletedObjectReply():
+            record.object_id = reply.record.object_id
+        case RotationPolicyReply():
             record.object_id = reply.key.object_id
-        case PurgedKeyReply():
+        case PurgedObjectReply():
             record.object_id = reply.object_id
         case RoleAssignmentReply() if record.role:
             record.role = replace(record.role, scope=reply.assignment.scope)

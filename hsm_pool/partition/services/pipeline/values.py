@@ -13,16 +13,16 @@ from hsm_pool.common.guids import GUID
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.objects.ids import ObjectKind
 
-_KEY_ID: Final = re.compile(rf"[0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}}")
+_OBJECT_NAME: Final = re.compile(rf"[0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}}")
 _VERSION_ID: Final = re.compile(r"[0-9a-fA-F]{32}")
 _HEXADECIMAL_ID: Final = re.compile(r"[0-9a-f]{32}")
 _CLIENT: Final = re.compile(rf"client/[!-~]{{1,{limits.PRINCIPAL_ID_LENGTH_MAX - len('client/')}}}")
 _TIME_MS_MAX: Final = int(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timestamp()) * 1000 + 999
 
 
-def key_id(value: str, field: str = "key_id") -> str:
+def object_name(value: str, field: str = "key_id") -> str:
     """Validate and return the name of a key, secret, certificate or issuer."""
-    if not _KEY_ID.fullmatch(value):
+    if not _OBJECT_NAME.fullmatch(value):
         raise InvalidField("a name must be 1-127 characters from 0-9, a-z, A-Z and hyphen", field=field)
     return value
 
@@ -78,16 +78,6 @@ def text(value: str, field: str, length_min: int, length_max: int) -> str:
     """Validate the length of a display string, and check that it is printable."""
     if not length_min <= len(value) <= length_max or not value.isprintable():
         raise InvalidField(f"{field} must be {length_min}-{length_max} printable characters", field=field)
-    return value
-
-
-def content_type(value: str) -> str:
-    """Validate the length of a secret's content type and return it."""
-    if len(value) > limits.CONTENT_TYPE_LENGTH_MAX:
-        raise InvalidField(
-            f"a content type must be at most {limits.CONTENT_TYPE_LENGTH_MAX} characters, got {len(value)}",
-            field="content_type",
-        )
     return value
 
 

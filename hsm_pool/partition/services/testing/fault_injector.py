@@ -101,7 +101,7 @@ def _object_id(vault: str, collection: str, name: str) -> ObjectId | None:
     for kind in ObjectKind:
         if kind == collection:
             with suppress(InvalidField):
-                return ObjectId(vault and checked_name(vault), kind, values.key_id(name, "name"))
+                return ObjectId(vault and checked_name(vault), kind, values.object_name(name, "name"))
     return None
 
 

@@ -137,7 +137,7 @@ class Resets:
                     _commit_step(serving, call, last, request)
                     if not until.remaining():
                         call.record.details = _PARTIAL
-                        return max(1, serving.replica.snapshot.state.key_count())
+                        return max(1, serving.replica.snapshot.state.object_count())
                 last = step
         mutations.commit(serving, call, call.access(), last, request)
         self._compatibility.reset(call.deadline)
@@ -159,9 +159,9 @@ def _current_state(serving: Serving, call: Call) -> State:
 def _object_id(name: str) -> ObjectId:
     match name.split("/"):
         case ["keys", key]:
-            return ObjectId("", ObjectKind.KEY, values.key_id(key, "objects"))
+            return ObjectId("", ObjectKind.KEY, values.object_name(key, "objects"))
         case ["vaults", vault, "keys" | "secrets" | "certificates" as kind, key]:
-            return ObjectId.parse(f"{checked_name(vault)}/{kind}/{values.key_id(key, 'objects')}")
+            return ObjectId.parse(f"{checked_name(vault)}/{kind}/{values.object_name(key, 'objects')}")
     raise InvalidField(
         "an object name must have the form keys/NAME or vaults/VAULT/KIND/NAME", field="objects"
     )

@@ -22,13 +22,14 @@ from hsm_pool.partition.core.certificates import (
 from hsm_pool.partition.core.certificates.certificate_policy import CertificatePolicy, KeyProperties
 from hsm_pool.partition.core.certificates.certificate_requests import ValidityLimit
 from hsm_pool.partition.core.commands import (
+    Attributes,
     CertificateReply,
     ChangeCertificate,
-    DeletedKeyReply,
+    DeletedObjectReply,
     Reply,
     SetIssuer,
     StoreCertificate,
-    UpdateKeyVersion,
+    UpdateObjectVersion,
     UpdateVault,
     VersionReply,
 )
@@ -40,7 +41,7 @@ from hsm_pool.partition.core.model import (
     Retention,
     VaultRecord,
 )
-from hsm_pool.partition.core.objects import key_names, lifecycle, vaults
+from hsm_pool.partition.core.objects import lifecycle, object_names, vaults
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto.key_generation import KeyMaterial
 from hsm_pool.partition.pki import certificate_creation, certificate_files, certificate_reading
@@ -49,7 +50,7 @@ from hsm_pool.partition.pki.certificate_creation import NewCertificate
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.pipeline import mutations
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 
 A = TypeVar("A")
@@ -91,13 +92,13 @@ class CertificateVersion:
 class FoundCertificate(CertificateVersion):
     """A certificate version, with the certificate's policy and its most recent creation operation."""
 
-    key: ObjectRecord
+    record: ObjectRecord
 
     @property
     def shared(self) -> CertificateRecord:
         """The data that all versions of the certificate share: its policy and most recent operation."""
-        assert self.key.certificate is not None
-        return self.key.certificate
+        assert self.record.certificate is not None
+        return self.record.certificate
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +133,7 @@ class Certificates:
 
     # -- reading -------------------------------------------------------------------------
 
-    def get(self, call: Call, certificate: KeyReference) -> FoundCertificate:
+    def get(self, call: Call, certificate: ObjectReference) -> FoundCertificate:
         """Return a certificate version with its chain and policy.
 
         Raises:
@@ -140,12 +141,12 @@ class Certificates:
         """
 
         def decide(view: View) -> CertificateReply:
-            key = lifecycle.active_key(view, certificate.object_id)
-            version = lifecycle.version_of(view, key, certificate.version_id)
-            return CertificateReply(key, version, vaults.retention_of(view, key.object_id.vault))
+            record = lifecycle.active_object(view, certificate.object_id)
+            version = lifecycle.version_of(view, record, certificate.version_id)
+            return CertificateReply(record, version, vaults.retention_of(view, record.object_id.vault))
 
         serving = self._partition.serving()
-        decision = roles.permitted(call.access_to_key(certificate), decide)
+        decision = roles.permitted(call.access_to_object(certificate), decide)
         return self.open_reply(serving.replica.read(decision, call.deadline).value)
 
     def open_reply(self, reply: Reply) -> FoundCertificate:
@@ -153,11 +154,11 @@ class Certificates:
 
         This decrypts the certificate version and adds the certificate's policy.
         """
-        assert isinstance(reply, CertificateReply | DeletedKeyReply)
+        assert isinstance(reply, CertificateReply | DeletedObjectReply)
         found = self.open_version(reply)
-        return FoundCertificate(found.version, found.retention, found.chain, found.request, reply.key)
+        return FoundCertificate(found.version, found.retention, found.chain, found.request, reply.record)
 
-    def open_version(self, reply: VersionReply | CertificateReply | DeletedKeyReply) -> CertificateVersion:
+    def open_version(self, reply: VersionReply | CertificateReply | DeletedObjectReply) -> CertificateVersion:
         """Decrypt the certificate version in ``reply``, which is the result of an earlier read or write.
 
         This method uses only the data in ``reply``. It does not read the stored records again, because they
@@ -166,7 +167,7 @@ class Certificates:
         content = certificate_creation.content_of(self._partition.serving().keyring(), reply.version)
         return CertificateVersion(reply.version, reply.retention, tuple(content.chain), content.request)
 
-    def operation(self, call: Call, certificate: KeyReference, request_id: str = "") -> FoundCertificate:
+    def operation(self, call: Call, certificate: ObjectReference, request_id: str = "") -> FoundCertificate:
         """Return the certificate version that the latest certificate operation created or is creating.
 
         Raises:
@@ -175,18 +176,18 @@ class Certificates:
         """
 
         def decide(view: View) -> CertificateReply:
-            key = lifecycle.active_key(view, certificate.object_id)
-            _, version = certificates.operation_of(view, key, request_id)
-            return CertificateReply(key, version, vaults.retention_of(view, key.object_id.vault))
+            record = lifecycle.active_object(view, certificate.object_id)
+            _, version = certificates.operation_of(view, record, request_id)
+            return CertificateReply(record, version, vaults.retention_of(view, record.object_id.vault))
 
         serving = self._partition.serving()
-        decision = roles.permitted(call.access_to_key(certificate), decide)
+        decision = roles.permitted(call.access_to_object(certificate), decide)
         return self.open_reply(serving.replica.read(decision, call.deadline).value)
 
     # -- creating ------------------------------------------------------------------------
 
     def create(
-        self, call: Call, certificate: KeyReference, options: CertificateOptions, request: Request[A]
+        self, call: Call, certificate: ObjectReference, options: CertificateOptions, request: Request[A]
     ) -> A:
         """Create a certificate, or a new version of an existing certificate.
 
@@ -212,14 +213,14 @@ class Certificates:
 
         def read(view: View) -> _Predecessor:
             vault = vaults.vault(view, certificate.object_id.vault)
-            key = key_names.find(view, certificate.object_id)
-            if key is None or key.deleted:
-                return vault, key, []
-            return vault, key, certificates.linked_versions(view, lifecycle.version_of(view, key))
+            record = object_names.find(view, certificate.object_id)
+            if record is None or record.deleted:
+                return vault, record, []
+            return vault, record, certificates.linked_versions(view, lifecycle.version_of(view, record))
 
         def prepare(found: _Predecessor) -> StoreCertificate:
-            (vault, key, linked), keys = found, serving.keyring()
-            policy = _policy(options, _stored_policy(key))
+            (vault, record, linked), keys = found, serving.keyring()
+            policy = _policy(options, _stored_policy(record))
             certificate_issuers.check_issuer(vault, policy.issuer.name)
             material = certificate_creation.reusable_material(keys, policy, linked) or generate(policy)
             csr = x509.signing_request(policy, certificate_creation.private_key(material.material))
@@ -227,14 +228,14 @@ class Certificates:
             new = _new(certificate, options, policy, material, chain, csr)
             status = certificates.COMPLETED if chain else certificates.IN_PROGRESS
             operation = PendingCertificate(uuid.uuid4().hex, new.version_id, status)
-            return _store_command(serving, call, key, options, new, operation)
+            return _store_command(serving, call, record, options, new, operation)
 
-        return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
+        return mutations.transact(serving, call, call.access_to_object(certificate), read, prepare, request)
 
     def import_certificate(
         self,
         call: Call,
-        certificate: KeyReference,
+        certificate: ObjectReference,
         value: str,
         password: str,
         options: CertificateOptions,
@@ -247,7 +248,7 @@ class Certificates:
             MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
-        previous = mutations.stored_response(serving, call, call.access_to_key(certificate), request)
+        previous = mutations.stored_response(serving, call, call.access_to_object(certificate), request)
         if previous is not None:
             return previous
         found = certificate_files.parse_import(
@@ -256,19 +257,21 @@ class Certificates:
         derived = certificate_files.derived_policy(found)
 
         def read(view: View) -> ObjectRecord | None:
-            return key_names.find(view, certificate.object_id)
+            return object_names.find(view, certificate.object_id)
 
-        def prepare(key: ObjectRecord | None) -> StoreCertificate:
-            policy = certificate_requests.imported_policy(derived, options.policy or {}, _stored_policy(key))
+        def prepare(record: ObjectRecord | None) -> StoreCertificate:
+            policy = certificate_requests.imported_policy(
+                derived, options.policy or {}, _stored_policy(record)
+            )
             new = _new(certificate, options, policy, found.key, found.chain)
-            return _store_command(serving, call, key, options, new, None)
+            return _store_command(serving, call, record, options, new, None)
 
-        return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
+        return mutations.transact(serving, call, call.access_to_object(certificate), read, prepare, request)
 
     def merge(
         self,
         call: Call,
-        certificate: KeyReference,
+        certificate: ObjectReference,
         x5c: Sequence[str],
         options: CertificateOptions,
         request: Request[A],
@@ -283,8 +286,8 @@ class Certificates:
         serving = self._partition.serving()
 
         def prepare(found: _Operation) -> StoreCertificate:
-            (key, pending, version), keys = found, serving.keyring()
-            policy = _stored_policy(key)
+            (record, pending, version), keys = found, serving.keyring()
+            policy = _stored_policy(record)
             if policy is None or not pending.in_progress:
                 raise certificates.no_operation(certificate.object_id)
             content = certificate_creation.content_of(keys, version)
@@ -304,15 +307,15 @@ class Certificates:
                 keep_order=version.certificate.keep_order,
             )
             completed = replace(pending, status=certificates.COMPLETED)
-            return _store_command(serving, call, key, options, new, completed)
+            return _store_command(serving, call, record, options, new, completed)
 
         read = partial(_read_operation, certificate)
-        return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
+        return mutations.transact(serving, call, call.access_to_object(certificate), read, prepare, request)
 
     # -- changing ------------------------------------------------------------------------
 
     def update(
-        self, call: Call, certificate: KeyReference, change: CertificateUpdate, request: Request[A]
+        self, call: Call, certificate: ObjectReference, change: CertificateUpdate, request: Request[A]
     ) -> A:
         """Update a certificate version's attributes and the certificate's policy in one transaction.
 
@@ -320,28 +323,30 @@ class Certificates:
             InvalidField: The update is invalid.
             MHSMError: The command is rejected.
         """
-        serving, access = self._partition.serving(), call.access_to_key(certificate)
+        serving, access = self._partition.serving(), call.access_to_object(certificate)
         names = ("enabled", "tags", "policy")
         call.record.changed = tuple(name for name in names if getattr(change, name) is not None)
-        command = UpdateKeyVersion(serving.now_ms(), *certificate, enabled=change.enabled, tags=change.tags)
+        command = UpdateObjectVersion(
+            serving.now_ms(), *certificate, Attributes(change.enabled, tags=change.tags)
+        )
         if not change.policy and not change.validity:
             return mutations.commit(serving, call, access, command, request)
 
         def read(view: View) -> tuple[ObjectRecord, ObjectVersion]:
-            key = lifecycle.active_key(view, certificate.object_id)
-            return key, lifecycle.version_of(view, key, certificate.version_id)
+            record = lifecycle.active_object(view, certificate.object_id)
+            return record, lifecycle.version_of(view, record, certificate.version_id)
 
-        def prepare(found: tuple[ObjectRecord, ObjectVersion]) -> UpdateKeyVersion:
-            (key, version), now_ms = found, serving.now_ms()
+        def prepare(found: tuple[ObjectRecord, ObjectVersion]) -> UpdateObjectVersion:
+            (record, version), now_ms = found, serving.now_ms()
             if change.validity:
                 change.validity.check(now_ms, version.not_before_ms, version.expires_ms)
-            policy = _policy_command(key, change.policy, now_ms) if change.policy else None
-            return replace(command, time_ms=now_ms, certificate=policy)
+            policy = _policy_command(record, change.policy, now_ms) if change.policy else None
+            return replace(command, time_ms=now_ms, change=policy)
 
         return mutations.transact(serving, call, access, read, prepare, request)
 
     def update_policy(
-        self, call: Call, certificate: KeyReference, given: Mapping[str, Any], request: Request[A]
+        self, call: Call, certificate: ObjectReference, given: Mapping[str, Any], request: Request[A]
     ) -> A:
         """Update a certificate's policy. The change applies to future versions of the certificate.
 
@@ -353,14 +358,14 @@ class Certificates:
         return mutations.transact(
             serving,
             call,
-            call.access_to_key(certificate),
-            lambda view: lifecycle.active_key(view, certificate.object_id),
-            lambda key: _policy_command(key, given, serving.now_ms()),
+            call.access_to_object(certificate),
+            lambda view: lifecycle.active_object(view, certificate.object_id),
+            lambda record: _policy_command(record, given, serving.now_ms()),
             request,
         )
 
     def change_operation(
-        self, call: Call, certificate: KeyReference, request: Request[A], *, forget: bool = False
+        self, call: Call, certificate: ObjectReference, request: Request[A], *, forget: bool = False
     ) -> A:
         """Cancel a pending certificate operation. If ``forget`` is true, delete the operation instead.
 
@@ -371,17 +376,17 @@ class Certificates:
         serving = self._partition.serving()
 
         def prepare(found: _Operation) -> ChangeCertificate:
-            key, pending, _ = found
+            record, pending, _ = found
             if not forget:
                 if not pending.in_progress:
                     raise InvalidField(
                         "the certificate operation has already finished", field="cancellation_requested"
                     )
                 pending = replace(pending, status=certificates.CANCELLED, cancellation_requested=True)
-            return ChangeCertificate(serving.now_ms(), key.object_id, operation=pending, forget=forget)
+            return ChangeCertificate(serving.now_ms(), record.object_id, operation=pending, forget=forget)
 
         read = partial(_read_operation, certificate)
-        return mutations.transact(serving, call, call.access_to_key(certificate), read, prepare, request)
+        return mutations.transact(serving, call, call.access_to_object(certificate), read, prepare, request)
 
     # -- contacts and issuers ------------------------------------------------------------
 
@@ -424,13 +429,13 @@ class Certificates:
         )
 
 
-def _read_operation(certificate: KeyReference, view: View) -> _Operation:
-    key = lifecycle.active_key(view, certificate.object_id)
-    return key, *certificates.operation_of(view, key)
+def _read_operation(certificate: ObjectReference, view: View) -> _Operation:
+    record = lifecycle.active_object(view, certificate.object_id)
+    return record, *certificates.operation_of(view, record)
 
 
-def _stored_policy(key: ObjectRecord | None) -> CertificatePolicy | None:
-    return certificate_policy.of_json(key.certificate.policy) if key and key.certificate else None
+def _stored_policy(record: ObjectRecord | None) -> CertificatePolicy | None:
+    return certificate_policy.of_json(record.certificate.policy) if record and record.certificate else None
 
 
 def _policy(options: CertificateOptions, stored: CertificatePolicy | None) -> CertificatePolicy:
@@ -441,17 +446,17 @@ def _policy(options: CertificateOptions, stored: CertificatePolicy | None) -> Ce
     return stored
 
 
-def _policy_command(key: ObjectRecord, given: Mapping[str, Any], now_ms: int) -> ChangeCertificate:
-    stored = _stored_policy(key)
+def _policy_command(record: ObjectRecord, given: Mapping[str, Any], now_ms: int) -> ChangeCertificate:
+    stored = _stored_policy(record)
     assert stored is not None
     policy = certificate_requests.updated_policy(stored, given, now_ms)
-    return ChangeCertificate(now_ms, key.object_id, certificate_policy.as_json(policy))
+    return ChangeCertificate(now_ms, record.object_id, certificate_policy.as_json(policy))
 
 
 def _store_command(
     serving: Serving,
     call: Call,
-    key: ObjectRecord | None,
+    record: ObjectRecord | None,
     options: CertificateOptions,
     new: NewCertificate,
     operation: PendingCertificate | None,
@@ -464,7 +469,7 @@ def _store_command(
     """
     now_ms = serving.now_ms()
     versions = certificate_creation.versions(
-        serving.keyring(), replace(new, object_id=key.object_id) if key else new, now_ms
+        serving.keyring(), replace(new, object_id=record.object_id) if record else new, now_ms
     )
     for limit in (
         options.validity,
@@ -472,16 +477,16 @@ def _store_command(
     ):
         if limit:
             limit.check(now_ms, versions[0].not_before_ms, versions[0].expires_ms)
-    shared = key.certificate if key else None
+    shared = record.certificate if record else None
     # Compare parsed policies, because an older release may have stored the same policy as different JSON.
-    if shared is None or new.policy != _stored_policy(key):
+    if shared is None or new.policy != _stored_policy(record):
         shared = certificates.shared(shared, certificate_policy.as_json(new.policy), now_ms)
     call.record.key_version = new.version_id
     return StoreCertificate(now_ms, versions, replace(shared, pending=operation))
 
 
 def _new(
-    certificate: KeyReference,
+    certificate: ObjectReference,
     options: CertificateOptions,
     policy: CertificatePolicy,
     material: KeyMaterial,

@@ -1,46 +1,54 @@
-"""Sets and reads the values of vault secrets.
-
-Other operations on secrets, such as deleting them, work as they do for keys, so the keys service implements
-them.
-"""
+"""Sets, reads and updates the secrets in a vault."""
 
 from __future__ import annotations
 
 import base64
 import hmac
-import os
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.errors import InvalidField, SecretDisabled
 from hsm_pool.partition.core.access import roles
-from hsm_pool.partition.core.commands import CreateKeyVersion, Reply, VersionReply
+from hsm_pool.partition.core.commands import (
+    Attributes,
+    CreateObjectVersion,
+    Reply,
+    SecretChange,
+    VersionReply,
+)
 from hsm_pool.partition.core.model import ObjectVersion, SecretPayload
-from hsm_pool.partition.core.objects import key_names, lifecycle
+from hsm_pool.partition.core.objects import lifecycle, object_names
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.pki import certificate_files
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
-from hsm_pool.partition.services.keys import key_creation
-from hsm_pool.partition.services.keys.key_creation import NewVersion
-from hsm_pool.partition.services.pipeline import mutations, named_keys
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.objects import versions
+from hsm_pool.partition.services.pipeline import mutations, named_objects
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 
 A = TypeVar("A")
 
 
-class Secrets:
-    """The service that sets and reads the values of vault secrets. Each partition has one."""
+@dataclass(frozen=True, slots=True)
+class NewSecret:
+    """The metadata that the caller requested for a new secret version. The value is not included."""
 
+    secret: ObjectReference
+    attributes: Attributes = field(default_factory=Attributes)
+    properties: SecretProperties = field(default_factory=SecretProperties)
+
+
+class Secrets:
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
 
-    def set(self, call: Call, new: NewVersion, value: bytes, request: Request[A]) -> A:
+    def set(self, call: Call, new: NewSecret, value: bytes, request: Request[A]) -> A:
         """Create a secret, or a new version of an existing secret.
 
         Raises:
@@ -48,15 +56,26 @@ class Secrets:
             MHSMError: The command is rejected.
         """
         _check_value(value)
-        content = SecretPayload(new.content_type), SecretBytes(value)
-        return key_creation.commit(self._partition.serving(), call, new, lambda: content, request)
+        content = SecretPayload(new.properties), SecretBytes(value)
+        serving = self._partition.serving()
+        return versions.create(serving, call, new.secret, new.attributes, lambda: content, request)
+
+    def update(
+        self,
+        call: Call,
+        secret: ObjectReference,
+        attributes: Attributes,
+        change: SecretChange,
+        request: Request[A],
+    ) -> A:
+        return versions.update(self._partition.serving(), call, secret, attributes, change, request)
 
     def set_if_changed(
         self,
         call: Call,
-        secret: KeyReference,
+        secret: ObjectReference,
         value: bytes,
-        describe: Callable[[ObjectVersion | None], NewVersion],
+        describe: Callable[[ObjectVersion | None], NewSecret],
     ) -> VersionReply:
         """Add a version unless the latest one has the same value and metadata. Return the latest version.
 
@@ -70,35 +89,31 @@ class Secrets:
         serving, replies = self._partition.serving(), list[Reply]()
 
         def read(view: View) -> VersionReply | None:
-            found = key_names.find(view, secret.object_id)
-            if found is None or found.deleted:
+            record = object_names.find(view, secret.object_id)
+            if record is None or record.deleted:
                 return None
-            lifecycle.refuse_managed(view, found.object_id)
-            return named_keys.version_reply(view, lifecycle.version_of(view, found))
+            lifecycle.refuse_managed(view, record.object_id)
+            return named_objects.version_reply(view, lifecycle.version_of(view, record))
 
-        def prepare(found: VersionReply | None) -> CreateKeyVersion:
-            latest = found.version if found else None
+        def prepare(reply: VersionReply | None) -> CreateObjectVersion:
+            latest = reply.version if reply else None
             new = describe(latest)
-            if found and _is_unchanged(serving, found.version, new, value):
-                call.record.object_id, call.record.key_version = (
-                    found.version.object_id,
-                    found.version.version_id,
-                )
-                replies.append(found)
+            if reply and latest and _is_unchanged(serving, latest, new, value):
+                call.record.object_id, call.record.key_version = latest.object_id, latest.version_id
+                replies.append(reply)
                 raise _Unchanged
-            version_id = call.record.key_version = os.urandom(16).hex()
             object_id = latest.object_id if latest else secret.object_id
-            content = SecretPayload(new.content_type), SecretBytes(value)
-            return key_creation.create_command(serving, new, object_id, *content, version_id)
+            content = SecretPayload(new.properties), SecretBytes(value)
+            return versions.create_command(serving, call, object_id, new.attributes, content)
 
         with suppress(_Unchanged):
             request = mutations.without_response(replies.append)
-            mutations.transact(serving, call, call.access_to_key(secret), read, prepare, request)
+            mutations.transact(serving, call, call.access_to_object(secret), read, prepare, request)
         assert isinstance(replies[-1], VersionReply)
         return replies[-1]
 
     def get(
-        self, call: Call, secret: KeyReference, check: Callable[[View], None] | None = None
+        self, call: Call, secret: ObjectReference, check: Callable[[View], None] | None = None
     ) -> tuple[VersionReply, SecretBytes]:
         """Return the metadata and the decrypted value of a secret version.
 
@@ -111,21 +126,21 @@ class Secrets:
         serving = self._partition.serving()
 
         def decide(view: View) -> VersionReply:
-            roles.check(view, call.access_to_key(secret))
+            roles.check(view, call.access_to_object(secret))
             if check:
                 check(view)
-            key = named_keys.active_key(call, view, secret)
-            found = named_keys.version_reply(view, lifecycle.version_of(view, key, secret.version_id))
-            if not found.version.enabled:
+            record = named_objects.active_object(call, view, secret)
+            reply = named_objects.version_reply(view, lifecycle.version_of(view, record, secret.version_id))
+            if not reply.version.enabled:
                 raise SecretDisabled("Operation get is not allowed on a disabled secret.")
-            index = key.version_ids.index(found.version.version_id)
-            if found.managed and index:
-                return replace(found, previous_version_id=key.version_ids[index - 1])
-            return found
+            index = record.version_ids.index(reply.version.version_id)
+            if reply.managed and index:
+                return replace(reply, previous_version_id=record.version_ids[index - 1])
+            return reply
 
-        def read_value(found: VersionReply) -> tuple[VersionReply, SecretBytes]:
-            call.record.object_id, call.record.key_version = found.version.object_id, found.version.version_id
-            return found, serving.open_material(found.version)
+        def read_value(reply: VersionReply) -> tuple[VersionReply, SecretBytes]:
+            call.record.object_id, call.record.key_version = reply.version.object_id, reply.version.version_id
+            return reply, serving.open_material(reply.version)
 
         conflict_message = "the secret or the caller's roles kept changing while it was read"
         cache_key = call.rule.method, call.caller.principals, secret, call.origin, call.management
@@ -138,10 +153,15 @@ class _Unchanged(Exception):
     """Ends a transaction that has nothing to write."""
 
 
-def _is_unchanged(serving: Serving, latest: ObjectVersion, new: NewVersion, value: bytes) -> bool:
-    stored = latest.enabled, latest.not_before_ms, latest.expires_ms, latest.tags, latest.secret.content_type
-    wanted = new.enabled, new.not_before_ms, new.expires_ms, new.tags, new.content_type
-    return stored == wanted and hmac.compare_digest(serving.open_material(latest).reveal(), value)
+def _is_unchanged(serving: Serving, latest: ObjectVersion, new: NewSecret, value: bytes) -> bool:
+    given = new.attributes
+    stored = latest.enabled, latest.not_before_ms, latest.expires_ms, latest.tags
+    wanted = given.enabled is not False, given.not_before_ms or 0, given.expires_ms or 0, given.tags or {}
+    return (
+        stored == wanted
+        and latest.secret.properties == new.properties
+        and hmac.compare_digest(serving.open_material(latest).reveal(), value)
+    )
 
 
 def _check_value(value: bytes) -> None:

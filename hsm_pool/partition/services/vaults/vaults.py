@@ -151,7 +151,7 @@ class Vaults:
             if not isinstance(record, VaultRecord):
                 vaults.vault(state, name)  # raises VaultNotFound
             assert isinstance(record, VaultRecord)
-            return FoundVault(record, state.key_count(name))
+            return FoundVault(record, state.object_count(name))
 
         replica = self._partition.serving().replica
         return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
@@ -168,7 +168,7 @@ class Vaults:
             found = [
                 vault for vault in _listed(state, access) if vault.deleted == deleted and vault.name > after
             ]
-            page = [FoundVault(vault, state.key_count(vault.name)) for vault in found[:size]]
+            page = [FoundVault(vault, state.object_count(vault.name)) for vault in found[:size]]
             return Page(page, page[-1].vault.name if len(found) > size else "")
 
         replica = self._partition.serving().replica

@@ -19,7 +19,7 @@ from hsm_pool.partition.attestation.evidence import Signer
 from hsm_pool.partition.attestation.key_attestation import VERSION, KeyAttestation, verify
 from hsm_pool.partition.attestation.key_claims import KeyClaims, Part
 from hsm_pool.partition.attestation.verifier import Expected, TrustAnchors
-from hsm_pool.partition.core.commands import RotateKey, UpdateKeyVersion, UpdateRotationPolicy
+from hsm_pool.partition.core.commands import RotateKey, UpdateRotationPolicy
 from hsm_pool.partition.core.model import (
     Curve,
     KeyOperation,
@@ -32,7 +32,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.store import codec
 from mhsm.evidence.v1 import evidence_pb2
 from tests.support.attested import POOL, Node, TestPool, signer
-from tests.support.core_commands import create, oid, run
+from tests.support.core_commands import create, oid, run, update_command
 from tests.support.released_keys import newest
 from tests.support.states import MutableState
 
@@ -94,7 +94,7 @@ def test_attestation_is_unchanged_by_updates_and_omits_tags(node: Node) -> None:
     state = MutableState()
     run(state, create("a", 1, public_key_der=PUBLIC_KEY, tags={"customers-tag": "customers-tag"}))
     first = key_attestation.attest(newest(state), node.attester)
-    changed = UpdateKeyVersion(
+    changed = update_command(
         2_000,
         oid("a"),
         enabled=False,

@@ -28,7 +28,7 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects import pool_limits
 from hsm_pool.partition.core.state import State
-from hsm_pool.partition.services.admin.backups import all_keys
+from hsm_pool.partition.services.admin.backups import all_objects
 from hsm_pool.partition.store.sealing import PoolKeys, open_material, seal_material
 from mhsm.record.v1 import record_pb2
 from security_domain.encoding import canonical, encode
@@ -134,21 +134,23 @@ def test_public_key_alone_cannot_forge_a_manifest() -> None:
 
 
 def test_key_backups_and_full_backups_are_not_interchangeable() -> None:
-    single = bundle.seal_key_backup(DOMAIN, KEY, SNAPSHOT, b"one key")
-    assert bundle.open_key_backup(single, DOMAIN.pool_id, KEYS).reveal() == b"one key"
+    single = bundle.seal_object_backup(DOMAIN, KEY, SNAPSHOT, b"one key")
+    assert bundle.open_object_backup(single, DOMAIN.pool_id, KEYS).reveal() == b"one key"
     fields = json.loads(single)
     content = fields.pop("content")
     with pytest.raises(BackupRefused):
         bundle.open_manifest(canonical(fields), DOMAIN.pool_id, KEYS)
     with pytest.raises(BackupRefused):
-        bundle.open_key_backup(canonical({**json.loads(MANIFEST), "content": content}), DOMAIN.pool_id, KEYS)
+        bundle.open_object_backup(
+            canonical({**json.loads(MANIFEST), "content": content}), DOMAIN.pool_id, KEYS
+        )
     for position in range(0, len(single), 7):
         changed = single[:position] + bytes([single[position] ^ 1]) + single[position + 1 :]
         with pytest.raises(BackupRefused):
-            bundle.open_key_backup(changed, DOMAIN.pool_id, KEYS)
+            bundle.open_object_backup(changed, DOMAIN.pool_id, KEYS)
 
 
-def stored(keys: PoolKeys, key_id: str, versions: int, material: bytes) -> contents.StoredKey:
+def stored(keys: PoolKeys, key_id: str, versions: int, material: bytes) -> contents.StoredObject:
     """Return a key whose versions all hold the same material."""
     ids = tuple(f"{number:032x}" for number in range(versions))
     payload = payload_for(key_id)
@@ -167,7 +169,7 @@ def stored(keys: PoolKeys, key_id: str, versions: int, material: bytes) -> conte
         )
         for version_id in ids
     )
-    return contents.StoredKey(ObjectRecord(oid(key_id), ids, 5, 6), records)
+    return contents.StoredObject(ObjectRecord(oid(key_id), ids, 5, 6), records)
 
 
 def test_material_moves_from_pool_to_pool() -> None:
@@ -175,7 +177,7 @@ def test_material_moves_from_pool_to_pool() -> None:
     here, there = (PoolKeys.generate(pool * 32, 1, KEY) for pool in "ab")
     keys = [stored(here, f"k{number}", number + 1, bytes([number]) * 32) for number in range(3)]
     moved = contents.parse_part(there, contents.serialize_part(here, keys))
-    assert [entry.key for entry in moved] == [entry.key for entry in keys]
+    assert [entry.record for entry in moved] == [entry.record for entry in keys]
     for number, entry in enumerate(moved):
         for version in entry.versions:
             opened_material = open_material(
@@ -242,7 +244,7 @@ def test_certificate_larger_than_a_part_is_split() -> None:
     parts = [contents.serialize_part(keys, part) for part in contents.into_parts([large, other])]
     assert max(len(part.reveal()) for part in parts) < limits.BACKUP_PART_BYTES_MAX
     restored = [entry for part in parts for entry in contents.parse_part(keys, part)]
-    assert {entry.records[0] for entry in restored} == {large.key, other.key}
+    assert {entry.records[0] for entry in restored} == {large.record, other.record}
     versions = [name_of(record) for entry in restored for record in entry.records[1:]]
     assert versions == [name_of(version) for whole in (large, other) for version in whole.versions]
 
@@ -253,9 +255,9 @@ def test_largest_single_object_backup_fits_in_a_restore_request() -> None:
     large, versions = stored(keys, "kv1/certificates/web", 1, b"m" * limits.CERTIFICATE_BYTES_MAX), 0
     with pytest.raises(LimitExceeded):
         while versions := versions + 1:
-            pool_limits.check_backup(large.key.object_id, large.versions * versions)
+            pool_limits.check_backup(large.record.object_id, large.versions * versions)
     plaintext = contents.serialize_part(keys, [replace(large, versions=large.versions * (versions - 1))])
-    backup = bundle.seal_key_backup(DOMAIN, KEY, SNAPSHOT, plaintext.reveal())
+    backup = bundle.seal_object_backup(DOMAIN, KEY, SNAPSHOT, plaintext.reveal())
     assert len(backup) < limits.KEY_BACKUP_BYTES_MAX
     assert len(canonical({"value": encode(backup)})) < limits.REST_BODY_BYTES_MAX
 
@@ -269,16 +271,16 @@ def test_pending_renewal_is_backed_up_with_its_key() -> None:
     """G1: the pending version holds the private key. Older backups name that version but omit it."""
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     whole = stored(keys, "kv1/certificates/web", 2, b"m" * 32)
-    had, comes = whole.key.version_ids
+    had, comes = whole.record.version_ids
     waits = CertificateRecord("{}", 1, 2, PendingCertificate("r", comes, "inProgress"))
-    key = ObjectRecord(whole.key.object_id, (had,), certificate=waits)
+    key = ObjectRecord(whole.record.object_id, (had,), certificate=waits)
     (moved,) = contents.parse_part(
-        keys, contents.serialize_part(keys, [contents.StoredKey(key, whole.versions)])
+        keys, contents.serialize_part(keys, [contents.StoredObject(key, whole.versions)])
     )
     assert moved.records[0] == key
     assert [version.version_id for version in moved.versions] == [had, comes]
     (moved,) = contents.parse_part(
-        keys, contents.serialize_part(keys, [contents.StoredKey(key, whole.versions[:1])])
+        keys, contents.serialize_part(keys, [contents.StoredObject(key, whole.versions[:1])])
     )
     assert moved.records[0] == replace(key, certificate=replace(waits, pending=None))
 
@@ -289,6 +291,6 @@ def test_backup_includes_every_object_of_the_pool(monkeypatch: pytest.MonkeyPatc
     keys = PoolKeys.generate("a" * 32, 1, KEY)
     held = [stored(keys, name, 2, b"m") for name in ("a", "b", *(f"kv1/secrets/{n}" for n in range(9)))]
     state = State((name_of(record), record) for one in held for record in one.records)
-    assert {one.key.object_id: len(one.versions) for one in all_keys(state)} == {
-        one.key.object_id: 2 for one in held
+    assert {one.record.object_id: len(one.versions) for one in all_objects(state)} == {
+        one.record.object_id: 2 for one in held
     }

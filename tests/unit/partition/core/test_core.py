@@ -17,17 +17,16 @@ from hsm_pool.partition.core.commands import (
     ActivateFirmware,
     AdmitPartition,
     CompleteAdmission,
-    DeleteKey,
+    DeleteObject,
     DrainPartition,
     NoteCheckpoint,
-    PurgeDeletedKey,
-    RecoverDeletedKey,
+    PurgeDeletedObject,
+    RecoverDeletedObject,
     RelinquishHousekeeping,
     ReportSecurityVersion,
     RestartPartition,
-    RestoreKey,
+    RestoreObject,
     ResumePartition,
-    UpdateKeyVersion,
 )
 from hsm_pool.partition.core.keys import key_use
 from hsm_pool.partition.core.model import (
@@ -42,7 +41,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import lifecycle, pool_limits
 from hsm_pool.partition.core.state import Overlay, pool_record
 from hsm_pool.partition.store import codec
-from tests.support.core_commands import create, oid, run
+from tests.support.core_commands import create, oid, run, update_command
 from tests.support.states import MutableState
 
 _BY_THEMSELVES = {KeyOperation.IMPORT, KeyOperation.SECURE_WRAP_KEY, KeyOperation.SECURE_UNWRAP_KEY}
@@ -55,20 +54,20 @@ def test_key_goes_through_its_full_lifecycle() -> None:
     state = MutableState()
     run(state, create("a", 1))
     run(state, create("a", 2))
-    key = lifecycle.active_key(state, oid("a"))
+    key = lifecycle.active_object(state, oid("a"))
     assert lifecycle.version_of(state, key).version_id == f"{2:032x}"
-    run(state, DeleteKey(2_000, oid("a")))
+    run(state, DeleteObject(2_000, oid("a")))
     with pytest.raises(errors.KeySoftDeleted):
-        lifecycle.active_key(state, oid("a"))
+        lifecycle.active_object(state, oid("a"))
     with pytest.raises(errors.KeyExists):
         run(state, create("a", 3))
-    run(state, RecoverDeletedKey(3_000, oid("a")))
-    assert lifecycle.active_key(state, oid("a")).version_ids == (f"{1:032x}", f"{2:032x}")
-    run(state, DeleteKey(4_000, oid("a")))
-    run(state, PurgeDeletedKey(5_000, oid("a")))
+    run(state, RecoverDeletedObject(3_000, oid("a")))
+    assert lifecycle.active_object(state, oid("a")).version_ids == (f"{1:032x}", f"{2:032x}")
+    run(state, DeleteObject(4_000, oid("a")))
+    run(state, PurgeDeletedObject(5_000, oid("a")))
     assert state.names() == []
     with pytest.raises(errors.DeletedKeyNotFound):
-        run(state, PurgeDeletedKey(6_000, oid("a")))
+        run(state, PurgeDeletedObject(6_000, oid("a")))
 
 
 def test_a_refused_command_changes_nothing() -> None:
@@ -79,11 +78,11 @@ def test_a_refused_command_changes_nothing() -> None:
     refused = [
         (create("a", 2, must_not_exist=True), errors.KeyExists),
         (create("b", 2, not_before_ms=10, expires_ms=5), errors.InvalidField),
-        (UpdateKeyVersion(1, oid("a"), not_before_ms=10, expires_ms=10), errors.InvalidField),
-        (UpdateKeyVersion(1, oid("a"), "0" * 32), errors.KeyNotFound),
-        (DeleteKey(1, oid("b")), errors.KeyNotFound),
-        (RecoverDeletedKey(1, oid("a")), errors.DeletedKeyNotFound),
-        (PurgeDeletedKey(1, oid("a")), errors.DeletedKeyNotFound),
+        (update_command(1, oid("a"), not_before_ms=10, expires_ms=10), errors.InvalidField),
+        (update_command(1, oid("a"), "0" * 32), errors.KeyNotFound),
+        (DeleteObject(1, oid("b")), errors.KeyNotFound),
+        (RecoverDeletedObject(1, oid("a")), errors.DeletedKeyNotFound),
+        (PurgeDeletedObject(1, oid("a")), errors.DeletedKeyNotFound),
         (DrainPartition(0, frozenset({0, 1})), errors.FloorOfTwo),
     ]
     for command, error in refused:
@@ -103,25 +102,25 @@ def test_configured_pool_limits_are_enforced() -> None:
         with pytest.raises(errors.LimitExceeded):
             run(state, command)
     run(state, create("b", 1))
-    run(state, DeleteKey(1, oid("b")))
+    run(state, DeleteObject(1, oid("b")))
     for command in (create("c", 1), restored("c", 1)):
         with pytest.raises(errors.LimitExceeded):
             run(state, command)
     pool_limits.check_restored(state, 2)
     with pytest.raises(errors.LimitExceeded):
         pool_limits.check_restored(state, 3)
-    run(state, PurgeDeletedKey(2, oid("b")))
+    run(state, PurgeDeletedObject(2, oid("b")))
     run(state, restored("c", 2))
-    assert state.key_count() == 2
+    assert state.object_count() == 2
 
 
-def restored(key_id: str, versions: int) -> RestoreKey:
+def restored(key_id: str, versions: int) -> RestoreObject:
     """Return a command that restores a key from another pool."""
     elsewhere = MutableState()
     for number in range(versions):
         run(elsewhere, create(key_id, number))
-    key = lifecycle.active_key(elsewhere, oid(key_id))
-    return RestoreKey(key, tuple(lifecycle.version_of(elsewhere, key, v) for v in key.version_ids))
+    key = lifecycle.active_object(elsewhere, oid(key_id))
+    return RestoreObject(key, tuple(lifecycle.version_of(elsewhere, key, v) for v in key.version_ids))
 
 
 def test_limits_of_versions_and_keys(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -142,7 +141,7 @@ def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
     """G2: a disabled key does nothing. As in Azure, decrypt, unwrap and verify ignore the validity period."""
     state = MutableState()
     run(state, create("a", 1, key_operations=USES, not_before_ms=100, expires_ms=200))
-    version = lifecycle.version_of(state, lifecycle.active_key(state, oid("a")))
+    version = lifecycle.version_of(state, lifecycle.active_object(state, oid("a")))
     exempt = operation in {KeyOperation.DECRYPT, KeyOperation.UNWRAP_KEY, KeyOperation.VERIFY}
     key_use.check_use(version, operation, 150)
     for time_ms in (99, 200):
@@ -151,14 +150,16 @@ def test_use_of_disabled_and_expired_versions(operation: KeyOperation) -> None:
         else:
             with pytest.raises(errors.KeyNotUsable, match="1970-01-01T00:00:00Z"):
                 key_use.check_use(version, operation, time_ms)
-    run(state, UpdateKeyVersion(3, oid("a"), enabled=False))
-    disabled = lifecycle.version_of(state, lifecycle.active_key(state, oid("a")))
+    run(state, update_command(3, oid("a"), enabled=False))
+    disabled = lifecycle.version_of(state, lifecycle.active_object(state, oid("a")))
     with pytest.raises(errors.KeyNotUsable):
         key_use.check_use(disabled, operation, 150)
     with pytest.raises(errors.OperationNotPermitted):
         other = next(o for o in USES if o is not operation)
-        run(state, UpdateKeyVersion(4, oid("a"), key_operations=(other,), enabled=True))
-        key_use.check_use(lifecycle.version_of(state, lifecycle.active_key(state, oid("a"))), operation, 150)
+        run(state, update_command(4, oid("a"), key_operations=(other,), enabled=True))
+        key_use.check_use(
+            lifecycle.version_of(state, lifecycle.active_object(state, oid("a"))), operation, 150
+        )
 
 
 def test_a_restart_needs_a_drained_partition_and_two_others() -> None:
@@ -244,7 +245,7 @@ def test_only_a_dead_partition_is_replaced_and_retries_are_idempotent() -> None:
     run(state, AdmitPartition(NOW, 2, 5, 77, others))
     first, second = membership.INCARNATIONS_PER_ADMISSION, 2 * membership.INCARNATIONS_PER_ADMISSION
     once = NOW + membership.ADMISSION_MS
-    assert state.pool().admissions == {2: Admission(1, first, 77, made_up_ms=once)}
+    assert state.pool().admissions == {2: Admission(1, first, 77, refill_time_ms=once)}
     with pytest.raises(errors.FloorOfTwo):
         run(state, DrainPartition(1, all_partitions))  # even if the old one woke up and took a lease
     for old in (4, 5, 1000):  # however often the old one was restarted
@@ -254,13 +255,15 @@ def test_only_a_dead_partition_is_replaced_and_retries_are_idempotent() -> None:
         run(state, AdmitPartition(NOW, 1, 5, 66, frozenset({0, 2})))  # one etcd member at a time
     run(state, AdmitPartition(NOW, 2, 5, 0, others))  # a retry after the etcd member was removed
     run(state, CompleteAdmission(2, 9))  # of another admission
-    assert state.pool().admissions == {2: Admission(1, first, 77, made_up_ms=once)}
+    assert state.pool().admissions == {2: Admission(1, first, 77, refill_time_ms=once)}
     run(state, CompleteAdmission(2, 1))
     run(state, CompleteAdmission(2, 1))
     run(state, AdmitPartition(NOW, 2, 900, 88, others))  # the new one was not seen yet
-    assert state.pool().admissions == {2: Admission(1, first, 77, ready=True, made_up_ms=once)}
+    assert state.pool().admissions == {2: Admission(1, first, 77, ready=True, refill_time_ms=once)}
     run(state, AdmitPartition(NOW, 2, first + 1, 88, others))  # it was seen, and died as well
-    assert state.pool().admissions == {2: Admission(2, second, 88, made_up_ms=once + membership.ADMISSION_MS)}
+    assert state.pool().admissions == {
+        2: Admission(2, second, 88, refill_time_ms=once + membership.ADMISSION_MS)
+    }
     run(state, ResumePartition(2, second))
     assert not state.pool().drained
     record_type, body = codec.encode(state.pool())
@@ -325,13 +328,13 @@ def test_an_overlay_reads_its_own_changes_and_notes_what_was_read() -> None:
     state = MutableState()
     run(state, create("a", 1))
     overlay = Overlay(state)
-    overlay.put(dispatch.apply(DeleteKey(2, oid("a")), overlay).changes)
+    overlay.put(dispatch.apply(DeleteObject(2, oid("a")), overlay).changes)
     assert ("key", "a") in overlay.reads
     with pytest.raises(errors.KeySoftDeleted):
-        lifecycle.active_key(overlay, oid("a"))
-    assert not lifecycle.active_key(state, oid("a")).deleted
-    overlay.put(dispatch.apply(PurgeDeletedKey(3, oid("a")), overlay).changes)
-    assert (overlay.key_count(), state.key_count()) == (0, 1)
+        lifecycle.active_object(overlay, oid("a"))
+    assert not lifecycle.active_object(state, oid("a")).deleted
+    overlay.put(dispatch.apply(PurgeDeletedObject(3, oid("a")), overlay).changes)
+    assert (overlay.object_count(), state.object_count()) == (0, 1)
 
 
 def renewal(counter: int, applied: int, at: float, *, incarnation: int = 1, surrendered: bool = False):

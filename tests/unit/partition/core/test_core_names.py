@@ -15,15 +15,14 @@ from hsm_pool.partition.core.access.roles import Access, DataAction
 from hsm_pool.partition.core.cluster.freshness import FreshnessTracker, PeerRenewal
 from hsm_pool.partition.core.commands import (
     Command,
-    CreateKeyVersion,
+    CreateObjectVersion,
     CreateRoleAssignment,
-    DeleteKey,
+    DeleteObject,
     DeleteRoleAssignment,
-    PurgeDeletedKey,
-    RecoverDeletedKey,
-    RestoreKey,
+    PurgeDeletedObject,
+    RecoverDeletedObject,
+    RestoreObject,
     RotateKey,
-    UpdateKeyVersion,
     UpdateRotationPolicy,
 )
 from hsm_pool.partition.core.model import (
@@ -36,9 +35,9 @@ from hsm_pool.partition.core.model import (
     SealedMaterial,
     object_name,
 )
-from hsm_pool.partition.core.objects import key_names, lifecycle
+from hsm_pool.partition.core.objects import lifecycle, object_names
 from hsm_pool.partition.core.state import Overlay
-from tests.support.core_commands import oid
+from tests.support.core_commands import oid, update_command
 from tests.support.states import MutableState
 
 SEALED = SealedMaterial(1, b"n" * 12, b"c")
@@ -49,9 +48,9 @@ POLICY = KeyReleasePolicy(
 _versions = itertools.count(1)
 
 
-def create(key_id: str, *, must_not_exist: bool = False, **fields: Any) -> CreateKeyVersion:
+def create(key_id: str, *, must_not_exist: bool = False, **fields: Any) -> CreateObjectVersion:
     version_id = f"{next(_versions):032x}"
-    return CreateKeyVersion(
+    return CreateObjectVersion(
         1,
         oid(key_id),
         version_id,
@@ -85,29 +84,29 @@ def test_a_key_is_found_in_every_case_and_keeps_its_name() -> None:
     state = MutableState()
     do(state, create("Signer"))
     for spelling in ("signer", "SIGNER", "Signer"):
-        assert lifecycle.active_key(state, oid(spelling)).object_id == oid("Signer")
+        assert lifecycle.active_object(state, oid(spelling)).object_id == oid("Signer")
         with pytest.raises(errors.KeyExists, match="key Signer already exists"):
             do(state, create(spelling, must_not_exist=True))
-        assert do(
-            state, UpdateKeyVersion(1, oid(spelling), tags={"asked": spelling})
-        ).version.object_id == oid("Signer")
-        do(state, DeleteKey(1, oid(spelling)))
+        assert do(state, update_command(1, oid(spelling), tags={"asked": spelling})).version.object_id == oid(
+            "Signer"
+        )
+        do(state, DeleteObject(1, oid(spelling)))
         with pytest.raises(errors.KeyExists, match="key Signer is soft-deleted"):
             do(state, create("sIGNER"))
-        assert lifecycle.deleted_key(state, oid(spelling)).object_id == oid("Signer")
-        assert do(state, RecoverDeletedKey(1, oid(spelling))).version.object_id == oid("Signer")
-    do(state, DeleteKey(1, oid("signer")))
-    assert do(state, PurgeDeletedKey(1, oid("SIGNER"))).object_id == oid("Signer")
+        assert lifecycle.deleted_object(state, oid(spelling)).object_id == oid("Signer")
+        assert do(state, RecoverDeletedObject(1, oid(spelling))).version.object_id == oid("Signer")
+    do(state, DeleteObject(1, oid("signer")))
+    assert do(state, PurgeDeletedObject(1, oid("SIGNER"))).object_id == oid("Signer")
     assert state.names() == []
     do(state, create("signer"))
-    assert lifecycle.active_key(state, oid("Signer")).object_id == oid("signer"), (
+    assert lifecycle.active_object(state, oid("Signer")).object_id == oid("signer"), (
         "a purged name leaves nothing behind"
     )
 
 
 @pytest.mark.parametrize("make", [create, rotate])
 def test_material_that_is_sealed_for_another_spelling_changes_nothing(
-    make: Callable[[str], CreateKeyVersion | RotateKey],
+    make: Callable[[str], CreateObjectVersion | RotateKey],
 ) -> None:
     """G1, G2: of two concurrent creates, one creates the key; the other adds a version under its name."""
     state = MutableState()
@@ -117,39 +116,39 @@ def test_material_that_is_sealed_for_another_spelling_changes_nothing(
         do(state, make("A"))
     do(state, make("a"))
     assert state.object_ids(9) == [oid("a")]
-    assert len(lifecycle.active_key(state, oid("A")).version_ids) == 2
+    assert len(lifecycle.active_object(state, oid("A")).version_ids) == 2
 
 
 def test_legacy_keys_that_differ_only_in_case_stay_separate() -> None:
     """G1: each is addressed by its exact name; any other spelling fails with an error that names both."""
     state = as_first_released("signer", "Signer")
     for exact in ("Signer", "signer"):
-        assert lifecycle.active_key(state, oid(exact)).object_id == oid(exact)
+        assert lifecycle.active_object(state, oid(exact)).object_id == oid(exact)
         do(state, create(exact))
-        assert len(lifecycle.active_key(state, oid(exact)).version_ids) == 2
-    refused = (create("SIGNER"), DeleteKey(1, oid("SIGNER")), RecoverDeletedKey(1, oid("SIGNER")))
+        assert len(lifecycle.active_object(state, oid(exact)).version_ids) == 2
+    refused = (create("SIGNER"), DeleteObject(1, oid("SIGNER")), RecoverDeletedObject(1, oid("SIGNER")))
     for command in refused:
         with pytest.raises(errors.InvalidField, match="Signer and signer differ only in case"):
             do(state, command)
-    do(state, DeleteKey(1, oid("Signer")))
-    assert lifecycle.active_key(state, oid("signer")).object_id == oid("signer")
-    do(state, PurgeDeletedKey(1, oid("Signer")))
-    assert lifecycle.active_key(state, oid("Signer")).object_id == oid("signer")
+    do(state, DeleteObject(1, oid("Signer")))
+    assert lifecycle.active_object(state, oid("signer")).object_id == oid("signer")
+    do(state, PurgeDeletedObject(1, oid("Signer")))
+    assert lifecycle.active_object(state, oid("Signer")).object_id == oid("signer")
 
 
 def test_a_restore_overwrites_no_key_of_another_spelling() -> None:
     elsewhere = as_first_released("SIGNER")
-    key = lifecycle.active_key(elsewhere, oid("SIGNER"))
-    command = RestoreKey(key, (lifecycle.version_of(elsewhere, key),))
+    key = lifecycle.active_object(elsewhere, oid("SIGNER"))
+    command = RestoreObject(key, (lifecycle.version_of(elsewhere, key),))
     state = as_first_released("Signer")
     with pytest.raises(errors.KeyExists, match="key Signer already exists"):
         do(state, command)
-    do(state, DeleteKey(1, oid("signer")))
+    do(state, DeleteObject(1, oid("signer")))
     with pytest.raises(errors.KeyExists, match="key Signer is soft-deleted"):
         do(state, command)
-    do(state, PurgeDeletedKey(1, oid("signer")))
+    do(state, PurgeDeletedObject(1, oid("signer")))
     do(state, command)
-    assert lifecycle.active_key(state, oid("signer")).object_id == oid("SIGNER")
+    assert lifecycle.active_object(state, oid("signer")).object_id == oid("SIGNER")
 
 
 # -- what is pending (G2) ------------------------------------------------------------------
@@ -176,15 +175,15 @@ def test_changes_within_a_transaction_are_read_case_insensitively() -> None:
     """G2: an error that depends on a purge in the same transaction is not returned before the commit."""
     state = MutableState()
     do(state, create("Signer"))
-    do(state, DeleteKey(1, oid("Signer")))
+    do(state, DeleteObject(1, oid("Signer")))
     batch = Overlay(state)
-    batch.put(dispatch.apply(PurgeDeletedKey(1, oid("SIGNER")), batch).changes)
+    batch.put(dispatch.apply(PurgeDeletedObject(1, oid("SIGNER")), batch).changes)
     scratch = Overlay(batch)
     with pytest.raises(errors.KeyNotFound):
-        lifecycle.active_key(scratch, oid("signer"))
+        lifecycle.active_object(scratch, oid("signer"))
     assert object_name(oid("Signer")) in scratch.reads & batch.changes.keys()
     batch.put(dispatch.apply(create("signer"), batch).changes)
-    assert key_names.spellings(Overlay(batch), oid("SIGNER"))[0].object_id == oid("signer")
+    assert object_names.spellings(Overlay(batch), oid("SIGNER"))[0].object_id == oid("signer")
 
 
 # -- roles -----------------------------------------------------------------------------------
@@ -227,8 +226,8 @@ def test_role_on_one_legacy_key_does_not_apply_to_its_case_variant() -> None:
     assert [may_sign(state, scope) for scope in scopes] == [True, False, False]
     with pytest.raises(errors.InvalidField, match="differ only in case"):
         give(state, "/keys/SIGNER")
-    do(state, DeleteKey(1, oid("Signer")))
-    do(state, PurgeDeletedKey(1, oid("Signer")))
+    do(state, DeleteObject(1, oid("Signer")))
+    do(state, PurgeDeletedObject(1, oid("Signer")))
     assert not any(may_sign(state, scope) for scope in scopes)
     assert all(may_sign(state, scope, "client/b") for scope in scopes)
 

@@ -28,7 +28,7 @@ from tests.support.states import publish
 from tests.unit.partition.pki.sample_keys import NOW_MS
 
 ADMINISTRATOR = "client/administrator"
-POLICY = certificate_policy.of_document(
+POLICY = certificate_policy.parse_document(
     {"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}, "issuer": {"name": "ours"}}
 )
 BEFORE = VaultRecord("kv1", NOW_MS)

@@ -22,15 +22,15 @@ from hypothesis import strategies as st
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.certificates import certificate_policy as policies
-from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12, of_document
+from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12, parse_document
 from hsm_pool.partition.pki import certificate_files, certificate_reading, certificates, pfx
 from hsm_pool.partition.pki.certificate_files import Imported, as_pem, as_pfx, derived_policy, parse_merge
 from tests.unit.partition.pki.sample_keys import NOW_MS, YEAR_MS, key, pkcs8, public_der
 
-POLICY = of_document({"x509_props": {"subject": "CN=leaf", "sans": {"dns_names": ["leaf.example"]}}})
+POLICY = parse_document({"x509_props": {"subject": "CN=leaf", "sans": {"dns_names": ["leaf.example"]}}})
 ROOT = certificates.create_ca("CN=root", key("EC", 1), NOW_MS)
 MIDDLE = certificates.issue(
-    of_document({"x509_props": {"subject": "CN=middle", "basic_constraints": {"ca": True}}}),
+    parse_document({"x509_props": {"subject": "CN=middle", "basic_constraints": {"ca": True}}}),
     key("EC", 2).public_key(),
     ROOT,
     key("EC", 1),
@@ -226,7 +226,7 @@ def test_import_derives_the_policy_from_the_certificate() -> None:
         ],
         "issuer": {"name": "Unknown"},
     }
-    assert policies.of_document(policies.as_document(policy)) == policy
+    assert policies.parse_document(policies.as_document(policy)) == policy
 
 
 def test_given_policy_takes_precedence_except_for_key_type_and_size() -> None:
@@ -251,7 +251,7 @@ def test_given_policy_takes_precedence_except_for_key_type_and_size() -> None:
 def test_an_old_certificate_without_extensions_has_a_policy() -> None:
     """Matches Azure's response for an OpenSSL certificate that is valid for a hundred years."""
     subject = "O=Internet Widgits Pty Ltd, S=Some-State, C=AU"
-    requested = of_document(
+    requested = parse_document(
         {"x509_props": {"subject": subject, "ekus": [], "key_usage": [], "basic_constraints": {"ca": True}}}
     )
     der = certificates.create_self_signed(requested, key("RSA"), NOW_MS)

@@ -30,7 +30,7 @@ WHOLE = {
 
 
 def policy(**x509_props: Any) -> CertificatePolicy:
-    return policies.of_document({"x509_props": {"subject": "CN=x", **x509_props}})
+    return policies.parse_document({"x509_props": {"subject": "CN=x", **x509_props}})
 
 
 def openssl_text(command: str, der: bytes) -> str:
@@ -91,7 +91,7 @@ def test_validity_is_counted_in_calendar_months(now: str, months: int, end: str)
 
 
 def test_sans_are_critical_without_a_subject() -> None:
-    found = policies.of_document({"x509_props": {"sans": {"ipAddresses": ["10.0.0.1"]}}})
+    found = policies.parse_document({"x509_props": {"sans": {"ipAddresses": ["10.0.0.1"]}}})
     text = openssl_text("x509", certificates.create_self_signed(found, key(), NOW_MS))
     assert "X509v3 Subject Alternative Name: critical\nIP Address:10.0.0.1" in text
 
@@ -155,7 +155,7 @@ SANS = st.fixed_dictionaries(dict.fromkeys(("dns_names", "emails", "upns", "uris
 @given(st.text(max_size=30), SANS)
 def test_arbitrary_names_are_issued_or_rejected(subject: str, sans: dict[str, list[str]]) -> None:
     try:
-        requested = policies.of_document({"x509_props": {"subject": f'CN="{subject}"', "sans": sans}})
+        requested = policies.parse_document({"x509_props": {"subject": f'CN="{subject}"', "sans": sans}})
         certificates.create_self_signed(requested, key(), NOW_MS)
     except InvalidField as refused:
         assert refused.metadata["field"].startswith("policy.x509_props")

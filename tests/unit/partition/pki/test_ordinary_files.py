@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from hsm_pool.cli.certificates import certificate_files as cli_files
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12, of_document
+from hsm_pool.partition.core.certificates.certificate_policy import PEM, PKCS12, parse_document
 from hsm_pool.partition.pki import certificate_files, certificate_reading, certificates
 from hsm_pool.partition.pki.certificate_files import Imported
 from security_domain import key_files
@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.filterwarnings("error::UserWarning"), pytest.mark.slow
 
 PASSWORD = "pässword"
 ROOT = certificates.create_ca("CN=root", key("EC", 1), NOW_MS)
-POLICY = of_document({"x509_props": {"subject": "CN=FRONT-END SERVER"}})
+POLICY = parse_document({"x509_props": {"subject": "CN=FRONT-END SERVER"}})
 LEAF = certificates.issue(POLICY, key().public_key(), ROOT, key("EC", 1), NOW_MS)
 CHAIN = (LEAF, ROOT)
 KEY_PEM = armored("PRIVATE KEY", pkcs8(key()))
@@ -254,7 +254,7 @@ def test_a_pfx_with_as_many_iterations_as_windows_accepts_is_imported(options: s
 
 def test_an_imported_ca_keeps_its_path_length() -> None:
     constraints = {"ca": True, "path_len_constraint": 0}
-    policy = of_document({"x509_props": {"subject": "CN=ca", "basic_constraints": constraints}})
+    policy = parse_document({"x509_props": {"subject": "CN=ca", "basic_constraints": constraints}})
     certificate = certificates.create_self_signed(policy, key(), NOW_MS)
     assert certificate_reading.x509_props(certificate)["basic_constraints"] == constraints
 

@@ -17,12 +17,12 @@ from hypothesis import strategies as st
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField
-from hsm_pool.partition.core.certificates.certificate_policy import of_document
+from hsm_pool.partition.core.certificates.certificate_policy import parse_document
 from hsm_pool.partition.pki import certificate_files, certificates, pfx
 from security_domain import rc2
 from tests.unit.partition.pki.sample_keys import NOW_MS, key, pkcs8, run
 
-POLICY = of_document({"x509_props": {"subject": "CN=leaf"}})
+POLICY = parse_document({"x509_props": {"subject": "CN=leaf"}})
 AUTHORITY = certificates.create_ca("CN=ca", key("EC", 1), NOW_MS)
 LEAF = certificates.issue(POLICY, key().public_key(), AUTHORITY, key("EC", 1), NOW_MS)
 CHAIN = (LEAF, AUTHORITY)

@@ -38,10 +38,9 @@ from hsm_pool.errors import (
 )
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.partition.backup import contents
-from hsm_pool.partition.backup.contents import StoredKey
+from hsm_pool.partition.backup.contents import StoredObject
 from hsm_pool.partition.core.commands import (
     ChangeExternalKeyManager,
-    UpdateKeyVersion,
     UpdateRotationPolicy,
 )
 from hsm_pool.partition.core.model import (
@@ -56,13 +55,13 @@ from hsm_pool.partition.services.keys.crypto import Crypto, Use
 from hsm_pool.partition.services.keys.external import external_key_identity, external_key_proxy
 from hsm_pool.partition.services.keys.external.external_endpoints import ExternalEndpoints
 from hsm_pool.partition.services.keys.external.external_keys import Connection, ExternalKeys
-from hsm_pool.partition.services.keys.key_creation import NewVersion
-from hsm_pool.partition.services.pipeline.call import Call, KeyReference
+from hsm_pool.partition.services.keys.key_creation import NewKey
+from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.store import codec
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager, Key
 from tests.expensive_inputs.certificates import diffie_hellman_certificate
-from tests.support.core_commands import create, oid
+from tests.support.core_commands import create, oid, update_command
 from tests.support.served import Served, call_of
 from tests.support.states import ReplicaState
 
@@ -110,17 +109,19 @@ class Pool:
         request: Request[Any] = Request(
             lambda: None, b"", created.append, lambda _: b"", lambda _: created[-1]
         )
-        self.keys.create(call, NewVersion(KeyReference(oid(name)), external_key_id=external_key_id), request)
+        self.keys.create(call, NewKey(ObjectReference(oid(name)), external_key_id=external_key_id), request)
         version: ObjectVersion = created[-1].version
         return version
 
     def wrap(self, name: str, algorithm: str, *keys: bytes) -> list[bytes]:
         call = call_of(USER, "/mhsm.crypto.v1.CryptoService/WrapKey")
-        return self.crypto.wrap_key(call, Use(KeyReference(oid(name)), algorithm), keys or (SECRET,)).results
+        return self.crypto.wrap_key(
+            call, Use(ObjectReference(oid(name)), algorithm), keys or (SECRET,)
+        ).results
 
     def unwrap(self, name: str, algorithm: str, *keys: bytes) -> list[bytes]:
         call = call_of(USER, "/mhsm.crypto.v1.CryptoService/UnwrapKey")
-        return self.crypto.unwrap_key(call, Use(KeyReference(oid(name)), algorithm), keys).results
+        return self.crypto.unwrap_key(call, Use(ObjectReference(oid(name)), algorithm), keys).results
 
 
 @pytest.fixture
@@ -176,10 +177,10 @@ def test_external_key_is_used_at_the_external_key_manager(
     assert codec.decode(kind, body) == created
     record = pool.served.replica.state.get(("key", "a"))
     backup = contents.serialize_part(
-        pool.served.serving.keyring(), [StoredKey(cast("Any", record), (created,))]
+        pool.served.serving.keyring(), [StoredObject(cast("Any", record), (created,))]
     )
     (restored,) = contents.parse_part(pool.served.serving.keyring(), backup)
-    assert cast("StoredKey", restored).versions[0].key.external_key_id == key
+    assert cast("StoredObject", restored).versions[0].key.external_key_id == key
     manager.keys.clear()
     with pytest.raises(ExternalKeyManagerRefused, match="404, KeyNotFound"):
         pool.unwrap("a", algorithm, wrapped)
@@ -193,7 +194,7 @@ def test_result_is_withheld_if_a_concurrent_change_forbids_it(
     state = ReplicaState(pool.served.replica)
 
     def disable() -> None:
-        pool.served.do(UpdateKeyVersion(2_000, oid("a"), enabled=False))
+        pool.served.do(update_command(2_000, oid("a"), enabled=False))
 
     def disconnect() -> None:
         pool.served.do(ChangeExternalKeyManager(None, must_exist=True))
@@ -219,7 +220,7 @@ def test_unsupported_operations_fail_with_a_clear_error(pool: Pool, manager: Ext
     """G8: covers operations that need a pool key, and conversions between external and pool keys."""
     pool.create("a", "aes")
     pool.served.do(create("own", 1))
-    use = Use(KeyReference(oid("a")), "A256GCM")
+    use = Use(ObjectReference(oid("a")), "A256GCM")
     with pytest.raises(OperationNotPermitted, match="only wrapKey, unwrapKey"):
         pool.crypto.sign(call_of(USER, "/mhsm.crypto.v1.CryptoService/Sign"), use, [bytes(32)])
     with pytest.raises(AlgorithmNotSupported, match="A256KW and A256KWP"):
@@ -233,7 +234,7 @@ def test_unsupported_operations_fail_with_a_clear_error(pool: Pool, manager: Ext
     with pytest.raises(OperationNotPermitted, match="is stored in the pool"):
         pool.create("own", "aes")
     with pytest.raises(InvalidField, match="only the wrap and unwrap operations"):
-        pool.served.do(UpdateKeyVersion(2_000, oid("a"), key_operations=(KeyOperation.ENCRYPT,)))
+        pool.served.do(update_command(2_000, oid("a"), key_operations=(KeyOperation.ENCRYPT,)))
     with pytest.raises(DecryptionFailed):
         pool.unwrap("a", "A256KW", b"not what was wrapped")
     with pytest.raises(PayloadTooLarge):
@@ -587,7 +588,7 @@ def test_calls_waiting_for_the_key_manager_release_their_slots(
     def wrap() -> None:
         call: Call = call_of(USER, "/mhsm.crypto.v1.CryptoService/WrapKey")
         call.deadline = call.deadline._replace(slot=cast("Any", place))
-        pool.crypto.wrap_key(call, Use(KeyReference(oid("a")), "A256KW"), (SECRET,))
+        pool.crypto.wrap_key(call, Use(ObjectReference(oid("a")), "A256KW"), (SECRET,))
 
     threads = [threading.Thread(target=wrap) for _ in range(limits.EXTERNAL_KEY_CALLS_MAX)]
     for thread in threads:

@@ -38,7 +38,7 @@ from hsm_pool.partition.core.model import (
     stored_bytes,
 )
 from hsm_pool.partition.core.state import Overlay
-from hsm_pool.partition.services.admin.backups import all_keys
+from hsm_pool.partition.services.admin.backups import all_objects
 from hsm_pool.partition.store import vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
 from tests.support.core_commands import oid, payload_for
@@ -107,7 +107,7 @@ def opened(keys: PoolKeys, record: Record | None) -> object:
 def test_full_backup_restores_exactly_what_the_pool_held() -> None:
     held = MutableState((name_of(record), record) for record in everything())
     assigned = [contents.StoredAccess(record) for record in held.access_records()]
-    parts = contents.into_parts([*all_keys(held), *assigned])
+    parts = contents.into_parts([*all_objects(held), *assigned])
     state = MutableState()
 
     def do(command: Command) -> None:

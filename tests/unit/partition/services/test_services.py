@@ -22,7 +22,7 @@ from hsm_pool.partition.api.grpc import crypto_service
 from hsm_pool.partition.api.grpc.crypto_service import CryptoService
 from hsm_pool.partition.backup import contents
 from hsm_pool.partition.backup.bundle import Domain
-from hsm_pool.partition.core.commands import CreateVault, DeleteKey, UpdateVault
+from hsm_pool.partition.core.commands import CreateVault, DeleteObject, UpdateVault
 from hsm_pool.partition.core.model import (
     RESTORE,
     AccessPolicy,
@@ -43,7 +43,7 @@ from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.services.admin.backups import Backups
 from hsm_pool.partition.services.keys.crypto import Crypto
 from hsm_pool.partition.services.pipeline import call as call_module
-from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.call import ObjectReference
 from hsm_pool.partition.services.pipeline.role_check import RoleCheck
 from hsm_pool.partition.store.chain import Head
 from hsm_pool.partition.store.committer import Mutation
@@ -114,7 +114,7 @@ def test_certificate_too_large_to_restore_is_not_backed_up() -> None:
     call.vault = "kv1"
     backups = Backups(cast("Any", SimpleNamespace(serving=lambda: served.serving)))
     with pytest.raises(LimitExceeded, match="take a full backup"):
-        backups.backup_key(call, KeyReference(oid(key_id)))
+        backups.backup_object(call, ObjectReference(oid(key_id)))
 
 
 def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -129,12 +129,12 @@ def test_a_key_that_is_deleted_meanwhile_is_not_backed_up(monkeypatch: pytest.Mo
 
     def paused(*arguments: Any) -> SecretBytes:
         monkeypatch.setattr(contents, "serialize_part", serialize)
-        served.do(DeleteKey(2, oid("a")))
+        served.do(DeleteObject(2, oid("a")))
         return serialize(*arguments)
 
     monkeypatch.setattr(contents, "serialize_part", paused)
     with pytest.raises(KeySoftDeleted):
-        backups.backup_key(call_of(WHO, "/mhsm.keys.v1.KeyService/BackupKey"), KeyReference(oid("a")))
+        backups.backup_object(call_of(WHO, "/mhsm.keys.v1.KeyService/BackupKey"), ObjectReference(oid("a")))
 
 
 def test_backup_reports_the_sequence_of_its_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:

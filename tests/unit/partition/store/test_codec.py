@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.partition.backup import contents
 from hsm_pool.partition.core.certificates import certificate_policy
 from hsm_pool.partition.core.model import (
@@ -60,7 +61,7 @@ def test_a_record_keeps_its_bytes_opaque_id_and_accounted_size(name: str) -> Non
 def test_stored_material_decrypts_into_the_same_backup() -> None:
     """The associated data of every kind, and the plaintext of a backup part, are unchanged."""
     records = [record for record in map(decoded, GOLDEN["records"]) if isinstance(record, ObjectRecord)]
-    objects = [contents.StoredKey(record, (decoded(f"version {record.object_id}"),)) for record in records]
+    objects = [contents.StoredObject(record, (decoded(f"version {record.object_id}"),)) for record in records]
     part = contents.serialize_part(KEYS, [*objects, contents.StoredAccess(decoded("vault kv"))])
     assert hashlib.sha256(part.reveal()).hexdigest() == GOLDEN["backup_part_sha256"]
 
@@ -68,7 +69,7 @@ def test_stored_material_decrypts_into_the_same_backup() -> None:
 def test_each_kind_decodes_to_its_payload() -> None:
     secret = decoded("version kv/secrets/password")
     assert secret.object_id == ObjectId("kv", ObjectKind.SECRET, "password")
-    assert secret.payload == SecretPayload("text/plain")
+    assert secret.payload == SecretPayload(SecretProperties("text/plain"))
     assert decoded("version kv/keys/software").payload == KeyPayload(
         KeyType.RSA,
         Curve.NONE,

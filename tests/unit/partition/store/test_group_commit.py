@@ -182,7 +182,9 @@ def test_concurrent_writers_lose_nothing_when_responses_are_lost(partitions: Par
     written = partitions.write([0, 1, 2] * (WRITERS // 3), 8)
     assert len(written) == 8 * WRITERS
     for replica in partitions.replicas:
-        until(lambda state=replica.state: state.key_count() == len(written), 60, "a partition with all keys")
+        until(
+            lambda state=replica.state: state.object_count() == len(written), 60, "a partition with all keys"
+        )
         assert all(replica.state.get(object_name(oid(name))) for name in written)
     assert not partitions.tampered
 

@@ -277,7 +277,7 @@ def test_dead_partitions_incarnation_is_known_after_a_new_epoch(history: StoreHi
     the wait for a lease, and it is trusted only for incarnations that restarts alone can reach (G2, G4).
     """
     first = membership.INCARNATIONS_PER_ADMISSION
-    replaced = replace(pool_of(2), admissions={2: Admission(1, first, 0, ready=True, made_up_ms=1)})
+    replaced = replace(pool_of(2), admissions={2: Admission(1, first, 0, ready=True, refill_time_ms=1)})
     history.commit({POOL: replaced})
 
     def loaded(incarnation: int) -> Replica:

@@ -10,7 +10,7 @@ import pytest
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import KeyNotFound, NotFresh, PermissionDenied
 from hsm_pool.partition.core.cluster.freshness import PeerRenewal
-from hsm_pool.partition.core.commands import DeleteKey, Reply
+from hsm_pool.partition.core.commands import DeleteObject, Reply
 from hsm_pool.partition.core.model import POOL, ObjectRecord, Record, object_name
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.deadline import Deadline, boot_time
@@ -72,7 +72,11 @@ def test_a_snapshot_is_unaffected_by_later_writes_and_keys(pool: Pool) -> None:
     pool.replica.add_keys(before.keys.with_epoch(2).at_epoch(2))
     after = pool.replica.snapshot
     assert (before.head.sequence, before.state.get(NAME), before.state.object_ids(9)) == (1, None, [])
-    assert (before.state.key_count(), before.state.bytes_held("key"), before.keys.holds(2)) == (0, 0, False)
+    assert (before.state.object_count(), before.state.bytes_held("key"), before.keys.holds(2)) == (
+        0,
+        0,
+        False,
+    )
     assert (after.head.sequence, after.state.get(NAME), after.state.object_ids(9)) == (
         2,
         record,
@@ -144,7 +148,7 @@ def test_a_new_lease_does_not_validate_a_cached_read_of_older_state(
 def test_a_new_lease_does_not_validate_a_rejection_based_on_older_state(
     pool: Pool, committer: Committer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    mutation = Mutation(DeleteKey(1, oid("key")))
+    mutation = Mutation(DeleteObject(1, oid("key")))
     with pytest.raises(KeyNotFound):
         committer.submit(mutation, Deadline.after(10))
     decide = committer._decide

@@ -139,7 +139,7 @@ def test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone(history: Stor
         replica.apply(revision_of(dict(puts.puts) | dict.fromkeys(puts.deletes), 101))  # type: ignore[arg-type]
         assert [replica.state.get(name) for name in names] == [changed, None, version(2)]
         assert sorted(removed) == sorted([names[1], object_name(oid("key-1"))])
-        assert replica.state.key_count() == 2
+        assert replica.state.object_count() == 2
         assert [state.get(name) for name in names] == [version(number) for number in range(3)]
         assert state.get(names[2]) is replica.state.get(names[2])
         assert names[1] not in replica.state.names()

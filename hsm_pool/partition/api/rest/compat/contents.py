@@ -19,7 +19,7 @@ from hsm_pool.partition.core.objects import rotation
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.pki import certificate_files
 from hsm_pool.partition.services.compat.compatibility import Compatibility
-from hsm_pool.partition.services.keys.key_creation import NewVersion
+from hsm_pool.partition.services.keys.key_creation import NewKey
 
 Check = Callable[[RestCall, Compatibility], Iterator[Violation]]
 """A function that yields a request's violations of the compatibility rules. If the request is malformed, it
@@ -43,7 +43,7 @@ def _new_key(request: RestCall, compatibility: Compatibility) -> Iterator[Violat
         yield from check_feature(version, "the key type AKP", "2026-05-01-preview")
     if not request.call.vault:
         return
-    yield from check_vault_key(compatibility, request.key().object_id, body)
+    yield from check_vault_key(compatibility, request.select_object().object_id, body)
     if blob := body.nested("key").base64url("key_hsm"):
         yield from _key_exchange_key(request, compatibility, key_transfer.parse(blob))
 
@@ -83,30 +83,31 @@ def _key_exchange_key(
     object_id = ObjectId(request.call.vault, ObjectKind.KEY, blob.key_id)
     key = compatibility.stored_version(object_id, blob.version_id)
     if key and not key.expires_ms and key.created_ms + _IMPORT_KEY_LIFETIME_MS <= compatibility.now_ms():
-        compatibility.authorize(request.call, request.key()._replace(object_id=object_id))
+        compatibility.authorize(request.call, request.select_object()._replace(object_id=object_id))
         message = f"imported a key with {object_id.label}, which is more than 48 hours old"
         yield Violation(compat_rules.IMPORT_KEY_EXPIRY, message, 403, "Forbidden")
 
 
-def with_import_key_expiry(new: NewVersion, compatibility: Compatibility) -> NewVersion:
+def with_import_key_expiry(new: NewKey, compatibility: Compatibility) -> NewKey:
     """In strict mode, give a vault's new key exchange key Azure's default expiry date, unless it has one.
 
     A key exchange key is a key with the ``import`` operation. It is used to import other keys (bring your own
     key). Strict mode is the mode in which the simulator enforces Azure's restrictions.
     """
     needs_expiry = (
-        new.key.object_id.vault and KeyOperation.IMPORT in new.key_operations and not new.expires_ms
+        new.key.object_id.vault
+        and KeyOperation.IMPORT in new.key_operations
+        and not new.attributes.expires_ms
     )
     if needs_expiry and compatibility.enforces(compat_rules.IMPORT_KEY_EXPIRY):
-        return replace(
-            new, expires_ms=max(compatibility.now_ms(), new.not_before_ms) + _IMPORT_KEY_LIFETIME_MS
-        )
+        expires_ms = max(compatibility.now_ms(), new.attributes.not_before_ms or 0) + _IMPORT_KEY_LIFETIME_MS
+        return replace(new, attributes=replace(new.attributes, expires_ms=expires_ms))
     return new
 
 
 def _rotation_policy(request: RestCall, _: Compatibility) -> Iterator[Violation]:
     if request.call.vault:
-        yield from check_rotation_policy(request.key().object_id, request.fields())
+        yield from check_rotation_policy(request.select_object().object_id, request.fields())
 
 
 def check_rotation_policy(key: ObjectId, policy: JsonFields) -> Iterator[Violation]:
@@ -132,13 +133,13 @@ def _certificate(request: RestCall, compatibility: Compatibility) -> Iterator[Vi
     if names.value.get("ipAddresses") or names.value.get("uris"):
         yield from check_feature(version, "an IP address or URI as a subject name", "2025-06-01-preview")
     if policy.nested("key_props").string("kty").upper().endswith("-HSM"):
-        yield from _hsm_key(compatibility, request.key(ObjectKind.CERTIFICATE).object_id)
+        yield from _hsm_key(compatibility, request.select_object(ObjectKind.CERTIFICATE).object_id)
 
 
 def _imported_certificate(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
     yield from _certificate(request, compatibility)
     if certificate_files.has_traditional_key(request.fields().string("value")):
-        label = request.key(ObjectKind.CERTIFICATE).object_id.label
+        label = request.select_object(ObjectKind.CERTIFICATE).object_id.label
         yield Violation(compat_rules.PEM_PKCS8, f"imported {label} with a PKCS #1 or SEC 1 private key")
 
 

@@ -75,7 +75,7 @@ class _Guard:
         with suppress(RequestError):  # the handler rejects a malformed request with its own message
             found.extend(check)
         if found:
-            key = request.key(self._kind) if self._kind and "name" in request.names else None
+            key = request.select_object(self._kind) if self._kind and "name" in request.names else None
             self._compatibility.authorize(request.call, key)
             self._enforce(request, found)
         return tuple(found)

@@ -23,7 +23,7 @@ from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.services.compat.compatibility import Compatibility
 from hsm_pool.partition.services.compat.transitions import Phase
-from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.call import ObjectReference
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load
 from hsm_pool.partition.services.registry import Services
 
@@ -176,17 +176,17 @@ class InProgress:
             return self._named(request) if "name" in request.names else None
         self._compatibility.authorize(request.call)  # before the backup is decrypted
         backup = request.fields().base64url("value")
-        object_id = self._backups.open_key_backup(backup, request.call.vault).key.object_id
+        object_id = self._backups.open_object_backup(backup, request.call.vault).record.object_id
         if object_id.kind is not self._kind:
             return None
         if object_id.kind is ObjectKind.SECRET:  # a role assignment's condition may depend on the name
-            self._compatibility.authorize(request.call, KeyReference(object_id))
+            self._compatibility.authorize(request.call, ObjectReference(object_id))
         return object_id
 
     def _named(self, request: RestCall) -> ObjectId:
         """Return the ID of the key, secret or certificate that the URL path names.
 
-        Unlike ``request.key``, this method does not add the object to the audit record.
+        Unlike ``request.select_object``, this method does not add the object to the audit record.
         """
         return ObjectId(request.call.vault, self._kind, request.names["name"])
 

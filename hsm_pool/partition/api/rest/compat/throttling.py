@@ -51,7 +51,7 @@ class Meter:
         if self._operation == "CreateKey":
             return budgets.creation_weight(software=not key_documents.requests_hsm_key(request.fields()))
         record = request.call.record
-        object_id = record.object_id or request.key().object_id
+        object_id = record.object_id or request.select_object().object_id
         version = self._compatibility.stored_version(object_id, record.key_version)
         if version is None or not isinstance(version.payload, KeyPayload):
             return 1

@@ -30,7 +30,7 @@ _PRIVATE_NETWORKS: Final = tuple(
 def check_key(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
     """Yield the violations in a PUT of a vault's key."""
     key = ObjectId(
-        checked_name(request.names["name"]), ObjectKind.KEY, values.key_id(request.names["object"])
+        checked_name(request.names["name"]), ObjectKind.KEY, values.object_name(request.names["object"])
     )
     body = resource_child_documents.key_body(request)
     yield from contents.check_vault_key(compatibility, key, body)

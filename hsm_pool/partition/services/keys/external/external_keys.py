@@ -59,7 +59,8 @@ from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.keys import key_creation
 from hsm_pool.partition.services.keys.external import external_key_identity
 from hsm_pool.partition.services.keys.external.external_key_proxy import Proxy, client_context
-from hsm_pool.partition.services.keys.key_creation import NewVersion
+from hsm_pool.partition.services.keys.key_creation import NewKey
+from hsm_pool.partition.services.objects.versions import Content
 from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.pipeline.mutations import Request
@@ -222,7 +223,7 @@ class ExternalKeys:
 
     # -- keys ----------------------------------------------------------------------------
 
-    def create(self, call: Call, new: NewVersion, request: Request[A]) -> A:
+    def create(self, call: Call, new: NewKey, request: Request[A]) -> A:
         """Create a key, or a new key version, whose material is in the external key manager.
 
         Raises:
@@ -246,7 +247,7 @@ class ExternalKeys:
                 field="key_operations",
             )
 
-        def fetch_metadata() -> key_creation.Content:
+        def fetch_metadata() -> Content:
             with self._client(call) as proxy:
                 path = f"/{new.external_key_id}/metadata"
                 response = proxy.post(path, {"request_context": self._context(call)})

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.secret_routes import SecretRoutes
@@ -28,10 +29,10 @@ from tests.support.served import call_of
 def test_certificate_format_conversion_is_offloaded() -> None:
     """Parsing a PFX takes 10 ms, so a few concurrent conversions used to block all REST clients."""
     sealed = SealedMaterial(1, b"", b"")
-    version = ObjectVersion(oid("kv1/secrets/web"), "0" * 32, SecretPayload(PKCS12), sealed)
+    version = ObjectVersion(oid("kv1/secrets/web"), "0" * 32, SecretPayload(SecretProperties(PKCS12)), sealed)
     found = VersionReply(version, Retention(90, False), managed=True), SecretBytes(b"none")
     services: Any = SimpleNamespace(
-        keys=None, backups=None, compatibility=None, secrets=SimpleNamespace(get=lambda *_: found)
+        objects=None, backups=None, compatibility=None, secrets=SimpleNamespace(get=lambda *_: found)
     )
     call = call_of("client/a", "/mhsm.secrets.v1.SecretService/GetSecret")
     call.vault, call.deadline = "kv1", Deadline(math.inf, inline=True)

@@ -22,13 +22,13 @@ from hsm_pool.partition.core.commands import (
     AdvanceRestore,
     Command,
     CommitRestore,
-    CreateKeyVersion,
+    CreateObjectVersion,
     CreateRoleAssignment,
     CreateRoleDefinition,
-    DeleteKey,
+    DeleteObject,
     DeleteRoleAssignment,
     DeleteRoleDefinition,
-    PurgeDeletedKey,
+    PurgeDeletedObject,
     StageRecords,
     StartRestore,
 )
@@ -302,11 +302,11 @@ def test_one_principal_has_a_bounded_number_of_assignments() -> None:
 def test_a_purged_key_leaves_its_assignments() -> None:
     state = MutableState()
     sealed = SealedMaterial(1, b"n" * 12, b"c")
-    create = CreateKeyVersion(1, oid("a"), "0" * 32, KeyPayload(KeyType.OCT, Curve.NONE, 256), sealed)
+    create = CreateObjectVersion(1, oid("a"), "0" * 32, KeyPayload(KeyType.OCT, Curve.NONE, 256), sealed)
     do(state, create)
     give(state, assigned(USER, "/keys/a"))
-    do(state, DeleteKey(2, oid("a")))
-    do(state, PurgeDeletedKey(3, oid("a")))
+    do(state, DeleteObject(2, oid("a")))
+    do(state, PurgeDeletedObject(3, oid("a")))
     do(state, create)
     assert allowed(state, SIGN)
 
@@ -481,7 +481,7 @@ def test_mutation_is_authorized_again_in_its_batch() -> None:
     administrator = role_tables.GUIDS["Administrator"]
     give(ReplicaState(replica), assigned(USER), assigned(administrator, principal="client/admin", number=2))
     sealed = SealedMaterial(1, b"n" * 12, b"c")
-    create = CreateKeyVersion(1, oid("a"), "0" * 32, KeyPayload(KeyType.OCT, Curve.NONE, 256), sealed)
+    create = CreateObjectVersion(1, oid("a"), "0" * 32, KeyPayload(KeyType.OCT, Curve.NONE, 256), sealed)
     remove = DeleteRoleAssignment("/", guid(1))
     may_remove = Access(("client/admin",), DataAction.ROLE_ASSIGNMENTS_DELETE)
     may_create = Access((WHO,), DataAction.KEYS_CREATE, "/keys/a")

@@ -20,7 +20,7 @@ SIGN = (KeyOperation.SIGN, KeyOperation.VERIFY)
 
 def test_the_service_fills_in_its_defaults() -> None:
     document = {"x509_props": {"subject": "CN=DefaultPolicy", "sans": {}}, "issuer": {"name": "Self"}}
-    assert policies.as_document(policies.of_document(document)) == {
+    assert policies.as_document(policies.parse_document(document)) == {
         "key_props": {"exportable": True, "kty": "RSA", "key_size": 2048, "reuse_key": False},
         "secret_props": {"contentType": "application/x-pkcs12"},
         "x509_props": {
@@ -40,7 +40,7 @@ def test_the_service_fills_in_its_defaults() -> None:
 
 def test_platform_managed_certificate_takes_its_names_from_the_metadata() -> None:
     managed = {"certificateUsage": "PublicTLSServerAuth", "metadata": {"sans": {"dns_names": ["a.example"]}}}
-    document = policies.as_document(policies.of_document({"platformManaged": managed}))
+    document = policies.as_document(policies.parse_document({"platformManaged": managed}))
     assert document["platformManaged"] == managed
     assert document["issuer"] == {"name": "PlatformManaged"}
     assert document["x509_props"] == {
@@ -63,7 +63,7 @@ def test_null_and_unknown_fields_are_ignored() -> None:
         "attributes": {"enabled": True},
         "id": "https://kv.example/certificates/x/policy",
     }
-    assert policies.of_document(document) == policies.of_document(SUBJECT)
+    assert policies.parse_document(document) == policies.parse_document(SUBJECT)
 
 
 @pytest.mark.parametrize(
@@ -79,7 +79,9 @@ def test_null_and_unknown_fields_are_ignored() -> None:
 def test_key_properties_get_defaults_for_their_key_type(
     key_props: dict[str, Any], expected: tuple[object, ...]
 ) -> None:
-    properties = policies.as_document(policies.of_document({**SUBJECT, "key_props": key_props}))["key_props"]
+    properties = policies.as_document(policies.parse_document({**SUBJECT, "key_props": key_props}))[
+        "key_props"
+    ]
     assert (
         properties["kty"],
         properties["key_size"],
@@ -126,13 +128,15 @@ def test_key_properties_get_defaults_for_their_key_type(
 )
 def test_error_names_the_invalid_field(document: Any, path: str) -> None:
     with pytest.raises(InvalidField) as refused:
-        policies.of_document(document)
+        policies.parse_document(document)
     assert refused.value.metadata["field"] == (f"policy.{path}" if path else "policy")
 
 
 def test_update_replaces_only_the_given_fields() -> None:
-    before = policies.of_document({**SUBJECT, "key_props": {"key_size": 4096, "reuse_key": True}})
-    after = policies.changed(before, {"key_props": {"kty": "EC", "exportable": None}, "lifetime_actions": []})
+    before = policies.parse_document({**SUBJECT, "key_props": {"key_size": 4096, "reuse_key": True}})
+    after = policies.apply_changes(
+        before, {"key_props": {"kty": "EC", "exportable": None}, "lifetime_actions": []}
+    )
     assert after.key_props == policies.KeyProperties(KeyType.EC, False, 256, Curve.P256, True, True)
     assert (after.x509_props, after.lifetime_actions) == (before.x509_props, ())
 
@@ -154,7 +158,7 @@ def test_key_usage_determines_the_key_operations(
     kty: str, usages: list[str] | None, expected: tuple[KeyOperation, ...]
 ) -> None:
     document = {"key_props": {"kty": kty}, "x509_props": {"subject": "CN=x", "key_usage": usages}}
-    assert policies.key_operations(policies.of_document(document)) == expected
+    assert policies.key_operations(policies.parse_document(document)) == expected
 
 
 @pytest.mark.parametrize(
@@ -170,14 +174,14 @@ def test_renewal_date_follows_the_lifetime_action(
     issuer: str, action: str, trigger: dict[str, int], renewal: int | None
 ) -> None:
     actions = [{"trigger": trigger, "action": {"action_type": action}}]
-    policy = policies.of_document({**SUBJECT, "issuer": {"name": issuer}, "lifetime_actions": actions})
+    policy = policies.parse_document({**SUBJECT, "issuer": {"name": issuer}, "lifetime_actions": actions})
     start = 1_000 * DAY_MS
     due = policies.renewal_due_ms(policy, start, start + 100 * DAY_MS)
     assert due == (None if renewal is None else start + renewal * DAY_MS)
 
 
 def test_without_an_action_nothing_comes_due() -> None:
-    policy = policies.of_document({**SUBJECT, "issuer": {"name": "Self"}, "lifetime_actions": []})
+    policy = policies.parse_document({**SUBJECT, "issuer": {"name": "Self"}, "lifetime_actions": []})
     assert policies.renewal_due_ms(policy, 0, DAY_MS) is None
     assert policies.as_document(policy)["lifetime_actions"] == []
 
@@ -220,9 +224,9 @@ DOCUMENTS = st.fixed_dictionaries(
 
 @given(DOCUMENTS)
 def test_policy_round_trips_through_its_document(document: dict[str, Any]) -> None:
-    policy = policies.of_document(document)
-    assert policies.of_document(policies.as_document(policy)) == policy
-    assert policies.changed(policy, {}) == policy
+    policy = policies.parse_document(document)
+    assert policies.parse_document(policies.as_document(policy)) == policy
+    assert policies.apply_changes(policy, {}) == policy
     sans = document["x509_props"].get("sans")
     assert policies.as_document(policy)["x509_props"].get("sans") == sans
 
@@ -253,6 +257,6 @@ JSON = st.recursive(
 @given(JSON)
 def test_arbitrary_json_is_a_policy_or_rejected(document: Any) -> None:
     try:
-        policies.of_document(document)
+        policies.parse_document(document)
     except InvalidField as refused:
         assert refused.metadata["field"].startswith("policy")

@@ -15,23 +15,23 @@ from hsm_pool.partition.core.commands import (
     CreateRoleAssignment,
     CreateVault,
     StoreCertificate,
-    UpdateKeyVersion,
 )
 from hsm_pool.partition.core.model import ObjectRecord, RoleAssignment, VaultRecord, object_name
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.state import Overlay, State
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.pki import certificate_creation as making
-from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.call import ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.vaults.certificates import Certificates
+from tests.support.core_commands import update_command
 from tests.support.served import Served, call_of
 from tests.support.states import publish
 from tests.unit.partition.pki.sample_keys import NOW_MS
 
 WHO = "client/tenant"
 KEY_ID = ObjectId("kv1", ObjectKind.CERTIFICATE, "web")
-POLICY = certificate_policy.of_document({"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}})
+POLICY = certificate_policy.parse_document({"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}})
 EMPTY_REQUEST: Any = Request(lambda: None, b"", lambda _: None, lambda _: b"", lambda _: None)
 
 
@@ -53,7 +53,7 @@ def test_certificate_can_be_updated_before_its_creation_is_applied(served: Serve
     """Regression: with both in one batch, the partition looked for the unapplied certificate and crashed."""
     decided_before = Overlay(served.replica.state)
     publish(served.replica, state=State())
-    reply = dispatch.apply(UpdateKeyVersion(NOW_MS, KEY_ID, tags={"a": "b"}), decided_before).reply
+    reply = dispatch.apply(update_command(NOW_MS, KEY_ID, tags={"a": "b"}), decided_before).reply
     partition: Any = SimpleNamespace(serving=lambda: served.serving)
     found = Certificates(partition).open_reply(reply)
     assert (found.version.tags, bool(found.shared.policy)) == ({"a": "b"}, True)
@@ -67,7 +67,7 @@ def test_concurrent_policy_updates_are_all_kept(served: Served, monkeypatch: pyt
         call = call_of(WHO, "/mhsm.certificates.v1.CertificateService/UpdateCertificatePolicy")
         call.vault = "kv1"
         given = {"x509_props": x509_props}
-        Certificates(partition).update_policy(call, KeyReference(KEY_ID), given, EMPTY_REQUEST)
+        Certificates(partition).update_policy(call, ObjectReference(KEY_ID), given, EMPTY_REQUEST)
 
     commit = served.submit
 
@@ -81,5 +81,5 @@ def test_concurrent_policy_updates_are_all_kept(served: Served, monkeypatch: pyt
     key = served.replica.state.get(object_name(KEY_ID))
     assert isinstance(key, ObjectRecord)
     assert key.certificate
-    x509 = certificate_policy.of_document(json.loads(key.certificate.policy)).x509_props
+    x509 = certificate_policy.parse_document(json.loads(key.certificate.policy)).x509_props
     assert (x509.subject, x509.validity_months) == ("CN=new", 3)

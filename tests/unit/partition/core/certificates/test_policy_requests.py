@@ -52,7 +52,7 @@ def single_fields(document: dict[str, Any]) -> list[dict[str, Any]]:
 
 @pytest.mark.parametrize("update", single_fields(WHOLE), ids=json.dumps)
 def test_repeating_one_field_changes_nothing(update):
-    assert policies.as_document(requests.updated_policy(policies.of_document(WHOLE), update, 0)) == WHOLE
+    assert policies.as_document(requests.updated_policy(policies.parse_document(WHOLE), update, 0)) == WHOLE
 
 
 def test_the_field_table_has_every_stored_field():
@@ -73,14 +73,16 @@ def test_the_field_table_has_every_stored_field():
     ],
 )
 def test_a_key_update_changes_only_what_follows_from_it(stored, update, expected):
-    policy = policies.changed(policies.of_document({**SUBJECT, "key_props": stored}), {"key_props": update})
+    policy = policies.apply_changes(
+        policies.parse_document({**SUBJECT, "key_props": stored}), {"key_props": update}
+    )
     key = policies.as_document(policy)["key_props"]
     assert (key["kty"], key["key_size"], key.get("crv"), key["exportable"]) == expected
 
 
 def test_a_policy_that_stops_being_a_ca_loses_its_path_length():
-    policy = policies.changed(
-        policies.of_document(WHOLE), {"x509_props": {"basic_constraints": {"ca": False}}}
+    policy = policies.apply_changes(
+        policies.parse_document(WHOLE), {"x509_props": {"basic_constraints": {"ca": False}}}
     )
     assert (policy.x509_props.ca, policy.x509_props.path_length) == (False, None)
 
@@ -130,7 +132,7 @@ def test_json_that_no_response_could_hold_is_rejected(value):
 
 
 def test_an_import_keeps_a_validity_that_its_renewal_trigger_needs():
-    derived = policies.of_document({"x509_props": {"subject": "CN=x", "validity_months": 3}})
+    derived = policies.parse_document({"x509_props": {"subject": "CN=x", "validity_months": 3}})
     action = {"trigger": {"days_before_expiry": 90}, "action": {"action_type": "AutoRenew"}}
     given = {"x509_props": {"validity_months": 12}}
     assert requests.imported_policy(derived, given).x509_props.validity_months == 3

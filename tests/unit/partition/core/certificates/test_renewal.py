@@ -20,11 +20,11 @@ from hsm_pool.partition.core.commands import (
     ChangeCertificate,
     Command,
     CreateVault,
-    DeleteKey,
-    PurgeDeletedKey,
-    PurgeDueKey,
-    RecoverDeletedKey,
-    RestoreKey,
+    DeleteObject,
+    PurgeDeletedObject,
+    PurgeDueObject,
+    RecoverDeletedObject,
+    RestoreObject,
     StoreCertificate,
     UpdateRotationPolicy,
 )
@@ -49,7 +49,7 @@ from tests.support.states import MutableState
 from tests.unit.partition.pki.sample_keys import NOW_MS, YEAR_MS
 
 KEY_ID = ObjectId("kv1", ObjectKind.CERTIFICATE, "web")
-POLICY = certificate_policy.of_document(
+POLICY = certificate_policy.parse_document(
     {"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=web"}, "issuer": {"name": "Self"}}
 )
 
@@ -160,7 +160,7 @@ def test_ca_key_is_unique_to_its_vault(keys: PoolKeys, generator: KeyGenerator) 
     assert len({key.public_numbers() for key in found if isinstance(key, EllipticCurvePublicKey)}) == 3
 
 
-def backup(state: MutableState, key_id: ObjectId = KEY_ID) -> RestoreKey:
+def backup(state: MutableState, key_id: ObjectId = KEY_ID) -> RestoreObject:
     """Return the command that restores a backup of the certificate."""
     found = []
     for kind in (ObjectKind.CERTIFICATE, ObjectKind.KEY, ObjectKind.SECRET):
@@ -169,14 +169,14 @@ def backup(state: MutableState, key_id: ObjectId = KEY_ID) -> RestoreKey:
             continue
         versions = [state.get(version_name(key.object_id, one)) for one in key.version_ids]
         found.append((key, tuple(one for one in versions if isinstance(one, ObjectVersion))))
-    return RestoreKey(*found[0], linked=tuple(found[1:]))
+    return RestoreObject(*found[0], linked=tuple(found[1:]))
 
 
 def test_secret_cannot_share_the_name_of_a_pending_certificate(state: MutableState) -> None:
     """G1: the secret would get its versions and be deleted with it. Whichever is restored second fails."""
     saved = backup(state)
-    done(state, DeleteKey(1, KEY_ID))
-    done(state, PurgeDeletedKey(0, KEY_ID))
+    done(state, DeleteObject(1, KEY_ID))
+    done(state, PurgeDeletedObject(0, KEY_ID))
     waited_for = replace(
         saved.versions[0],
         object_id=ObjectId("kv1", ObjectKind.CERTIFICATE, "Web"),
@@ -186,11 +186,11 @@ def test_secret_cannot_share_the_name_of_a_pending_certificate(state: MutableSta
     done(state, StoreCertificate(NOW_MS, (waited_for,), certificates.shared(None, "{}", NOW_MS)))
     for key, versions in saved.linked:
         with pytest.raises(KeyExists, match="already used by certificate Web"):
-            done(state, RestoreKey(key, versions))
+            done(state, RestoreObject(key, versions))
     saved_later = backup(state, waited_for.object_id)
-    done(state, DeleteKey(1, KEY_ID))
-    done(state, PurgeDeletedKey(0, KEY_ID))
-    done(state, RestoreKey(*saved.linked[1]))
+    done(state, DeleteObject(1, KEY_ID))
+    done(state, PurgeDeletedObject(0, KEY_ID))
+    done(state, RestoreObject(*saved.linked[1]))
     with pytest.raises(KeyExists, match="already used by secret web"):
         done(state, saved_later)
 
@@ -218,17 +218,17 @@ def test_policy_set_during_a_renewal_is_kept(
 def test_certificate_key_is_purged_only_with_its_certificate(state: MutableState) -> None:
     """G1: scheduled work may reach the key first, but recovering the certificate must recover all of it."""
     saved = backup(state)
-    done(state, DeleteKey(NOW_MS, KEY_ID))
+    done(state, DeleteObject(NOW_MS, KEY_ID))
     late = NOW_MS + 90 * rotation.DAY_MS
     found = rotation.due_work(state, late, after=KEY_ID)[0]
     for action in found:
         with pytest.raises(ManagedByCertificate):
-            done(state, PurgeDueKey(late, action.object_id))
-    done(state, RecoverDeletedKey(late, KEY_ID))
+            done(state, PurgeDueObject(late, action.object_id))
+    done(state, RecoverDeletedObject(late, KEY_ID))
     assert backup(state) == saved
-    done(state, DeleteKey(NOW_MS, KEY_ID))
-    done(state, PurgeDueKey(late, KEY_ID))
-    assert state.key_count("kv1") == 0
+    done(state, DeleteObject(NOW_MS, KEY_ID))
+    done(state, PurgeDueObject(late, KEY_ID))
+    assert state.object_count("kv1") == 0
 
 
 @pytest.mark.parametrize("content_type", [certificate_policy.PKCS12, certificate_policy.PEM])

@@ -22,18 +22,17 @@ from hsm_pool.partition.core.commands import (
     CertificateReply,
     Command,
     CommitRestore,
-    CreateKeyVersion,
+    CreateObjectVersion,
     CreateVault,
-    DeleteKey,
+    DeleteObject,
     DrainPartition,
     HoldEpoch,
     ProposeEpoch,
     ReplaceSecurityDomain,
-    RestoreKey,
+    RestoreObject,
     ResumePartition,
     StageRecords,
     StartRestore,
-    UpdateKeyVersion,
 )
 from hsm_pool.partition.core.model import (
     POOL,
@@ -56,7 +55,7 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects import lifecycle
 from hsm_pool.partition.core.state import Overlay
-from tests.support.core_commands import oid
+from tests.support.core_commands import oid, update_command
 from tests.support.states import MutableState
 
 SEALED = SealedMaterial(1, b"n" * 12, b"c")
@@ -69,8 +68,8 @@ def do(state: MutableState, command: Command) -> None:
     state.apply(outcome.changes)
 
 
-def create(key_id: str, version_id: str = "0" * 32) -> CreateKeyVersion:
-    return CreateKeyVersion(1, oid(key_id), version_id, KeyPayload(KeyType.OCT, Curve.NONE, 256), SEALED)
+def create(key_id: str, version_id: str = "0" * 32) -> CreateObjectVersion:
+    return CreateObjectVersion(1, oid(key_id), version_id, KeyPayload(KeyType.OCT, Curve.NONE, 256), SEALED)
 
 
 def key(key_id: str, versions: int = 1) -> tuple[ObjectRecord, tuple[ObjectVersion, ...]]:
@@ -166,7 +165,7 @@ def test_any_order_of_commands_keeps_the_rules(orders: list[str]) -> None:
         in_progress = isinstance(record, RestoreRecord) and not record.phase.over
         restarted = order == "start" and not in_progress
         if in_progress:
-            for refused in (create("x"), DeleteKey(1, oid("old")), RestoreKey(*key("y"))):
+            for refused in (create("x"), DeleteObject(1, oid("old")), RestoreObject(*key("y"))):
                 with pytest.raises(RestoreState):
                     dispatch.apply(refused, Overlay(state))
         try:
@@ -200,9 +199,9 @@ def test_a_key_with_all_its_versions_is_removed_and_restored_in_one_transaction(
     """G1: the most versions that a key may have fit into one transaction."""
     state = MutableState()
     record, versions = key("k", limits.VERSIONS_PER_KEY_MAX)
-    do(state, RestoreKey(record, versions))
+    do(state, RestoreObject(record, versions))
     with pytest.raises(KeyExists):
-        do(state, RestoreKey(record, versions))
+        do(state, RestoreObject(record, versions))
     do(state, StartRestore("r", b"m", 1))
     do(state, StageRecords("r", 0, (), last=True))
     do(state, CommitRestore("r"))
@@ -229,12 +228,12 @@ def test_a_key_never_grows_beyond_one_transaction() -> None:
         do(small, create("k", f"{number:032x}"))
     with pytest.raises(LimitExceeded):
         for number in range(limits.VERSIONS_PER_KEY_MAX):
-            do(small, UpdateKeyVersion(2, oid("k"), f"{number:032x}", tags=tags))
+            do(small, update_command(2, oid("k"), f"{number:032x}", tags=tags))
     for full in (state, small):
         versions = full.get(object_name(oid("k")))
         assert isinstance(versions, ObjectRecord)
         stored = tuple(lifecycle.version_of(full, versions, version) for version in versions.version_ids)
-        changes = dispatch.apply(RestoreKey(versions, stored), MutableState()).changes
+        changes = dispatch.apply(RestoreObject(versions, stored), MutableState()).changes
         assert sum(stored_bytes(r) for r in changes.values() if r) < limits.TRANSACTION_BYTES_MAX
 
 
@@ -297,7 +296,7 @@ def test_restored_key_counts_toward_the_key_limit(monkeypatch: pytest.MonkeyPatc
     state = MutableState()
     do(state, create("only"))
     with pytest.raises(LimitExceeded):
-        do(state, RestoreKey(*key("second")))
+        do(state, RestoreObject(*key("second")))
 
 
 @pytest.mark.parametrize("kind", ["keys", "secrets"])
@@ -308,7 +307,7 @@ def test_a_restored_certificate_overwrites_no_key_and_no_secret(kind: str) -> No
     do(state, create(f"kv1/{kind}/web", "f" * 32))
     certificate, *linked = (key(f"kv1/{each}/web") for each in ("certificates", "keys", "secrets"))
     with pytest.raises(KeyExists):
-        do(state, RestoreKey(*certificate, linked=tuple(linked)))
+        do(state, RestoreObject(*certificate, linked=tuple(linked)))
     assert state.get(object_name(oid(f"kv1/{kind}/web"))) == ObjectRecord(oid(f"kv1/{kind}/web"), ("f" * 32,))
 
 
@@ -316,7 +315,7 @@ def test_soft_deleted_key_is_restored_as_active() -> None:
     """G1: a caller who restores a single key wants to use it, and its purge date may have passed."""
     state = MutableState()
     record, versions = key("k")
-    do(state, RestoreKey(replace(record, deleted_time_ms=1, scheduled_purge_time_ms=2), versions))
+    do(state, RestoreObject(replace(record, deleted_time_ms=1, scheduled_purge_time_ms=2), versions))
     assert state.get(object_name(oid("k"))) == record
 
 
@@ -326,7 +325,7 @@ def test_certificate_restore_returns_the_issued_version_not_the_pending_one() ->
     record, (had, comes) = key("kv1/certificates/web", 2)
     pending = PendingCertificate("r", comes.version_id, "inProgress")
     waits = replace(record, version_ids=(had.version_id,), certificate=CertificateRecord("{}", 1, 1, pending))
-    reply = dispatch.apply(RestoreKey(waits, (had, comes)), state).reply
+    reply = dispatch.apply(RestoreObject(waits, (had, comes)), state).reply
     assert isinstance(reply, CertificateReply)
     assert reply.version == had
 

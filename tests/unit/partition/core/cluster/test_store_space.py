@@ -16,14 +16,13 @@ from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.core.commands import (
     Command,
     CommitRestore,
-    CreateKeyVersion,
-    DeleteKey,
-    PurgeDeletedKey,
-    RestoreKey,
+    CreateObjectVersion,
+    DeleteObject,
+    PurgeDeletedObject,
+    RestoreObject,
     RotateKey,
     StageRecords,
     StartRestore,
-    UpdateKeyVersion,
     UpdateRotationPolicy,
 )
 from hsm_pool.partition.core.model import (
@@ -48,7 +47,7 @@ from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.committer import Committer, Mutation, _Submission
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys, seal_record
-from tests.support.core_commands import oid
+from tests.support.core_commands import oid, update_command
 from tests.support.states import MutableState, ReplicaState
 
 SEALED = SealedMaterial(1, b"n" * 12, b"c")
@@ -61,8 +60,8 @@ def request_record(number: int, size: int) -> RequestRecord:
     return RequestRecord(number.to_bytes(32, "big"), b"d" * 32, bytes(size), number)
 
 
-def create(key_id: str, number: int = 0, tags: dict[str, str] | None = None) -> CreateKeyVersion:
-    return CreateKeyVersion(
+def create(key_id: str, number: int = 0, tags: dict[str, str] | None = None) -> CreateObjectVersion:
+    return CreateObjectVersion(
         1, oid(key_id), f"{number:032x}", KeyPayload(KeyType.OCT, Curve.NONE, 256), SEALED, tags=tags
     )
 
@@ -206,21 +205,21 @@ def test_total_key_size_is_limited_and_shrinking_is_allowed(
     growing: list[Command] = [
         create("new"),
         create("k1", 1),
-        UpdateKeyVersion(2, oid("k1"), tags=FAT),
+        update_command(2, oid("k1"), tags=FAT),
         RotateKey(2, oid("k0"), "1" * 32, KeyType.OCT, Curve.NONE, 256, b"", SEALED),
-        RestoreKey(ObjectRecord(oid("r"), ("0" * 32,)), (restored,)),
+        RestoreObject(ObjectRecord(oid("r"), ("0" * 32,)), (restored,)),
     ]
     for command in growing:
         with pytest.raises(errors.LimitExceeded):
             run(state, command)
         assert {name: state.get(name) for name in state.names()} == before
-    run(state, UpdateKeyVersion(2, oid("k1"), enabled=False))
+    run(state, update_command(2, oid("k1"), enabled=False))
     monkeypatch.setattr(limits, "KEYS_BYTES_MAX", 1)  # a pool that was filled under another bound
-    run(state, UpdateKeyVersion(2, oid("k1"), enabled=True))
-    run(state, UpdateKeyVersion(2, oid("k1"), tags={}))
-    run(state, DeleteKey(3, oid("k1")))
-    run(state, PurgeDeletedKey(4, oid("k1")))
-    assert state.key_count() == 3
+    run(state, update_command(2, oid("k1"), enabled=True))
+    run(state, update_command(2, oid("k1"), tags={}))
+    run(state, DeleteObject(3, oid("k1")))
+    run(state, PurgeDeletedObject(4, oid("k1")))
+    assert state.object_count() == 3
 
 
 def test_no_order_of_commands_stores_more_than_the_bound(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -237,9 +236,9 @@ def test_no_order_of_commands_stores_more_than_the_bound(seed: int, monkeypatch:
                 tags = {"t": "x" * chosen.randrange(3_000)}
                 commands: list[Command] = [
                     create(key_id, 4 * number + step, tags),
-                    UpdateKeyVersion(1, oid(key_id), tags=tags),
-                    DeleteKey(1, oid(key_id)),
-                    PurgeDeletedKey(1, oid(key_id)),
+                    update_command(1, oid(key_id), tags=tags),
+                    DeleteObject(1, oid(key_id)),
+                    PurgeDeletedObject(1, oid(key_id)),
                 ]
                 weights = (8, 4, 1, 1) if scenario % 2 else (1, 1, 1, 1)
                 (command,) = chosen.choices(commands, weights)
@@ -316,7 +315,8 @@ def test_compaction_is_due_after_enough_writes() -> None:
 def test_every_command_is_classified_as_growing_or_not() -> None:
     """A new command must be classified, so that it cannot fill the store unnoticed."""
     allowed = {
-        "DeleteKey", "PurgeDeletedKey", "PurgeDueKey", "DeleteRoleDefinition", "DeleteRoleAssignment",
+        "DeleteObject", "PurgeDeletedObject", "PurgeDueObject", "DeleteRoleDefinition",
+        "DeleteRoleAssignment",
         "DrainPartition", "ResumePartition", "RestartPartition", "RelinquishHousekeeping", "AdmitPartition",
         "CompleteAdmission", "ActivateFirmware", "ReportSecurityVersion", "ReplaceSecurityDomain",
         "ProposeEpoch", "HoldEpoch", "ActivateEpoch", "CommitRestore", "CancelRestore", "AdvanceRestore",
@@ -362,7 +362,7 @@ def test_full_store_rejects_growth_but_allows_retries_and_deletions() -> None:
         assert decided(create("b"), b"2").proposed
         committer.room = StoreRoom(1_000, 840, 1_200)
         before = replica.state.names()
-        growing: list[Command] = [create("c"), create("a", 1), UpdateKeyVersion(1, oid("a"), tags=FAT)]
+        growing: list[Command] = [create("c"), create("a", 1), update_command(1, oid("a"), tags=FAT)]
         for number, command in enumerate(growing):
             refused = decided(command, bytes([number]))
             assert not refused.proposed
@@ -371,8 +371,8 @@ def test_full_store_rejects_growth_but_allows_retries_and_deletions() -> None:
         assert replica.state.names() == before
         repeated = decided(create("a"), b"1")
         assert (repeated.proposed, repeated.error, repeated.reply) == (False, None, b"1")
-        assert decided(DeleteKey(1, oid("a")), b"3").proposed
-        assert decided(PurgeDeletedKey(2, oid("a")), b"4").proposed
+        assert decided(DeleteObject(1, oid("a")), b"3").proposed
+        assert decided(PurgeDeletedObject(2, oid("a")), b"4").proposed
         committer.room = StoreRoom(1_000, 100, 1_200)
         assert decided(create("c"), b"5").proposed
         assert {name for name in replica.state.names() if name[0] == "key"} == {("key", "b"), ("key", "c")}
@@ -390,7 +390,7 @@ def test_evictions_for_a_large_response_fit_in_one_transaction(monkeypatch: pyte
         run(ReplicaState(replica), create("a"))
         for number in range(904):
             data = bytes(100 if number < 900 else 300_000)
-            command = UpdateKeyVersion(1, oid("a"), tags={"n": str(number)})
+            command = update_command(1, oid("a"), tags={"n": str(number)})
             request = number.to_bytes(2, "big")
             mutation = _kept(command, data, request, number)
             submission = _Submission(mutation, Operation("KeyUpdate", "spiffe://pool/client/one"))
@@ -413,7 +413,7 @@ def test_committer_limits_the_size_of_stored_responses(monkeypatch: pytest.Monke
         for start in range(0, 60, 6):
             batch = []
             for number in range(start, start + 6):
-                command = UpdateKeyVersion(1, oid("a"), tags={"n": str(number)})
+                command = update_command(1, oid("a"), tags={"n": str(number)})
                 mutation = _kept(command, bytes(48_000), bytes([number]), number)
                 batch.append(_Submission(mutation, Operation("KeyUpdate", "spiffe://pool/client/one")))
             while batch:

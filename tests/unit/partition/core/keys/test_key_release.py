@@ -20,7 +20,7 @@ from hsm_pool.common.development_authority import ISSUER_PATH
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import AttestationAuthority, TokenIssuerSettings
 from hsm_pool.identity.issuer import Issuer
-from hsm_pool.partition.core.commands import RotateKey, UpdateKeyVersion, UpdateRotationPolicy
+from hsm_pool.partition.core.commands import RotateKey, UpdateRotationPolicy
 from hsm_pool.partition.core.keys import key_release
 from hsm_pool.partition.core.model import Curve, KeyReleasePolicy, KeyType, RotationPolicy, SealedMaterial
 from hsm_pool.partition.crypto import key_transport
@@ -28,7 +28,7 @@ from hsm_pool.partition.store import codec
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
 from security_domain.encoding import decode, encode
 from tests.support.attested import TestPool
-from tests.support.core_commands import create, oid, run
+from tests.support.core_commands import create, oid, run, update_command
 from tests.support.released_keys import (
     AUTHORITY,
     ENVIRONMENT,
@@ -79,20 +79,20 @@ def test_a_policy_is_replaced_until_it_is_immutable() -> None:
     """G8: after that nothing changes it, not even an update of another attribute."""
     state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy()))
-    run(state, UpdateKeyVersion(2, oid("a"), release_policy=policy(value="better")))
+    run(state, update_command(2, oid("a"), release_policy=policy(value="better")))
     assert newest(state).key.release_policy == policy(value="better")
     with pytest.raises(errors.InvalidField):
-        run(state, UpdateKeyVersion(2, oid("a"), release_policy=KeyReleasePolicy(b"[]")))
+        run(state, update_command(2, oid("a"), release_policy=KeyReleasePolicy(b"[]")))
     fixed = policy(value="better", immutable=True)
-    run(state, UpdateKeyVersion(3, oid("a"), release_policy=fixed))
+    run(state, update_command(3, oid("a"), release_policy=fixed))
     for other in (policy(), policy(value="better"), policy(immutable=True)):
         with pytest.raises(errors.ReleasePolicyImmutable):
-            run(state, UpdateKeyVersion(4, oid("a"), release_policy=other))
-    run(state, UpdateKeyVersion(5, oid("a"), enabled=False, release_policy=fixed))
+            run(state, update_command(4, oid("a"), release_policy=other))
+    run(state, update_command(5, oid("a"), enabled=False, release_policy=fixed))
     assert newest(state).key.release_policy == fixed
     run(state, create("b", 1))
     with pytest.raises(errors.InvalidField):
-        run(state, UpdateKeyVersion(6, oid("b"), release_policy=policy()))
+        run(state, update_command(6, oid("b"), release_policy=policy()))
 
 
 def test_an_expired_version_is_still_released_and_a_disabled_one_is_not() -> None:
@@ -100,7 +100,7 @@ def test_an_expired_version_is_still_released_and_a_disabled_one_is_not() -> Non
     state = MutableState()
     run(state, create("a", 1, exportable=True, release_policy=policy(), expires_ms=2))
     assert key_release.check_exportable(newest(state)) == policy()
-    run(state, UpdateKeyVersion(2, oid("a"), enabled=False))
+    run(state, update_command(2, oid("a"), enabled=False))
     with pytest.raises(errors.KeyNotUsable):
         key_release.check_exportable(newest(state))
 

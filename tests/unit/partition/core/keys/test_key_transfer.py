@@ -14,14 +14,13 @@ from hypothesis import strategies as st
 from hsm_pool import errors
 from hsm_pool.common import algorithms
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.partition.core.access.roles import key_scope
-from hsm_pool.partition.core.commands import UpdateKeyVersion
+from hsm_pool.partition.core.access.roles import object_scope
 from hsm_pool.partition.core.keys import key_transfer
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.crypto.key_generation import import_pkcs8
 from hsm_pool.partition.services.keys.key_creation import Form, imported_material
-from tests.support.core_commands import create, oid, run
+from tests.support.core_commands import create, oid, run, update_command
 from tests.support.released_keys import newest, policy
 from tests.support.served import Served, call_of
 from tests.support.states import MutableState
@@ -136,8 +135,8 @@ def test_exchange_key_never_allows_other_operations() -> None:
     run(state, create("b", 1, **RSA, key_operations=(KeyOperation.DECRYPT,)))
     for key_id, operations in (("a", (KeyOperation.DECRYPT,)), ("b", importing)):
         with pytest.raises(errors.InvalidField):
-            run(state, UpdateKeyVersion(2, oid(key_id), key_operations=operations))
-    run(state, UpdateKeyVersion(3, oid("a"), key_operations=importing, tags={"kept": "yes"}))
+            run(state, update_command(2, oid(key_id), key_operations=operations))
+    run(state, update_command(3, oid("a"), key_operations=importing, tags={"kept": "yes"}))
     assert newest(state).key.key_operations == importing
     with pytest.raises(errors.InvalidField):
         run(
@@ -174,15 +173,15 @@ class Exchange:
 def test_the_right_to_import_is_needed_at_the_exchange_key_too() -> None:
     """G3: otherwise anyone with an import permission could import another user's key under their own name."""
     exchange = Exchange()
-    for scope in ("", key_scope(oid("own"))):
+    for scope in ("", object_scope(oid("own"))):
         if scope:
             exchange.served.assign_role(WHO, "Crypto User", scope)
         with pytest.raises(errors.PermissionDenied):
             exchange.imported()
-    exchange.served.assign_role(WHO, "Crypto Auditor", key_scope(oid("kek")))
+    exchange.served.assign_role(WHO, "Crypto Auditor", object_scope(oid("kek")))
     with pytest.raises(errors.PermissionDenied):
         exchange.imported()
-    exchange.served.assign_role(WHO, "Crypto User", key_scope(oid("kek")))
+    exchange.served.assign_role(WHO, "Crypto User", object_scope(oid("kek")))
     assert exchange.imported() == SECRET
 
 
@@ -198,7 +197,7 @@ def test_import_fails_if_its_preconditions_change_during_the_unwrap(
     def interleave(*arguments: Any) -> SecretBytes:
         match change:
             case "disabled":
-                served.do(UpdateKeyVersion(2, oid("kek"), enabled=False))
+                served.do(update_command(2, oid("kek"), enabled=False))
             case "role given":
                 served.assign_role(WHO, "Crypto Auditor", "/")
             case "lease lost":

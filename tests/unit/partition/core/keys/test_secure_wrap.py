@@ -14,7 +14,7 @@ from hsm_pool import errors
 from hsm_pool.common import algorithms
 from hsm_pool.common.settings import AttestationAuthority
 from hsm_pool.partition.api.grpc.convert import RELEASE_FORMAT
-from hsm_pool.partition.core.commands import RotateKey, UpdateKeyVersion, UpdateRotationPolicy
+from hsm_pool.partition.core.commands import RotateKey, UpdateRotationPolicy
 from hsm_pool.partition.core.keys import key_release, key_use, secure_wrap
 from hsm_pool.partition.core.model import (
     Curve,
@@ -29,11 +29,11 @@ from hsm_pool.partition.crypto.key_generation import generate
 from hsm_pool.partition.crypto.loaded_keys import load
 from hsm_pool.partition.services.keys.crypto import Use
 from hsm_pool.partition.services.keys.secure_wrap import SecureWraps
-from hsm_pool.partition.services.pipeline.call import KeyReference
+from hsm_pool.partition.services.pipeline.call import ObjectReference
 from hsm_pool.partition.store import codec
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
 from tests.support.attested import TestPool
-from tests.support.core_commands import create, oid, run
+from tests.support.core_commands import create, oid, run, update_command
 from tests.support.released_keys import AUTHORITY, NOW, SIGNER, newest, policy, token
 from tests.support.served import Served, call_of
 from tests.support.states import MutableState
@@ -61,7 +61,7 @@ def test_a_key_that_wraps_securely_does_nothing_else(one: KeyOperation, other: K
     run(state, secure())
     for changed in ((other,), (other, one), (other, *BOTH)):
         with pytest.raises(errors.InvalidField):
-            run(state, UpdateKeyVersion(2, oid("a"), key_operations=changed))
+            run(state, update_command(2, oid("a"), key_operations=changed))
     assert newest(state).key.key_operations == BOTH
 
 
@@ -73,7 +73,7 @@ def test_existing_key_cannot_become_a_secure_wrap_key() -> None:
     for key_id in ("a", "b"):
         for operation_set in (BOTH, (WRAP,), (UNWRAP,)):
             with pytest.raises(errors.InvalidField):
-                run(state, UpdateKeyVersion(2, oid(key_id), key_operations=operation_set))
+                run(state, update_command(2, oid(key_id), key_operations=operation_set))
 
 
 def test_secure_wrap_key_needs_a_policy_and_is_not_exportable() -> None:
@@ -97,10 +97,10 @@ def test_secure_wrap_key_needs_a_policy_and_is_not_exportable() -> None:
 def test_secure_wrap_policy_can_be_replaced_until_it_is_immutable() -> None:
     state = MutableState()
     run(state, secure())
-    run(state, UpdateKeyVersion(2, oid("a"), release_policy=policy(value="better", immutable=True)))
+    run(state, update_command(2, oid("a"), release_policy=policy(value="better", immutable=True)))
     with pytest.raises(errors.ReleasePolicyImmutable):
-        run(state, UpdateKeyVersion(3, oid("a"), release_policy=policy()))
-    run(state, UpdateKeyVersion(4, oid("a"), key_operations=(UNWRAP,)))
+        run(state, update_command(3, oid("a"), release_policy=policy()))
+    run(state, update_command(4, oid("a"), key_operations=(UNWRAP,)))
     assert newest(state).key.release_policy == policy(value="better", immutable=True)
 
 
@@ -121,7 +121,7 @@ def test_expired_key_still_unwraps_and_disabled_key_does_nothing() -> None:
     key_use.check_use(newest(state), UNWRAP, 3)
     with pytest.raises(errors.KeyNotUsable):
         key_use.check_use(newest(state), WRAP, 3)
-    run(state, UpdateKeyVersion(2, newest(state).object_id, enabled=False))
+    run(state, update_command(2, newest(state).object_id, enabled=False))
     for operation in (UNWRAP, WRAP):
         with pytest.raises(errors.KeyNotUsable):
             key_use.check_use(newest(state), operation, 1)
@@ -174,7 +174,7 @@ def test_secure_unwrap_returns_only_32_byte_keys(size: int, tmp_path: Path) -> N
     wraps = SecureWraps(partition, AttestationVerifier([authority], lambda: NOW))
     call = call_of("client/somebody", "/mhsm.crypto.v1.CryptoService/SecureUnwrapKey")
     key = load(material.key_type, material.material)
-    use = Use(KeyReference(oid("a")), "A256KW")
+    use = Use(ObjectReference(oid("a")), "A256KW")
     wrapped = operations.wrap_key(key, algorithms.named("A256KW"), os.urandom(size))
     if size == secure_wrap.WRAPPED_KEY_BYTES:
         assert wraps.unwrap(call, use, wrapped, token(), RELEASE_FORMAT)[1]

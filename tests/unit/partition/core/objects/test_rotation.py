@@ -18,14 +18,13 @@ from hsm_pool.partition.core.cluster.freshness import agreed_clock_offset
 from hsm_pool.partition.core.commands import (
     Command,
     CreateVault,
-    DeleteKey,
+    DeleteObject,
     DeleteVault,
-    PurgeDeletedKey,
-    PurgeDueKey,
-    RecoverDeletedKey,
+    PurgeDeletedObject,
+    PurgeDueObject,
+    RecoverDeletedObject,
     RecoverDeletedVault,
     RotateKey,
-    UpdateKeyVersion,
     UpdateRotationPolicy,
 )
 from hsm_pool.partition.core.model import (
@@ -48,10 +47,10 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import lifecycle, rotation
 from hsm_pool.partition.core.objects.rotation import DAY_MS, PurgeDue, RotationDue
 from hsm_pool.partition.deadline import boot_time
-from hsm_pool.partition.services.keys.keys import Keys
+from hsm_pool.partition.services.objects.objects import Objects
 from hsm_pool.partition.store import codec
 from mhsm.keys.v1 import keys_pb2
-from tests.support.core_commands import begin_due, create, oid, run
+from tests.support.core_commands import begin_due, create, oid, run, update_command
 from tests.support.served import Served, call_of
 from tests.support.states import MutableState, ReplicaState
 
@@ -130,9 +129,9 @@ def test_a_policy_stays_with_its_key() -> None:
     state = with_policy(RotationPolicy(time_after_create="P28D"))
     policy = key_of(state).rotation_policy
     run(state, create("a", 2))
-    run(state, DeleteKey(START_MS, oid("a")))
+    run(state, DeleteObject(START_MS, oid("a")))
     assert key_of(state).rotation_policy == policy
-    run(state, RecoverDeletedKey(START_MS, oid("a")))
+    run(state, RecoverDeletedObject(START_MS, oid("a")))
     assert key_of(state).rotation_policy == policy
     pool = PoolRecord(7, purge_protection=True)
     assert codec.decode(*codec.encode(pool)) == pool
@@ -164,7 +163,7 @@ def test_a_rotated_key_has_the_same_parameters() -> None:
 
 def test_rotation_does_not_enable_a_disabled_key() -> None:
     state = with_policy(RotationPolicy(time_after_create="P28D"))
-    run(state, UpdateKeyVersion(START_MS, oid("a"), enabled=False))
+    run(state, update_command(START_MS, oid("a"), enabled=False))
     assert due(state, START_MS + 365 * DAY_MS) == []
     run(state, rotate("a", 2, START_MS))
     assert not newest_of(state).enabled
@@ -256,7 +255,7 @@ def test_a_rotation_is_due_at_its_date_and_once() -> None:
     [
         UpdateRotationPolicy(START_MS, oid("a"), RotationPolicy(time_after_create="P29D")),
         UpdateRotationPolicy(START_MS, oid("a"), RotationPolicy()),
-        DeleteKey(START_MS, oid("a")),
+        DeleteObject(START_MS, oid("a")),
     ],
 )
 def test_a_rotation_found_due_under_an_old_policy_is_refused(change: Command) -> None:
@@ -281,34 +280,34 @@ def test_a_rotation_before_expiry_needs_a_version_that_expires() -> None:
 def test_a_deleted_key_is_purged_at_its_date_and_a_recovered_one_never() -> None:
     state = MutableState()
     run(state, create("a", 1))
-    run(state, DeleteKey(START_MS, oid("a")))
+    run(state, DeleteObject(START_MS, oid("a")))
     at_ms = START_MS + 90 * DAY_MS
     assert due(state, at_ms - 1) == []
     with pytest.raises(errors.KeyChanged):
-        run(state, PurgeDueKey(at_ms - 1, oid("a")))
+        run(state, PurgeDueObject(at_ms - 1, oid("a")))
     assert due(state, at_ms) == [PurgeDue(oid("a"))]
-    run(state, RecoverDeletedKey(at_ms, oid("a")))
+    run(state, RecoverDeletedObject(at_ms, oid("a")))
     with pytest.raises(errors.DeletedKeyNotFound):
-        run(state, PurgeDueKey(at_ms, oid("a")))
-    run(state, DeleteKey(at_ms, oid("a")))
+        run(state, PurgeDueObject(at_ms, oid("a")))
+    run(state, DeleteObject(at_ms, oid("a")))
     with pytest.raises(errors.KeyChanged):
-        run(state, PurgeDueKey(at_ms, oid("a")))  # deleting it again set a new date
-    run(state, PurgeDueKey(at_ms + 90 * DAY_MS, oid("a")))
+        run(state, PurgeDueObject(at_ms, oid("a")))  # deleting it again set a new date
+    run(state, PurgeDueObject(at_ms + 90 * DAY_MS, oid("a")))
     assert state.names() == []
     with pytest.raises(errors.DeletedKeyNotFound):
-        run(state, PurgeDueKey(at_ms + 90 * DAY_MS, oid("a")))
+        run(state, PurgeDueObject(at_ms + 90 * DAY_MS, oid("a")))
 
 
 def test_purge_protection_refuses_a_purge_before_the_date() -> None:
     state = MutableState([(POOL, PoolRecord(7, purge_protection=True))])
     run(state, create("a", 1))
-    run(state, DeleteKey(START_MS, oid("a")))
+    run(state, DeleteObject(START_MS, oid("a")))
     at_ms = START_MS + 7 * DAY_MS
     for time_ms in (0, START_MS, at_ms - 1):
         with pytest.raises(errors.PurgeProtected):
-            run(state, PurgeDeletedKey(time_ms, oid("a")))
+            run(state, PurgeDeletedObject(time_ms, oid("a")))
     assert key_of(state).deleted
-    run(state, PurgeDeletedKey(at_ms, oid("a")))
+    run(state, PurgeDeletedObject(at_ms, oid("a")))
     assert state.names() == [POOL]
 
 
@@ -320,12 +319,12 @@ def test_a_protected_purge_waits_for_a_time_that_a_majority_agrees_on(
     served.assign_role("client/somebody", "Crypto Officer", "/")
     ReplicaState(served.replica).apply({POOL: PoolRecord(7, purge_protection=True)})
     served.do(create("a", 1))
-    at_ms = served.do(DeleteKey(START_MS, oid("a"))).key.scheduled_purge_time_ms
+    at_ms = served.do(DeleteObject(START_MS, oid("a"))).record.scheduled_purge_time_ms
     assert served.serving.now_ms() > at_ms, "the own clock is far beyond the date"
     call = call_of("client/somebody", "/mhsm.keys.v1.KeyService/PurgeDeletedKey")
     partition: Any = SimpleNamespace(serving=lambda: served.serving)
-    keys, nothing = Keys(partition, cast("Any", None)), cast("Any", None)
-    service = KeyService(keys, nothing, nothing, nothing)
+    objects, nothing = Objects(partition, cast("Any", None)), cast("Any", None)
+    service = KeyService(objects, nothing, nothing, nothing, nothing)
     request = keys_pb2.PurgeDeletedKeyRequest(name="keys/a", request_id=str(uuid.UUID(int=4)))
 
     now = boot_time()
@@ -362,7 +361,7 @@ def test_pass_is_bounded_and_the_next_one_continues(monkeypatch: pytest.MonkeyPa
     for number in range(13):
         run(state, create(f"key-{number:02}", number))
         if number % 3 == 0 or number in {4, 5}:
-            run(state, DeleteKey(START_MS, oid(f"key-{number:02}")))
+            run(state, DeleteObject(START_MS, oid(f"key-{number:02}")))
     found: list[str] = []
     position = None
     for _ in range(20):
@@ -390,7 +389,7 @@ def test_rotation_interval_holds_under_clock_jumps(
     state = with_policy(RotationPolicy(time_after_create=after))
     run(state, create("b", 1))
     if deleted:
-        run(state, DeleteKey(START_MS, oid("b")))
+        run(state, DeleteObject(START_MS, oid("b")))
     now_ms, version_count = START_MS, 1
     for jump in jumps:
         now_ms = max(0, now_ms + jump)
@@ -404,7 +403,7 @@ def test_rotation_interval_holds_under_clock_jumps(
             version_count += 1
             try:
                 if isinstance(action, PurgeDue):
-                    run(state, PurgeDueKey(now_ms, action.object_id))
+                    run(state, PurgeDueObject(now_ms, action.object_id))
                 else:
                     commits[action.object_id](rotate(action.object_id.name, version_count, now_ms))
             except (errors.KeyChanged, errors.DeletedKeyNotFound):

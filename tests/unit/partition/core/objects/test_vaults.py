@@ -17,14 +17,14 @@ from hsm_pool.partition.core.access.vault_access import PERMISSIONS, VAULT_ADMIN
 from hsm_pool.partition.core.commands import (
     AdvanceVaultPurge,
     Command,
-    CreateKeyVersion,
+    CreateObjectVersion,
     CreateRoleAssignment,
     CreateVault,
-    DeleteKey,
+    DeleteObject,
     DeleteVault,
-    PurgeDeletedKey,
+    PurgeDeletedObject,
     PurgeDeletedVault,
-    PurgeDueKey,
+    PurgeDueObject,
     RecoverDeletedVault,
     UpdateVault,
 )
@@ -63,10 +63,10 @@ def done(state: MutableState, command: Command) -> object:
     return outcome.reply
 
 
-def secret(vault: str, name: str, version: int = 0) -> CreateKeyVersion:
+def secret(vault: str, name: str, version: int = 0) -> CreateObjectVersion:
     key_id = ObjectId(vault, ObjectKind.SECRET, name)
     sealed = SealedMaterial(1, b"n", b"c")
-    return CreateKeyVersion(1, key_id, f"{version:032x}", SECRET, sealed)
+    return CreateObjectVersion(1, key_id, f"{version:032x}", SECRET, sealed)
 
 
 def with_vaults(*names: str) -> MutableState:
@@ -86,14 +86,16 @@ def test_objects_are_listed_per_vault_and_apart_from_the_hsm() -> None:
             done(state, secret(vault, name))
     plain = [f"{name}" for name in ("kv", "kv1", "a")]
     for name in plain:
-        done(state, CreateKeyVersion(1, oid(name), "0" * 32, payload_for(name), SealedMaterial(1, b"", b"")))
+        done(
+            state, CreateObjectVersion(1, oid(name), "0" * 32, payload_for(name), SealedMaterial(1, b"", b""))
+        )
     assert state.object_ids_in("", ObjectKind.KEY, "", 99) == [oid(name) for name in sorted(plain)]
     secrets = [oid(f"kv/secrets/{name}") for name in ("a", "a-1", "b")]
     assert state.object_ids_in("kv", ObjectKind.SECRET, "", 99) == secrets
     assert state.object_ids_in("kv", ObjectKind.SECRET, "a", 1) == [oid("kv/secrets/a-1")]
     assert state.object_ids_in("kv", ObjectKind.KEY, "", 99) == []
     assert state.object_ids_of_vault("kv", 99) == secrets
-    assert [state.key_count(vault) for vault in ("", "kv", "kv1", None)] == [3, 3, 3, 12]
+    assert [state.object_count(vault) for vault in ("", "kv", "kv1", None)] == [3, 3, 3, 12]
     every, position = [], None
     while found := state.object_ids_after(position, 2):
         every += found
@@ -126,7 +128,7 @@ def test_vault_purge_removes_all_contents_in_steps(monkeypatch: pytest.MonkeyPat
         state.apply(outcome.changes)
         steps += 1
     assert steps > 2
-    assert (state.key_count("old"), state.key_count("other")) == (0, 1)
+    assert (state.object_count("old"), state.object_count("other")) == (0, 1)
     (left,) = state.get(principal_name(WHO)).assignments  # type: ignore[union-attr]
     assert left.scope == "/vaults/other"
     assert dispatch.apply(AdvanceVaultPurge("old"), state).changes == {}
@@ -158,12 +160,12 @@ def test_purge_protection_covers_a_vault_and_its_contents() -> None:
     state = MutableState()
     done(state, CreateVault(VaultRecord("safe", 1, recoverable_days=7, purge_protection=True)))
     done(state, secret("safe", "kept"))
-    done(state, DeleteKey(1, oid("safe/secrets/kept")))
+    done(state, DeleteObject(1, oid("safe/secrets/kept")))
     with pytest.raises(errors.PurgeProtected):
-        done(state, PurgeDeletedKey(7 * DAY_MS, oid("safe/secrets/kept")))
+        done(state, PurgeDeletedObject(7 * DAY_MS, oid("safe/secrets/kept")))
     with pytest.raises(errors.KeyChanged):
-        done(state, PurgeDueKey(7 * DAY_MS, oid("safe/secrets/kept")))
-    done(state, PurgeDueKey(7 * DAY_MS + 1, oid("safe/secrets/kept")))
+        done(state, PurgeDueObject(7 * DAY_MS, oid("safe/secrets/kept")))
+    done(state, PurgeDueObject(7 * DAY_MS + 1, oid("safe/secrets/kept")))
     done(state, DeleteVault(1, "safe"))
     with pytest.raises(errors.PurgeProtected):
         done(state, PurgeDeletedVault(7 * DAY_MS, "safe"))

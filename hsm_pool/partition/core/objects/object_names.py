@@ -1,8 +1,8 @@
-"""Case-insensitive lookup of key names, as in Azure.
+"""Case-insensitive lookup of object names, as in Azure.
 
-Names contain only ASCII letters, digits and hyphens, so case folding just maps A-Z to a-z. A key keeps the
-spelling that it was created with; its stored records, encrypted material and hashed etcd keys depend on that
-spelling.
+Names contain only ASCII letters, digits and hyphens, so case folding just maps A-Z to a-z. An object keeps
+the spelling that it was created with; its stored records, encrypted material and hashed etcd keys depend on
+that spelling.
 
 Pools created by the first release may hold keys whose names differ only in case, and all of these keys are
 kept. A lookup prefers an exact match. Otherwise it uses the only case-insensitive match, and fails if there
@@ -18,7 +18,7 @@ from hsm_pool.partition.core.state import View
 
 
 def find(view: View, object_id: ObjectId) -> ObjectRecord | None:
-    """Return the active or soft-deleted key with this name, or None if there is none.
+    """Return the active or soft-deleted object with this name, or None if there is none.
 
     Raises:
         InvalidField: There is no exact match, and several keys match when case is ignored.
@@ -34,7 +34,7 @@ def find(view: View, object_id: ObjectId) -> ObjectRecord | None:
 
 
 def spellings(view: View, object_id: ObjectId) -> list[ObjectRecord]:
-    """Return the records of all keys whose name matches ``object_id`` when letter case is ignored, in order.
+    """Return the records of all objects whose name matches ``object_id`` when case is ignored, in order.
 
     Only a pool that was created by the first release can have more than one match.
     """

@@ -1,0 +1,1 @@
+"""The operations that keys, secrets and certificates share."""
