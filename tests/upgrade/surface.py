@@ -55,6 +55,31 @@ def documented(page: str, other_pages: str) -> list[str]:
     return sorted(names | members)
 
 
+def section(page: str, heading: str) -> str:
+    return page.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
+
+
+def listed(api_page: str) -> set[str]:
+    """Return the Python names on the page "Public API", with "all" expanded."""
+    names: set[str] = set()
+    for path, cell in re.findall(r"^\| `(.+?)` \| (.+) \|$", section(api_page, "Python names"), re.MULTILINE):
+        if not cell.startswith("all"):
+            names |= {f"{path}.{name}" for name in re.findall(r"`(\w+)`", cell)}
+            continue
+        below = pkgutil.iter_modules(getattr(importlib.import_module(path), "__path__", ()), f"{path}.")
+        for module in (path, *(entry.name for entry in below)):
+            names |= {module, *(f"{module}.{name}" for name in own(importlib.import_module(module)))}
+    return names
+
+
+def unlisted(names: set[str], api_page: str) -> set[str]:
+    """Return the names that are not on the page "Public API" and are not members of a class on it."""
+    public = listed(api_page)
+    modules = {*re.findall(r"(?:hsm_pool|security_domain)[\w.]*\w", api_page)}
+    classes = {name for name in public if inspect.isclass(pkgutil.resolve_name(name))}
+    return {name for name in names - public - modules if name.rpartition(".")[0] not in classes}
+
+
 def own(value: Any) -> dict[str, Any]:
     """Return the public functions and classes of a module, or methods and properties of a class."""
     if not isinstance(value, types.ModuleType | type):

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.upgrade.released import CURRENT, FIRST, Program, Release
+from tests.upgrade.released import CURRENT, FIRST, ROOT, Program, Release
+from tests.upgrade.surface import unlisted
 
 pytestmark = pytest.mark.slow
 
@@ -97,6 +98,11 @@ def test_the_documented_python_api_is_backward_compatible(
         bases = set(old[path].get("bases", ())) - set(new[path].get("bases", ()))
         lost += [f"{path} is no {base} any more" for base in bases]
     assert lost == []
+
+
+def test_the_released_python_api_is_listed_as_public(surfaces: tuple[dict[str, Any], dict[str, Any]]) -> None:
+    page = next(ROOT.glob("docs/**/public-api.md")).read_text()
+    assert unlisted(set(surfaces[0]["python"]), page) == set()
 
 
 def test_modules_can_be_imported_by_their_former_names(program_of: Callable[[Release], Program]) -> None:
