@@ -61,14 +61,11 @@ class OfficerEntry:
 
     @property
     def public_key(self) -> RSAPublicKey:
-        """The public key in the officer's certificate."""
         return parse_officer(self.certificate_der).public_key
 
 
 @dataclass(frozen=True, slots=True)
 class SecurityDomainFile:
-    """A parsed security-domain file."""
-
     pool_id: str
     generation: int
     sharing: int

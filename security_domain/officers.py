@@ -131,7 +131,6 @@ def certificate_der(file: bytes) -> bytes:
 
 
 def certificate_pem(der: bytes) -> bytes:
-    """Return the PEM of a certificate."""
     return x509.load_der_x509_certificate(der).public_bytes(serialization.Encoding.PEM)
 
 

@@ -59,7 +59,6 @@ class Password:
 
     @classmethod
     def from_text(cls, text: str) -> Password:
-        """Encode a password that was given as text."""
         return cls(text.encode("utf-8", "surrogatepass"), text.encode("utf-16-be", "surrogatepass") + b"\0\0")
 
     @classmethod
@@ -159,7 +158,6 @@ class Mac:
         budget.charge(self._key.cost)
 
     def compute(self, password: Password, data: bytes) -> bytes:
-        """Return the MAC of the data."""
         key = self._key.run(password.pkcs5 if self._is_pbmac1 else password.pkcs12)
         return hmac.digest(key, data, self._hash)
 

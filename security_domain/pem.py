@@ -34,8 +34,6 @@ _REMEDIES = {
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Block:
-    """One PEM block."""
-
     label: str
     body: str
     missing: str = ""

@@ -94,7 +94,6 @@ class AttemptContext:
 
     @property
     def exchange_key_digest(self) -> bytes:
-        """The SHA-256 digest of the ceremony's exchange key, the public key to which shares are encrypted."""
         return hashlib.sha256(self.exchange_public_key).digest()
 
     def hpke_info(self, label: str, *domain: str | int | bytes, officer: str) -> bytes:

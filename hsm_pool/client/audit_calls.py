@@ -32,22 +32,18 @@ def _audit(method: str, request: Any) -> Call[Any]:
 
 
 def query_records(request: audit_pb2.QueryRecordsRequest) -> Call[audit_pb2.QueryRecordsResponse]:
-    """Build a QueryRecords call."""
     return _audit("QueryRecords", request)
 
 
 def get_checkpoint() -> Call[audit_pb2.GetCheckpointResponse]:
-    """Build a GetCheckpoint call."""
     return _audit("GetCheckpoint", audit_pb2.GetCheckpointRequest())
 
 
 def get_inclusion_proof(index: int, size: int = 0) -> Call[audit_pb2.GetInclusionProofResponse]:
-    """Build a GetInclusionProof call."""
     return _audit("GetInclusionProof", audit_pb2.GetInclusionProofRequest(index=index, size=size))
 
 
 def get_consistency_proof(old_size: int, size: int = 0) -> Call[audit_pb2.GetConsistencyProofResponse]:
-    """Build a GetConsistencyProof call."""
     request = audit_pb2.GetConsistencyProofRequest(old_size=old_size, size=size)
     return _audit("GetConsistencyProof", request)
 
@@ -55,7 +51,6 @@ def get_consistency_proof(old_size: int, size: int = 0) -> Call[audit_pb2.GetCon
 def export_records(
     content: audit_pb2.ExportContent.ValueType, page_token: str
 ) -> Call[audit_pb2.ExportRecordsResponse]:
-    """Build an ExportRecords call."""
     return _audit("ExportRecords", audit_pb2.ExportRecordsRequest(content=content, page_token=page_token))
 
 

@@ -20,7 +20,6 @@ _FILE_MODE: Final = 0o644
 
 
 def vault_url(rest: RestConnection, vault: str) -> str:
-    """Return the URL of a vault."""
     return f"https://{vault}.{VAULT_DOMAIN}:{rest.url.rpartition(':')[2]}"
 
 

@@ -23,31 +23,26 @@ def _restore(method: str, request: Any, kind: Kind = "ceremony") -> Call[backup_
 
 
 def start_backup(backup_id: str) -> Call[backup_pb2.StartBackupResponse]:
-    """Build a StartBackup call."""
     request = message(backup_pb2.StartBackupRequest, backup_id=backup_id)
     return _backup("StartBackup", request, "ceremony", lambda response: response)
 
 
 def read_backup_part(backup_id: str, index: int) -> Call[bytes]:
-    """Build a ReadBackupPart call."""
     request = message(backup_pb2.ReadBackupPartRequest, backup_id=backup_id, index=index)
     return _backup("ReadBackupPart", request, "slow_read", lambda response: response.content)
 
 
 def finish_backup(backup_id: str) -> Call[bytes]:
-    """Build a FinishBackup call."""
     request = message(backup_pb2.FinishBackupRequest, backup_id=backup_id)
     return _backup("FinishBackup", request, "ceremony", lambda response: response.manifest)
 
 
 def check_restore(manifest: bytes) -> Call[backup_pb2.CheckRestoreResponse]:
-    """Build a CheckRestore call."""
     request = message(backup_pb2.CheckRestoreRequest, manifest=manifest)
     return _backup("CheckRestore", request, "read", lambda response: response)
 
 
 def start_restore(manifest: bytes, request_id: str | None = None) -> Call[backup_pb2.Restore]:
-    """Build a StartRestore call."""
     request = message(
         backup_pb2.StartRestoreRequest, manifest=manifest, request_id=request_id_or_new(request_id)
     )
@@ -75,7 +70,6 @@ def cancel_restore(restore_id: str) -> Call[backup_pb2.Restore]:
 
 
 def get_restore() -> Call[backup_pb2.Restore | None]:
-    """Build a GetRestore call."""
     return _backup(
         "GetRestore",
         backup_pb2.GetRestoreRequest(),
@@ -101,13 +95,11 @@ def restore_key_from_part(
 
 
 def backup_key(name: str) -> Call[bytes]:
-    """Build a BackupKey call."""
     request = message(keys_pb2.BackupKeyRequest, name=name)
     return Call(stubs.key_service, "BackupKey", request, "read", lambda response: response.backup)
 
 
 def restore_key(backup: bytes, request_id: str | None = None, vault: str = "") -> Call[keys_pb2.Key]:
-    """Build a RestoreKey call."""
     request = message(
         keys_pb2.RestoreKeyRequest, backup=backup, request_id=request_id_or_new(request_id), vault=vault
     )

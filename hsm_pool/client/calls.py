@@ -67,7 +67,6 @@ class Call(Generic[T]):
 
     @property
     def is_read_only(self) -> bool:
-        """Whether the call changes nothing."""
         return self.kind not in {"mutation", "ceremony"}
 
     def failed(self, error: grpc.RpcError) -> MHSMError:
@@ -114,7 +113,6 @@ def attributes(
 
 
 def release_policy(data: bytes, *, immutable: bool = False) -> keys_pb2.KeyReleasePolicy:
-    """Build a KeyReleasePolicy message from ``data``, a JSON policy in Azure's release policy grammar."""
     return message(keys_pb2.KeyReleasePolicy, data=data, immutable=immutable)
 
 
@@ -204,18 +202,15 @@ def _material(
 
 
 def get_key(name: str) -> Call[keys_pb2.Key]:
-    """Build a GetKey call."""
     return _key("GetKey", message(keys_pb2.GetKeyRequest, name=name), "read", lambda response: response.key)
 
 
 def list_keys(page_size: int, page_token: str, vault: str = "") -> Call[keys_pb2.ListKeysResponse]:
-    """Build a ListKeys call for one page."""
     request = message(keys_pb2.ListKeysRequest, page_size=page_size, page_token=page_token, vault=vault)
     return _key("ListKeys", request, "read", lambda response: response)
 
 
 def list_key_versions(name: str, page_size: int, page_token: str) -> Call[keys_pb2.ListKeyVersionsResponse]:
-    """Build a ListKeyVersions call for one page."""
     request = message(keys_pb2.ListKeyVersionsRequest, name=name, page_size=page_size, page_token=page_token)
     return _key("ListKeyVersions", request, "read", lambda response: response)
 
@@ -223,7 +218,6 @@ def list_key_versions(name: str, page_size: int, page_token: str) -> Call[keys_p
 def list_deleted_keys(
     page_size: int, page_token: str, vault: str = ""
 ) -> Call[keys_pb2.ListDeletedKeysResponse]:
-    """Build a ListDeletedKeys call for one page."""
     request = message(
         keys_pb2.ListDeletedKeysRequest, page_size=page_size, page_token=page_token, vault=vault
     )
@@ -242,7 +236,6 @@ def update_key(
     release_policy: keys_pb2.KeyReleasePolicy | None = None,
     request_id: str | None = None,
 ) -> Call[keys_pb2.Key]:
-    """Build an UpdateKey call."""
     request = message(
         keys_pb2.UpdateKeyRequest,
         name=name,
@@ -259,25 +252,21 @@ def update_key(
 
 
 def delete_key(name: str, request_id: str | None = None) -> Call[keys_pb2.DeletedKey]:
-    """Build a DeleteKey call."""
     request = message(keys_pb2.DeleteKeyRequest, name=name, request_id=request_id_or_new(request_id))
     return _key("DeleteKey", request, "mutation", lambda response: response.deleted_key)
 
 
 def get_deleted_key(name: str) -> Call[keys_pb2.DeletedKey]:
-    """Build a GetDeletedKey call."""
     request = message(keys_pb2.GetDeletedKeyRequest, name=name)
     return _key("GetDeletedKey", request, "read", lambda response: response.deleted_key)
 
 
 def recover_deleted_key(name: str, request_id: str | None = None) -> Call[keys_pb2.Key]:
-    """Build a RecoverDeletedKey call."""
     request = message(keys_pb2.RecoverDeletedKeyRequest, name=name, request_id=request_id_or_new(request_id))
     return _key("RecoverDeletedKey", request, "mutation", lambda response: response.key)
 
 
 def purge_deleted_key(name: str, request_id: str | None = None) -> Call[None]:
-    """Build a PurgeDeletedKey call."""
     request = message(keys_pb2.PurgeDeletedKeyRequest, name=name, request_id=request_id_or_new(request_id))
     return _key("PurgeDeletedKey", request, "mutation", lambda _: None)
 
@@ -285,7 +274,6 @@ def purge_deleted_key(name: str, request_id: str | None = None) -> Call[None]:
 def release_key(
     name: str, target_attestation_token: str, encryption_algorithm: str = "", nonce: str = ""
 ) -> Call[str]:
-    """Build a ReleaseKey call."""
     request = message(
         keys_pb2.ReleaseKeyRequest,
         name=name,
@@ -297,19 +285,16 @@ def release_key(
 
 
 def get_key_attestation(name: str) -> Call[keys_pb2.GetKeyAttestationResponse]:
-    """Build a GetKeyAttestation call."""
     request = message(keys_pb2.GetKeyAttestationRequest, name=name)
     return _key("GetKeyAttestation", request, "read", lambda response: response)
 
 
 def rotate_key(name: str, request_id: str | None = None) -> Call[keys_pb2.Key]:
-    """Build a RotateKey call."""
     request = message(keys_pb2.RotateKeyRequest, name=name, request_id=request_id_or_new(request_id))
     return _key("RotateKey", request, "mutation", lambda response: response.key)
 
 
 def get_key_rotation_policy(name: str) -> Call[keys_pb2.KeyRotationPolicy]:
-    """Build a GetKeyRotationPolicy call."""
     request = message(keys_pb2.GetKeyRotationPolicyRequest, name=name)
     return _key("GetKeyRotationPolicy", request, "read", lambda response: response.policy)
 
@@ -351,7 +336,6 @@ class VersionedBytes(bytes):
     """
 
     def __new__(cls, value: bytes, key_name: str) -> Self:
-        """Create a bytes object that also stores ``key_name``, the key version that produced ``value``."""
         result = super().__new__(cls, value)
         result.key_name = key_name
         return result
@@ -362,7 +346,6 @@ Made = VersionedBytes
 
 
 def sign_batch(name: str, algorithm: str, digests: Sequence[bytes]) -> Call[list[VersionedBytes]]:
-    """Build a Sign call."""
     request = message(crypto_pb2.SignRequest, name=name, algorithm=algorithm, digests=digests)
     return _crypto("Sign", request, lambda response: _with_key_name(response.signatures, response))
 
@@ -430,25 +413,21 @@ def encrypt_batch(
 
 
 def decrypt_batch(name: str, algorithm: str, items: Sequence[crypto_pb2.Ciphertext]) -> Call[list[bytes]]:
-    """Build a Decrypt call."""
     request = message(crypto_pb2.DecryptRequest, name=name, algorithm=algorithm, items=items)
     return _crypto("Decrypt", request, lambda response: list(response.plaintexts))
 
 
 def wrap_batch(name: str, algorithm: str, keys: Sequence[bytes]) -> Call[list[VersionedBytes]]:
-    """Build a WrapKey call."""
     request = message(crypto_pb2.WrapKeyRequest, name=name, algorithm=algorithm, keys=keys)
     return _crypto("WrapKey", request, lambda response: _with_key_name(response.wrapped_keys, response))
 
 
 def unwrap_batch(name: str, algorithm: str, wrapped_keys: Sequence[bytes]) -> Call[list[bytes]]:
-    """Build an UnwrapKey call."""
     request = message(crypto_pb2.UnwrapKeyRequest, name=name, algorithm=algorithm, wrapped_keys=wrapped_keys)
     return _crypto("UnwrapKey", request, lambda response: list(response.keys))
 
 
 def secure_wrap_key(name: str, algorithm: str) -> Call[VersionedBytes]:
-    """Build a SecureWrapKey call."""
     request = message(crypto_pb2.SecureWrapKeyRequest, name=name, algorithm=algorithm)
     return _crypto(
         "SecureWrapKey", request, lambda response: VersionedBytes(response.wrapped_key, response.name)
@@ -458,7 +437,6 @@ def secure_wrap_key(name: str, algorithm: str) -> Call[VersionedBytes]:
 def secure_unwrap_key(
     name: str, algorithm: str, wrapped_key: bytes, target_attestation_token: str
 ) -> Call[str]:
-    """Build a SecureUnwrapKey call."""
     request = message(
         crypto_pb2.SecureUnwrapKeyRequest,
         name=name,
@@ -470,13 +448,11 @@ def secure_unwrap_key(
 
 
 def random_bytes(count: int) -> Call[bytes]:
-    """Build a GetRandomBytes call."""
     request = message(crypto_pb2.GetRandomBytesRequest, count=count)
     return _crypto("GetRandomBytes", request, lambda response: response.random_bytes)
 
 
 def partition_status() -> Call[pool_pb2.GetPartitionStatusResponse]:
-    """Build a GetPartitionStatus call."""
     request = pool_pb2.GetPartitionStatusRequest()
     return Call(stubs.pool_service, "GetPartitionStatus", request, "read", lambda response: response)
 
@@ -494,7 +470,6 @@ def _ceremony(method: str, request: Any, parse: Callable[[Any], T]) -> Call[T]:
 def download_security_domain(
     certificates_der: Sequence[bytes], required: int, request_id: str | None = None
 ) -> Call[security_domain_pb2.Ceremony]:
-    """Build a DownloadSecurityDomain call."""
     request = message(
         security_domain_pb2.DownloadSecurityDomainRequest,
         officer_certificates_der=certificates_der,
@@ -511,7 +486,6 @@ def init_recovery(file: bytes = b"") -> Call[security_domain_pb2.Ceremony]:
 
 
 def verify_security_domain() -> Call[security_domain_pb2.Ceremony]:
-    """Build a VerifySecurityDomain call."""
     request = security_domain_pb2.VerifySecurityDomainRequest()
     return _ceremony("VerifySecurityDomain", request, lambda response: response.ceremony)
 
@@ -533,7 +507,6 @@ def new_generation(certificates_der: Sequence[bytes], required: int) -> Call[sec
 
 
 def rotate_key_encryption_key() -> Call[int]:
-    """Build a RotateKeyEncryptionKey call."""
     request = security_domain_pb2.RotateKeyEncryptionKeyRequest()
     return _ceremony("RotateKeyEncryptionKey", request, lambda response: response.epoch)
 
@@ -545,7 +518,6 @@ def submit_share(attempt_id: bytes, submission: bytes) -> Call[security_domain_p
 
 
 def upload_restore_blob(attempt_id: bytes, restore_blob: bytes) -> Call[security_domain_pb2.Ceremony]:
-    """Build an UploadRestoreBlob call."""
     request = message(
         security_domain_pb2.UploadRestoreBlobRequest, attempt_id=attempt_id, restore_blob=restore_blob
     )

@@ -101,14 +101,12 @@ def merge_certificate(
 
 
 def get_certificate(name: str) -> Call[certificates_pb2.Certificate]:
-    """Build a GetCertificate call."""
     return _certificate("GetCertificate", message(certificates_pb2.GetCertificateRequest, name=name), "read")
 
 
 def list_certificates(
     vault: str, include_pending: bool, page_size: int, page_token: str
 ) -> Call[certificates_pb2.ListCertificatesResponse]:
-    """Build a ListCertificates call for one page."""
     request = message(
         certificates_pb2.ListCertificatesRequest,
         vault=vault,
@@ -122,7 +120,6 @@ def list_certificates(
 def list_certificate_versions(
     name: str, page_size: int, page_token: str
 ) -> Call[certificates_pb2.ListCertificateVersionsResponse]:
-    """Build a ListCertificateVersions call for one page."""
     request = message(
         certificates_pb2.ListCertificateVersionsRequest, name=name, page_size=page_size, page_token=page_token
     )
@@ -150,7 +147,6 @@ def update_certificate(
 
 
 def get_certificate_policy(name: str) -> Call[dict[str, Any]]:
-    """Build a GetCertificatePolicy call."""
     request = message(certificates_pb2.GetCertificatePolicyRequest, name=name)
     return _call("GetCertificatePolicy", request, "read", lambda response: json.loads(response.policy_json))
 
@@ -171,7 +167,6 @@ def update_certificate_policy(
 
 
 def get_certificate_operation(name: str) -> Call[certificates_pb2.CertificateOperation]:
-    """Build a GetCertificateOperation call."""
     request = message(certificates_pb2.GetCertificateOperationRequest, name=name)
     return _call("GetCertificateOperation", request, "read", lambda response: response.operation)
 
@@ -179,7 +174,6 @@ def get_certificate_operation(name: str) -> Call[certificates_pb2.CertificateOpe
 def cancel_certificate_operation(
     name: str, request_id: str | None = None
 ) -> Call[certificates_pb2.CertificateOperation]:
-    """Build an UpdateCertificateOperation call that requests cancellation."""
     request = message(
         certificates_pb2.UpdateCertificateOperationRequest,
         name=name,
@@ -190,7 +184,6 @@ def cancel_certificate_operation(
 
 
 def delete_certificate_operation(name: str, request_id: str | None = None) -> Call[None]:
-    """Build a DeleteCertificateOperation call."""
     request = message(
         certificates_pb2.DeleteCertificateOperationRequest,
         name=name,
@@ -200,7 +193,6 @@ def delete_certificate_operation(name: str, request_id: str | None = None) -> Ca
 
 
 def delete_certificate(name: str, request_id: str | None = None) -> Call[certificates_pb2.DeletedCertificate]:
-    """Build a DeleteCertificate call."""
     request = message(
         certificates_pb2.DeleteCertificateRequest, name=name, request_id=request_id_or_new(request_id)
     )
@@ -208,7 +200,6 @@ def delete_certificate(name: str, request_id: str | None = None) -> Call[certifi
 
 
 def get_deleted_certificate(name: str) -> Call[certificates_pb2.DeletedCertificate]:
-    """Build a GetDeletedCertificate call."""
     request = message(certificates_pb2.GetDeletedCertificateRequest, name=name)
     return _call("GetDeletedCertificate", request, "read", lambda response: response.deleted_certificate)
 
@@ -216,7 +207,6 @@ def get_deleted_certificate(name: str) -> Call[certificates_pb2.DeletedCertifica
 def list_deleted_certificates(
     vault: str, page_size: int, page_token: str
 ) -> Call[certificates_pb2.ListDeletedCertificatesResponse]:
-    """Build a ListDeletedCertificates call for one page."""
     request = message(
         certificates_pb2.ListDeletedCertificatesRequest,
         vault=vault,
@@ -229,7 +219,6 @@ def list_deleted_certificates(
 def recover_deleted_certificate(
     name: str, request_id: str | None = None
 ) -> Call[certificates_pb2.Certificate]:
-    """Build a RecoverDeletedCertificate call."""
     request = message(
         certificates_pb2.RecoverDeletedCertificateRequest, name=name, request_id=request_id_or_new(request_id)
     )
@@ -237,7 +226,6 @@ def recover_deleted_certificate(
 
 
 def purge_deleted_certificate(name: str, request_id: str | None = None) -> Call[None]:
-    """Build a PurgeDeletedCertificate call."""
     request = message(
         certificates_pb2.PurgeDeletedCertificateRequest, name=name, request_id=request_id_or_new(request_id)
     )
@@ -245,7 +233,6 @@ def purge_deleted_certificate(name: str, request_id: str | None = None) -> Call[
 
 
 def backup_certificate(name: str) -> Call[bytes]:
-    """Build a BackupCertificate call."""
     request = message(certificates_pb2.BackupCertificateRequest, name=name)
     return _call("BackupCertificate", request, "read", lambda response: response.backup)
 
@@ -253,7 +240,6 @@ def backup_certificate(name: str) -> Call[bytes]:
 def restore_certificate(
     vault: str, backup: bytes, request_id: str | None = None
 ) -> Call[certificates_pb2.Certificate]:
-    """Build a RestoreCertificate call."""
     request = message(
         certificates_pb2.RestoreCertificateRequest,
         vault=vault,
@@ -264,7 +250,6 @@ def restore_certificate(
 
 
 def get_certificate_contacts(vault: str) -> Call[list[certificates_pb2.Contact]]:
-    """Build a GetContacts call."""
     request = message(certificates_pb2.GetContactsRequest, vault=vault)
     return _call("GetContacts", request, "read", lambda response: list(response.contacts))
 
@@ -288,13 +273,11 @@ def set_certificate_contacts(
 
 
 def list_certificate_issuers(vault: str) -> Call[list[certificates_pb2.Issuer]]:
-    """Build a ListIssuers call."""
     request = message(certificates_pb2.ListIssuersRequest, vault=vault)
     return _call("ListIssuers", request, "read", lambda response: list(response.issuers))
 
 
 def get_certificate_issuer(name: str) -> Call[certificates_pb2.Issuer]:
-    """Build a GetIssuer call."""
     request = message(certificates_pb2.GetIssuerRequest, name=name)
     return _call("GetIssuer", request, "read", lambda response: response.issuer)
 
@@ -327,7 +310,6 @@ def set_certificate_issuer(
 
 
 def delete_certificate_issuer(name: str, request_id: str | None = None) -> Call[None]:
-    """Build a DeleteIssuer call."""
     request = message(
         certificates_pb2.DeleteIssuerRequest, name=name, request_id=request_id_or_new(request_id)
     )

@@ -18,7 +18,6 @@ class Finding(Protocol):
 
 
 def no_response_from(partitions: Iterable[int]) -> str:
-    """Return a phrase that names the partitions that did not respond to a request for their findings."""
     return f"no response from partition {' or '.join(map(str, partitions))}"
 
 

@@ -43,7 +43,6 @@ class DirectoryRefused(Exception):
 
 
 def is_pool(directory: Path) -> bool:
-    """Return whether a directory holds a pool."""
     return (directory / "pool.json").is_file()
 
 

@@ -64,7 +64,6 @@ class Balancer:
             self.rotation.stay(index)
 
     def record_healthy(self, index: int) -> None:
-        """Record a successful health check."""
         with self.lock:
             self.rotation.healthy(index)
 

@@ -38,7 +38,6 @@ def message(kind: type[M], **fields: Any) -> M:
 
 
 def request_id_or_new(request_id: str | None) -> str:
-    """Return the caller's request id, or generate one if there is none."""
     return request_id or str(uuid.uuid4())
 
 

@@ -94,7 +94,6 @@ class Rotation:
         self._check_at[index] = now + UNHEALTHY_SECONDS
 
     def healthy(self, index: int) -> None:
-        """Mark a partition as healthy."""
         self._check_at.pop(index, None)
 
 

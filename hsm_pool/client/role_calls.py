@@ -35,7 +35,6 @@ def create_role_definition(
     role_definition_id: str = "",
     request_id: str | None = None,
 ) -> Call[roles_pb2.RoleDefinition]:
-    """Build a CreateRoleDefinition call."""
     request = message(
         roles_pb2.CreateRoleDefinitionRequest,
         role_definition_id=role_definition_id,
@@ -49,13 +48,11 @@ def create_role_definition(
 
 
 def get_role_definition(role_definition_id: str) -> Call[roles_pb2.RoleDefinition]:
-    """Build a GetRoleDefinition call."""
     request = message(roles_pb2.GetRoleDefinitionRequest, role_definition_id=role_definition_id)
     return _definition("GetRoleDefinition", request, "read")
 
 
 def list_role_definitions(page_size: int, page_token: str) -> Call[roles_pb2.ListRoleDefinitionsResponse]:
-    """Build a ListRoleDefinitions call for one page."""
     request = message(roles_pb2.ListRoleDefinitionsRequest, page_size=page_size, page_token=page_token)
     return _role("ListRoleDefinitions", request, "read", lambda response: response)
 
@@ -63,7 +60,6 @@ def list_role_definitions(page_size: int, page_token: str) -> Call[roles_pb2.Lis
 def delete_role_definition(
     role_definition_id: str, request_id: str | None = None
 ) -> Call[roles_pb2.RoleDefinition]:
-    """Build a DeleteRoleDefinition call."""
     request = message(
         roles_pb2.DeleteRoleDefinitionRequest,
         role_definition_id=role_definition_id,
@@ -102,7 +98,6 @@ def create_role_assignment(
 
 
 def get_role_assignment(name: str, scope: str = "/") -> Call[roles_pb2.RoleAssignment]:
-    """Build a GetRoleAssignment call."""
     request = message(roles_pb2.GetRoleAssignmentRequest, name=name, scope=scope)
     return _assignment("GetRoleAssignment", request, "read")
 
@@ -110,7 +105,6 @@ def get_role_assignment(name: str, scope: str = "/") -> Call[roles_pb2.RoleAssig
 def list_role_assignments(
     scope: str, principal_id: str, page_size: int, page_token: str
 ) -> Call[roles_pb2.ListRoleAssignmentsResponse]:
-    """Build a ListRoleAssignments call for one page."""
     request = message(
         roles_pb2.ListRoleAssignmentsRequest,
         scope=scope,
@@ -124,7 +118,6 @@ def list_role_assignments(
 def delete_role_assignment(
     name: str, scope: str = "/", request_id: str | None = None
 ) -> Call[roles_pb2.RoleAssignment]:
-    """Build a DeleteRoleAssignment call."""
     request = message(
         roles_pb2.DeleteRoleAssignmentRequest,
         name=name,

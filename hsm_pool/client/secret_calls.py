@@ -40,7 +40,6 @@ def set_secret(
     tags: Mapping[str, str] | None = None,
     request_id: str | None = None,
 ) -> Call[secrets_pb2.Secret]:
-    """Build a SetSecret call."""
     request = message(
         secrets_pb2.SetSecretRequest,
         name=name,
@@ -54,13 +53,11 @@ def set_secret(
 
 
 def get_secret(name: str) -> Call[secrets_pb2.GetSecretResponse]:
-    """Build a GetSecret call."""
     request = message(secrets_pb2.GetSecretRequest, name=name)
     return _call("GetSecret", request, "read", lambda response: response)
 
 
 def list_secrets(vault: str, page_size: int, page_token: str) -> Call[secrets_pb2.ListSecretsResponse]:
-    """Build a ListSecrets call for one page."""
     request = message(secrets_pb2.ListSecretsRequest, vault=vault, page_size=page_size, page_token=page_token)
     return _call("ListSecrets", request, "read", lambda response: response)
 
@@ -68,7 +65,6 @@ def list_secrets(vault: str, page_size: int, page_token: str) -> Call[secrets_pb
 def list_secret_versions(
     name: str, page_size: int, page_token: str
 ) -> Call[secrets_pb2.ListSecretVersionsResponse]:
-    """Build a ListSecretVersions call for one page."""
     request = message(
         secrets_pb2.ListSecretVersionsRequest, name=name, page_size=page_size, page_token=page_token
     )
@@ -101,13 +97,11 @@ def update_secret(
 
 
 def delete_secret(name: str, request_id: str | None = None) -> Call[secrets_pb2.DeletedSecret]:
-    """Build a DeleteSecret call."""
     request = message(secrets_pb2.DeleteSecretRequest, name=name, request_id=request_id_or_new(request_id))
     return _call("DeleteSecret", request, "mutation", lambda response: response.deleted_secret)
 
 
 def get_deleted_secret(name: str) -> Call[secrets_pb2.DeletedSecret]:
-    """Build a GetDeletedSecret call."""
     request = message(secrets_pb2.GetDeletedSecretRequest, name=name)
     return _call("GetDeletedSecret", request, "read", lambda response: response.deleted_secret)
 
@@ -115,7 +109,6 @@ def get_deleted_secret(name: str) -> Call[secrets_pb2.DeletedSecret]:
 def list_deleted_secrets(
     vault: str, page_size: int, page_token: str
 ) -> Call[secrets_pb2.ListDeletedSecretsResponse]:
-    """Build a ListDeletedSecrets call for one page."""
     request = message(
         secrets_pb2.ListDeletedSecretsRequest, vault=vault, page_size=page_size, page_token=page_token
     )
@@ -123,7 +116,6 @@ def list_deleted_secrets(
 
 
 def recover_deleted_secret(name: str, request_id: str | None = None) -> Call[secrets_pb2.Secret]:
-    """Build a RecoverDeletedSecret call."""
     request = message(
         secrets_pb2.RecoverDeletedSecretRequest, name=name, request_id=request_id_or_new(request_id)
     )
@@ -131,7 +123,6 @@ def recover_deleted_secret(name: str, request_id: str | None = None) -> Call[sec
 
 
 def purge_deleted_secret(name: str, request_id: str | None = None) -> Call[None]:
-    """Build a PurgeDeletedSecret call."""
     request = message(
         secrets_pb2.PurgeDeletedSecretRequest, name=name, request_id=request_id_or_new(request_id)
     )
@@ -139,13 +130,11 @@ def purge_deleted_secret(name: str, request_id: str | None = None) -> Call[None]
 
 
 def backup_secret(name: str) -> Call[bytes]:
-    """Build a BackupSecret call."""
     request = message(secrets_pb2.BackupSecretRequest, name=name)
     return _call("BackupSecret", request, "read", lambda response: response.backup)
 
 
 def restore_secret(vault: str, backup: bytes, request_id: str | None = None) -> Call[secrets_pb2.Secret]:
-    """Build a RestoreSecret call."""
     request = message(
         secrets_pb2.RestoreSecretRequest,
         vault=vault,

@@ -10,77 +10,66 @@ Channel = grpc.Channel | grpc.aio.Channel
 
 
 def key_service(channel: Channel) -> Any:
-    """Return the stub of KeyService."""
     from mhsm.keys.v1 import keys_pb2_grpc
 
     return keys_pb2_grpc.KeyServiceStub(channel)
 
 
 def crypto_service(channel: Channel) -> Any:
-    """Return the stub of CryptoService."""
     from mhsm.crypto.v1 import crypto_pb2_grpc
 
     return crypto_pb2_grpc.CryptoServiceStub(channel)
 
 
 def pool_service(channel: Channel) -> Any:
-    """Return the stub of PoolService."""
     from mhsm.pool.v1 import pool_pb2_grpc
 
     return pool_pb2_grpc.PoolServiceStub(channel)
 
 
 def security_domain_service(channel: Channel) -> Any:
-    """Return the stub of SecurityDomainService."""
     from mhsm.security_domain.v1 import security_domain_pb2_grpc
 
     return security_domain_pb2_grpc.SecurityDomainServiceStub(channel)
 
 
 def backup_service(channel: Channel) -> Any:
-    """Return the stub of BackupService."""
     from mhsm.backup.v1 import backup_pb2_grpc
 
     return backup_pb2_grpc.BackupServiceStub(channel)
 
 
 def role_service(channel: Channel) -> Any:
-    """Return the stub of RoleService."""
     from mhsm.roles.v1 import roles_pb2_grpc
 
     return roles_pb2_grpc.RoleServiceStub(channel)
 
 
 def vault_service(channel: Channel) -> Any:
-    """Return the stub of VaultService."""
     from mhsm.vaults.v1 import vaults_pb2_grpc
 
     return vaults_pb2_grpc.VaultServiceStub(channel)
 
 
 def secret_service(channel: Channel) -> Any:
-    """Return the stub of SecretService."""
     from mhsm.secrets.v1 import secrets_pb2_grpc
 
     return secrets_pb2_grpc.SecretServiceStub(channel)
 
 
 def certificate_service(channel: Channel) -> Any:
-    """Return the stub of CertificateService."""
     from mhsm.certificates.v1 import certificates_pb2_grpc
 
     return certificates_pb2_grpc.CertificateServiceStub(channel)
 
 
 def audit_service(channel: Channel) -> Any:
-    """Return the stub of AuditService."""
     from mhsm.audit.v1 import audit_pb2_grpc
 
     return audit_pb2_grpc.AuditServiceStub(channel)
 
 
 def testing_service(channel: Channel) -> Any:
-    """Return the stub of TestingService."""
     from mhsm.testing.v1 import testing_pb2_grpc
 
     return testing_pb2_grpc.TestingServiceStub(channel)

@@ -55,14 +55,12 @@ def _milliseconds(duration: object, field: str) -> int:
 
 
 def get_clock() -> Call[testing_pb2.Clock]:
-    """Build a GetClock call."""
     return _call("GetClock", testing_pb2.GetClockRequest(), "read", lambda response: response.clock)
 
 
 def advance_clock(
     duration: Duration, request_id: str | None = None
 ) -> Call[testing_pb2.AdvanceClockResponse]:
-    """Build an AdvanceClock call."""
     request = message(
         testing_pb2.AdvanceClockRequest,
         seconds=durations.whole_seconds(_milliseconds(duration, "duration"), "duration"),
@@ -123,14 +121,12 @@ def add_fault(
 
 
 def list_faults() -> Call[list[testing_pb2.Fault]]:
-    """Build a ListFaults call."""
     return _call(
         "ListFaults", testing_pb2.ListFaultsRequest(), "read", lambda response: list(response.faults)
     )
 
 
 def set_role_delay(duration: Duration, request_id: str | None = None) -> Call[None]:
-    """Build a SetRoleDelay call."""
     request = message(
         testing_pb2.SetRoleDelayRequest,
         seconds=durations.whole_seconds(_milliseconds(duration, "duration"), "duration"),
@@ -140,7 +136,6 @@ def set_role_delay(duration: Duration, request_id: str | None = None) -> Call[No
 
 
 def clear_faults(fault_id: int | None = None, request_id: str | None = None) -> Call[list[testing_pb2.Fault]]:
-    """Build a ClearFaults call."""
     request = message(testing_pb2.ClearFaultsRequest, id=fault_id, request_id=request_id_or_new(request_id))
     return _call("ClearFaults", request, "mutation", lambda response: list(response.faults))
 

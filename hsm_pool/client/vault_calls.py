@@ -32,7 +32,6 @@ def create_vault(
     sku: str = "",
     request_id: str | None = None,
 ) -> Call[vaults_pb2.Vault]:
-    """Build a CreateVault call."""
     request = message(
         vaults_pb2.CreateVaultRequest,
         name=name,
@@ -47,12 +46,10 @@ def create_vault(
 
 
 def get_vault(name: str) -> Call[vaults_pb2.Vault]:
-    """Build a GetVault call."""
     return _vault("GetVault", message(vaults_pb2.GetVaultRequest, name=name), "read")
 
 
 def list_vaults(deleted: bool, page_size: int, page_token: str) -> Call[vaults_pb2.ListVaultsResponse]:
-    """Build a ListVaults call for one page."""
     request = message(
         vaults_pb2.ListVaultsRequest, deleted=deleted, page_size=page_size, page_token=page_token
     )
@@ -91,13 +88,11 @@ def update_vault(
 
 
 def delete_vault(name: str, request_id: str | None = None) -> Call[vaults_pb2.Vault]:
-    """Build a DeleteVault call."""
     request = message(vaults_pb2.DeleteVaultRequest, name=name, request_id=request_id_or_new(request_id))
     return _vault("DeleteVault", request)
 
 
 def recover_deleted_vault(name: str, request_id: str | None = None) -> Call[vaults_pb2.Vault]:
-    """Build a RecoverDeletedVault call."""
     request = message(
         vaults_pb2.RecoverDeletedVaultRequest, name=name, request_id=request_id_or_new(request_id)
     )
@@ -105,7 +100,6 @@ def recover_deleted_vault(name: str, request_id: str | None = None) -> Call[vaul
 
 
 def purge_deleted_vault(name: str, request_id: str | None = None) -> Call[None]:
-    """Build a PurgeDeletedVault call."""
     request = message(
         vaults_pb2.PurgeDeletedVaultRequest, name=name, request_id=request_id_or_new(request_id)
     )

@@ -238,7 +238,6 @@ class CloudHandler(RequestHandler):
 
     @property
     def body_bytes_max(self) -> int:  # type: ignore[override]
-        """The size limit for this request's body."""
         is_template = self._tls and carries_template(self.path)
         return limits.DEPLOYMENT_BYTES_MAX if is_template else limits.REST_BODY_BYTES_MAX
 
@@ -250,7 +249,6 @@ class CloudHandler(RequestHandler):
         return ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE") if self._tls else ("GET", "HEAD")
 
     def serve(self, body: bytes) -> None:
-        """Handle one request."""
         headers = {name.lower(): value for name, value in self.headers.items()}
         response = self._api.handle(Request(self.command, self.path, headers, body), tls=self._tls)
         is_sign_in = not self._tls or azure_hosts.normalize(headers.get("host", "")) == azure_hosts.LOGIN

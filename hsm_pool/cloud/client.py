@@ -83,7 +83,6 @@ class CloudClient:
     def items(
         self, target: str, host: str = azure_hosts.RESOURCE_MANAGER, link_field: str = "nextLink"
     ) -> Iterator[Document]:
-        """Yield the items of a collection, page by page."""
         for _ in range(_PAGES_MAX):
             page = self.call("GET", target, host=host)
             yield from page["value"]

@@ -40,8 +40,6 @@ class DeploymentFailed(CloudError):
 
 @dataclass(frozen=True, slots=True)
 class Deployment:
-    """A template with its parameters and target."""
-
     file: TemplateFile
     name: str
     group: str
@@ -59,7 +57,6 @@ class Deployment:
 
 
 def default_name(file: Path) -> str:
-    """Return the name of a deployment that is named after its file."""
     return _NOT_IN_NAME.sub("-", file.stem)[:64]
 
 

@@ -63,11 +63,9 @@ class Directory:
         self.transaction = documents.transaction
 
     def by_object_id(self, object_id: str) -> Principal | None:
-        """Return the service principal or managed identity that has an object id."""
         return next(map(_principal, self._documents.find(f"principal:{object_id.lower()}")), None)
 
     def by_client_id(self, client_id: str) -> Principal | None:
-        """Return the service principal or managed identity that has a client id."""
         return next(map(_principal, self._documents.find(f"client:{client_id.lower()}")), None)
 
     def managed_identities(self) -> list[Principal]:
@@ -76,7 +74,6 @@ class Directory:
         return [_principal(found) for kind in kinds for found in self._documents.below("", kind)]
 
     def application(self, client_id: str) -> Document | None:
-        """Return the application that has a client id."""
         return next(iter(self._documents.find(f"application:{client_id.lower()}")), None)
 
     def get(self, kind: str, object_id: str) -> Document | None:
@@ -84,11 +81,9 @@ class Directory:
         return self._documents.get(_key(kind, object_id)) if GUID.fullmatch(object_id) else None
 
     def objects(self, kind: str) -> list[Document]:
-        """Return all applications, service principals or groups."""
         return self._documents.below("/directory", kind)
 
     def put(self, kind: str, document: Document) -> None:
-        """Create or replace an application, service principal or group."""
         aliases = []
         if kind == APPLICATION:
             aliases = [f"application:{document['appId']}"]
@@ -104,7 +99,6 @@ class Directory:
             self._documents.delete(_key(kind, object_id))
 
     def members(self, group_id: str) -> list[str]:
-        """Return the object ids of a group's direct members."""
         return [found["member"] for found in self._documents.below(_key(GROUP, group_id), _MEMBERSHIP)]
 
     def add_member(self, group_id: str, member_id: str) -> None:
@@ -118,7 +112,6 @@ class Directory:
         self._documents.delete(f"{_key(GROUP, group_id)}/{member_id.lower()}")
 
     def direct_groups(self, object_id: str) -> list[str]:
-        """Return the ids of the groups of which an object is a direct member."""
         return [found["group"] for found in self._documents.find(f"member:{object_id.lower()}")]
 
     def groups(self, object_id: str) -> list[str]:
@@ -140,15 +133,12 @@ class Directory:
         return self.application_credentials(application["id"]) if application else []
 
     def application_credentials(self, application_id: str) -> list[Document]:
-        """Return the federated credentials of the application that has an object id."""
         return self._documents.below(_key(APPLICATION, application_id), _FEDERATED)
 
     def put_application_credential(self, application_id: str, credential: Document) -> None:
-        """Create or replace a federated credential."""
         self._documents.put(f"{_key(APPLICATION, application_id)}/{credential['id']}", _FEDERATED, credential)
 
     def delete_application_credential(self, application_id: str, credential_id: str) -> None:
-        """Delete a federated credential."""
         self._documents.delete(f"{_key(APPLICATION, application_id)}/{credential_id}")
 
     def issuers(self) -> list[Document]:

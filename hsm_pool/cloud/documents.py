@@ -100,11 +100,9 @@ class DocumentStore:
             _LAST_RESET.reset(token)
 
     def get(self, key: str) -> Document | None:
-        """Return a document, or None if there is none."""
         return next(iter(self._select("WHERE key = ?", key)), None)
 
     def find(self, alias: str) -> list[Document]:
-        """Return the documents that were stored with an alias."""
         return self._select("JOIN aliases USING (key) WHERE alias = ?", alias)
 
     def below(self, key: str, kind: str = "") -> list[Document]:

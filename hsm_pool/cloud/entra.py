@@ -41,7 +41,6 @@ class Entra:
         self._principals = principals
 
     def login(self, request: Request) -> Response:
-        """Handle a request to the sign-in host."""
         tenant, *path = [part.lower() for part in request.parts] or [""]
         method = request.method if _TENANT.fullmatch(tenant) else ""
         try:

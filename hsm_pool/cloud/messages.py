@@ -16,8 +16,6 @@ from hsm_pool.errors import InvalidField
 
 @dataclass(frozen=True)
 class Request:
-    """One HTTP request."""
-
     method: str
     target: str = field(repr=False)
     """The request path with its query string."""
@@ -52,8 +50,6 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """One HTTP response with a JSON body, or without a body."""
-
     status: int
     value: Mapping[str, Any] | None = field(default=None, repr=False)
     headers: Mapping[str, str] = field(default_factory=dict)

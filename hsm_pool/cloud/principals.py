@@ -103,7 +103,6 @@ class Principals:
         return Principal(self.object_id(name), self.object_id(name), name)
 
     def has_client_id(self, principal: Principal, client_id: str) -> bool:
-        """Return whether a principal can sign in with this client id."""
         is_development = principal.object_id == self.object_id(development_client.NAME)
         chosen = self.development_client_id if is_development else ""
         return bool(client_id) and client_id.lower() in {principal.client_id, chosen}

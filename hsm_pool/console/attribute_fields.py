@@ -75,7 +75,6 @@ def parse_date(values: Values, name: str) -> datetime | None:
 
 
 def content_type_field(item: Item | None = None, when_empty: str = "") -> Field:
-    """Build the field for a secret's content type."""
     stored = item.detail if item else ""
     shown = escape(stored).strip()
     aliases = {shown: stored} if shown else {}

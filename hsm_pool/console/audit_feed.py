@@ -156,7 +156,6 @@ class Verification:
 
     @property
     def is_running(self) -> bool:
-        """Whether a verification is in progress."""
         return self._running.locked()
 
     def start(self, words: Sequence[str], data_directory: Path) -> None:

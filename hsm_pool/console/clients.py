@@ -89,7 +89,6 @@ class Clients:
 
     @property
     def identity(self) -> str:
-        """A description of the identity that the console authenticates with, for display."""
         if self.token_file:
             return "bearer token"
         return f"client/{self._client}" if self._client else f"{APPLICATION} + {ADMINISTRATOR}"
@@ -170,7 +169,6 @@ class Clients:
         return shlex.join([*start, *self.options(words, own_identity=own_identity), *end])
 
     def close(self) -> None:
-        """Close all clients."""
         with self._lock:
             for pool in (*self._replaced, *self._pools.values()):
                 pool.close()

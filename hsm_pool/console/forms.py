@@ -27,8 +27,6 @@ _OPEN_FORMS_MAX: Final = 8
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """One input of a form."""
-
     name: str
     label: str
     option: str | None = None
@@ -116,7 +114,6 @@ class Form:
         return (shlex.join([*clients.options(self.words), *split_operands(self.words)[1]]) + second).strip()
 
     def command(self, clients: Clients, values: Values) -> str:
-        """Return the mhsm command line that does the same as submitting this form with ``values``."""
         arguments = [each.arguments(values[each.name]) for each in self.fields]
         last = [text for text in arguments if text.startswith("-- ")]
         others = [text for text in arguments if text not in last]

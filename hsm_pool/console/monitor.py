@@ -138,13 +138,11 @@ class Monitor:
             return list(self._samples), list(self._events)
 
     def note_action(self, text: str, at: float) -> None:
-        """Add an action of the user to the timeline."""
         with self._changed:
             self._add_events([Event(at, text, is_action=True)])
             self._changed.notify_all()
 
     def close(self) -> None:
-        """Stop sampling."""
         with self._changed:
             self._wanted_until, thread = 0.0, self._thread
             self._changed.notify_all()

@@ -98,7 +98,6 @@ class Item:
     purged: datetime | None = None
 
     def contains(self, text: str) -> bool:
-        """Return whether ``text`` occurs in the item's name, detail column or tags, ignoring case."""
         searched = (self.name, self.detail, *(f"{name}={value}" for name, value in self.tags.items()))
         return any(text.casefold() in each.casefold() for each in searched)
 

@@ -101,7 +101,6 @@ class Sessions:
         return session
 
     def sign_out(self, cookie: str) -> None:
-        """End a session."""
         self._sessions.pop(_digest(cookie), None)
 
     def _create(self) -> str:

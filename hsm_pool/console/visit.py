@@ -111,7 +111,6 @@ class Visit:
 
     @property
     def clients(self) -> Clients:
-        """The console's identity and connections."""
         return self.console.clients
 
     @property
@@ -166,11 +165,9 @@ class Visit:
         return valid_number(self.parameter(parameter), parameter, maximum)
 
     def problem(self, error: Exception) -> Problem:
-        """Convert an error that occurred while handling this request to a Problem for display."""
         return problem_of(error, self.clients.principal(self._caller), self.vault)
 
     def render(self, template: str, status: int = 200, **values: Any) -> Response:
-        """Render a page inside the console's layout."""
         notice = None
         if _FETCH_HEADER in self.request.headers:
             status = 200  # the page reports the problem; browsers would log each refresh as an error

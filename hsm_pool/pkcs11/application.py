@@ -78,7 +78,6 @@ class Application:
         return found
 
     def sessions_at(self, slot: int) -> list[Session]:
-        """Return this application's open sessions with the PKCS #11 token in ``slot``."""
         return [item for item in list(self.sessions.values()) if item.token.slot == slot]
 
     def close(self, number: int) -> None:
@@ -134,7 +133,6 @@ class Application:
         )
 
     def is_logged_in(self, token: Token) -> bool:
-        """Return whether this application is logged in to a token."""
         return token.slot in self._users
 
     def user(self, session: Session) -> User:

@@ -69,31 +69,26 @@ def _run_step(
 
 
 def digest_init(application: Application, session: int, mechanism: RequestedMechanism) -> tuple[()]:
-    """Handle C_DigestInit."""
     own = application.session(session)
     return _begin(own, "digest", mechanism, lambda: operations.start_digest(mechanism))
 
 
 def digest(application: Application, session: int, text: bytes, space: int) -> tuple[bytes | Space]:
-    """Handle C_Digest."""
     return _run_step(
         application.session(session), "digest", lambda active: active.whole(text, space), ends=True
     )
 
 
 def digest_update(application: Application, session: int, part: bytes) -> tuple[()]:
-    """Handle C_DigestUpdate."""
     _run_step(application.session(session), "digest", lambda active: active.update(part, None), ends=False)
     return ()
 
 
 def digest_final(application: Application, session: int, space: int) -> tuple[bytes | Space]:
-    """Handle C_DigestFinal."""
     return _run_step(application.session(session), "digest", lambda active: active.finish(space), ends=True)
 
 
 def sign_init(application: Application, session: int, mechanism: RequestedMechanism, key: int) -> tuple[()]:
-    """Handle C_SignInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:
         return operations.start_sign(application.user(own).signatures, found, mechanism)
@@ -102,25 +97,21 @@ def sign_init(application: Application, session: int, mechanism: RequestedMechan
 
 
 def sign(application: Application, session: int, text: bytes, space: int) -> tuple[bytes | Space]:
-    """Handle C_Sign."""
     return _run_step(
         application.session(session), "sign", lambda active: active.whole(text, space), ends=True
     )
 
 
 def sign_update(application: Application, session: int, part: bytes) -> tuple[()]:
-    """Handle C_SignUpdate."""
     _run_step(application.session(session), "sign", lambda active: active.update(part, None), ends=False)
     return ()
 
 
 def sign_final(application: Application, session: int, space: int) -> tuple[bytes | Space]:
-    """Handle C_SignFinal."""
     return _run_step(application.session(session), "sign", lambda active: active.finish(space), ends=True)
 
 
 def verify_init(application: Application, session: int, mechanism: RequestedMechanism, key: int) -> tuple[()]:
-    """Handle C_VerifyInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:
         return operations.start_verify(found, mechanism, lambda: own.signature)
@@ -129,7 +120,6 @@ def verify_init(application: Application, session: int, mechanism: RequestedMech
 
 
 def verify(application: Application, session: int, text: bytes, signature: bytes) -> tuple[()]:
-    """Handle C_Verify."""
     own = application.session(session)
     own.signature = signature
     _run_step(own, "verify", lambda active: active.whole(text, None), ends=True)
@@ -137,13 +127,11 @@ def verify(application: Application, session: int, text: bytes, signature: bytes
 
 
 def verify_update(application: Application, session: int, part: bytes) -> tuple[()]:
-    """Handle C_VerifyUpdate."""
     _run_step(application.session(session), "verify", lambda active: active.update(part, None), ends=False)
     return ()
 
 
 def verify_final(application: Application, session: int, signature: bytes) -> tuple[()]:
-    """Handle C_VerifyFinal."""
     own = application.session(session)
     own.signature = signature
     _run_step(own, "verify", lambda active: active.finish(None), ends=True)
@@ -153,7 +141,6 @@ def verify_final(application: Application, session: int, signature: bytes) -> tu
 def encrypt_init(
     application: Application, session: int, mechanism: RequestedMechanism, key: int
 ) -> tuple[()]:
-    """Handle C_EncryptInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:
         restrictions.check_dates(found)
@@ -163,28 +150,24 @@ def encrypt_init(
 
 
 def encrypt(application: Application, session: int, text: bytes, space: int) -> tuple[bytes | Space]:
-    """Handle C_Encrypt."""
     return _run_step(
         application.session(session), "encrypt", lambda active: active.whole(text, space), ends=True
     )
 
 
 def encrypt_update(application: Application, session: int, part: bytes, space: int) -> tuple[bytes | Space]:
-    """Handle C_EncryptUpdate."""
     return _run_step(
         application.session(session), "encrypt", lambda active: active.update(part, space), ends=False
     )
 
 
 def encrypt_final(application: Application, session: int, space: int) -> tuple[bytes | Space]:
-    """Handle C_EncryptFinal."""
     return _run_step(application.session(session), "encrypt", lambda active: active.finish(space), ends=True)
 
 
 def decrypt_init(
     application: Application, session: int, mechanism: RequestedMechanism, key: int
 ) -> tuple[()]:
-    """Handle C_DecryptInit."""
 
     def begin(own: Session, found: TokenObject) -> Operation:
         return operations.start_decrypt(application.user(own).pool, found, mechanism)
@@ -193,26 +176,22 @@ def decrypt_init(
 
 
 def decrypt(application: Application, session: int, text: bytes, space: int) -> tuple[bytes | Space]:
-    """Handle C_Decrypt."""
     return _run_step(
         application.session(session), "decrypt", lambda active: active.whole(text, space), ends=True
     )
 
 
 def decrypt_update(application: Application, session: int, part: bytes, space: int) -> tuple[bytes | Space]:
-    """Handle C_DecryptUpdate."""
     return _run_step(
         application.session(session), "decrypt", lambda active: active.update(part, space), ends=False
     )
 
 
 def decrypt_final(application: Application, session: int, space: int) -> tuple[bytes | Space]:
-    """Handle C_DecryptFinal."""
     return _run_step(application.session(session), "decrypt", lambda active: active.finish(space), ends=True)
 
 
 def seed_random(application: Application, session: int, _: bytes) -> tuple[()]:
-    """Handle C_SeedRandom."""
     application.session(session)
     raise Refused(ReturnValue.RANDOM_SEED_NOT_SUPPORTED)
 

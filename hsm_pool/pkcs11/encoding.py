@@ -345,7 +345,6 @@ def encode(codes: Sequence[str], values: Sequence[Any]) -> bytes:
 
 
 def length_prefixed(data: bytes) -> bytes:
-    """Return the bytes prefixed with their 32-bit length."""
     return _LENGTH.pack(len(data)) + data
 
 

@@ -62,7 +62,6 @@ class StoredObjects:
         return stored
 
     def write(self, stored: TokenObject) -> None:
-        """Write an object's current attributes to its file."""
         encoded: dict[str, Any] = {}
         for kind, value in stored.attributes.items():
             if isinstance(value, dict):

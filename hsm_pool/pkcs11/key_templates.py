@@ -113,7 +113,6 @@ def operations_for(kind: int, *templates: Template) -> Sequence[str]:
 
 
 def curve_of(template: Template) -> Curve:
-    """Return the elliptic curve that a template's CKA_EC_PARAMS attribute specifies."""
     if Attribute.EC_PARAMS not in template:
         raise Refused(ReturnValue.TEMPLATE_INCOMPLETE)
     curve = CURVES.get(bytes_attribute(template, Attribute.EC_PARAMS))
@@ -161,7 +160,6 @@ def _rsa(parts: dict[Attribute, int]) -> rsa.RSAPrivateKey:
 
 
 def class_of(template: Template) -> ObjectClass:
-    """Return the PKCS #11 object class (CKA_CLASS) that a template specifies."""
     if Attribute.CLASS not in template:
         raise Refused(ReturnValue.TEMPLATE_INCOMPLETE)
     try:

@@ -25,7 +25,6 @@ _RESPONSE_BYTES_MAX: Final = 2 * SESSION_OBJECT_BYTES_MAX
 
 
 def create_object(application: Application, session: int, template: Template) -> tuple[int]:
-    """Handle C_CreateObject."""
     return (_create(application, application.session(session), template),)
 
 
@@ -90,7 +89,6 @@ def copy_object(application: Application, session: int, handle: int, template: T
 
 
 def destroy_object(application: Application, session: int, handle: int) -> tuple[()]:
-    """Handle C_DestroyObject."""
     own = application.session(session)
     found = application.object(own, handle, _NO_HANDLE)
     if not found.is_destroyable:
@@ -106,7 +104,6 @@ def destroy_object(application: Application, session: int, handle: int) -> tuple
 
 
 def get_object_size(application: Application, session: int, handle: int) -> tuple[int]:
-    """Handle C_GetObjectSize."""
     return (size_of(application.object(application.session(session), handle, _NO_HANDLE).attributes),)
 
 
@@ -138,7 +135,6 @@ def get_attribute_value(
 
 
 def set_attribute_value(application: Application, session: int, handle: int, template: Template) -> tuple[()]:
-    """Handle C_SetAttributeValue."""
     own = application.session(session)
     found = application.object(own, handle, _NO_HANDLE)
     check_change(found, template)
@@ -172,7 +168,6 @@ def find_objects_init(application: Application, session: int, template: Template
 
 
 def find_objects(application: Application, session: int, count: int) -> tuple[list[int]]:
-    """Handle C_FindObjects."""
     own = application.session(session)
     if own.found is None:
         raise Refused(ReturnValue.OPERATION_NOT_INITIALIZED)
@@ -180,7 +175,6 @@ def find_objects(application: Application, session: int, count: int) -> tuple[li
 
 
 def find_objects_final(application: Application, session: int) -> tuple[()]:
-    """Handle C_FindObjectsFinal."""
     own = application.session(session)
     if own.found is None:
         raise Refused(ReturnValue.OPERATION_NOT_INITIALIZED)
@@ -191,7 +185,6 @@ def find_objects_final(application: Application, session: int) -> tuple[()]:
 def generate_key(
     application: Application, session: int, mechanism: RequestedMechanism, template: Template
 ) -> tuple[int]:
-    """Handle C_GenerateKey."""
     (created,) = _generate(application, session, mechanism, template)
     return (created,)
 
@@ -199,7 +192,6 @@ def generate_key(
 def generate_key_pair(
     application: Application, session: int, mechanism: RequestedMechanism, public: Template, private: Template
 ) -> tuple[int, int]:
-    """Handle C_GenerateKeyPair."""
     secret_half, public_half = _generate(application, session, mechanism, public, private)
     return public_half, secret_half
 

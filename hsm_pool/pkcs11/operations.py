@@ -39,8 +39,6 @@ _OAEP: Final[dict[tuple[int, int], str]] = {
 
 
 class Operation(Protocol):
-    """A streaming cryptographic operation."""
-
     def size(self, added: int, *, last: bool) -> int:
         """Return the maximum output size for ``added`` more input bytes.
 
@@ -134,14 +132,12 @@ class BufferedOperation:
         return self._size(len(self._parts) + added) if last else 0
 
     def update(self, part: bytes) -> bytes:
-        """Buffer a part of the input."""
         if len(self._parts) + len(part) > self._bytes_max:
             raise Refused(self._too_long)
         self._parts += part
         return b""
 
     def finish(self) -> bytes:
-        """Process the buffered input."""
         return self._apply(bytes(self._parts))
 
 
@@ -162,7 +158,6 @@ class HashingOperation:
         return self._length if last else 0
 
     def update(self, part: bytes) -> bytes:
-        """Add a part of the input to the hash."""
         self._hash.update(part)
         return b""
 
@@ -172,13 +167,11 @@ class HashingOperation:
 
 
 def start_digest(mechanism: RequestedMechanism) -> Operation:
-    """Return an operation that hashes a message."""
     kind = DIGESTS[mechanism.number]()
     return HashingOperation(kind, lambda digest: digest, kind.digest_size)
 
 
 def start_sign(signatures: Signatures, key: TokenObject, mechanism: RequestedMechanism) -> Operation:
-    """Return an operation that signs with a private key in the pool."""
     _check_key_usage(key, Attribute.SIGN, ObjectClass.PRIVATE_KEY)
     return _over_digest(
         key, mechanism, lambda signed, pss, hashed: _sign(signatures, key, signed, pss, hashed)

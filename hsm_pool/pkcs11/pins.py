@@ -33,7 +33,6 @@ def create(directory: Path, client: str) -> SecretBytes:
 
 
 def path_of(directory: Path, client: str) -> Path:
-    """Return the path of a client's PIN file."""
     return directory / "clients" / f"{client}{_SUFFIX}"
 
 

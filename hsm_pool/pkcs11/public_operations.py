@@ -31,7 +31,6 @@ class Pss:
 
     @classmethod
     def of(cls, mechanism: RequestedMechanism) -> Pss:
-        """Parse and validate a mechanism's PSS parameters."""
         digest, mask, salt_bytes = mechanism.numbers
         if digest not in DIGESTS or mask not in MASKS or salt_bytes > 512:
             raise Refused(ReturnValue.MECHANISM_PARAM_INVALID)

@@ -36,5 +36,4 @@ _VALUES: Final[tuple[tuple[type[errors.MHSMError], ReturnValue], ...]] = (
 
 
 def return_value(error: errors.MHSMError) -> ReturnValue:
-    """Return the PKCS #11 return value for a pool error."""
     return next((value for kind, value in _VALUES if isinstance(error, kind)), ReturnValue.DEVICE_ERROR)

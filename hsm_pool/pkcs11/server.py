@@ -116,7 +116,6 @@ class Stream:
         return bool(self._arrivals.poll(1000 * seconds))
 
     def write(self, data: bytes) -> None:
-        """Write all of the bytes."""
         rest = memoryview(data)
         while rest:
             rest = rest[os.write(self._target, rest) :]
@@ -169,8 +168,6 @@ def _error_response(value: ReturnValue) -> bytes:
 
 
 class Connection:
-    """Reads and handles the PKCS #11 requests that arrive on one application's connection."""
-
     def __init__(self, stream: Stream, tokens: Tokens) -> None:
         self._stream = stream
         self._application = Application(tokens)

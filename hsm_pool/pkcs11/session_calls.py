@@ -27,26 +27,22 @@ _LOGIN_ERRORS: Final = {
 
 
 def open_session(application: Application, slot: int, flags: int) -> tuple[int]:
-    """Handle C_OpenSession."""
     if not flags & SESSION_SERIAL:
         raise Refused(ReturnValue.SESSION_PARALLEL_NOT_SUPPORTED)
     return (application.open(application.tokens.at(slot), writes=bool(flags & SESSION_READ_WRITE)),)
 
 
 def close_session(application: Application, session: int) -> tuple[()]:
-    """Handle C_CloseSession."""
     application.close(session)
     return ()
 
 
 def close_all_sessions(application: Application, slot: int) -> tuple[()]:
-    """Handle C_CloseAllSessions."""
     application.close_all(application.tokens.at(slot).slot)
     return ()
 
 
 def get_session_info(application: Application, session: int) -> tuple[int, int, int, int]:
-    """Handle C_GetSessionInfo."""
     found = application.session(session)
     state = _LOGGED_IN * application.is_logged_in(found.token) + _WRITES * found.writes
     return found.token.slot, state, SESSION_SERIAL | SESSION_READ_WRITE * found.writes, 0
@@ -64,7 +60,6 @@ def session_cancel(application: Application, session: int, flags: int) -> tuple[
 
 
 def login(application: Application, session: int, user: int, pin: SecretBytes) -> tuple[()]:
-    """Handle C_Login."""
     found = application.session(session)
     if user != USER:
         raise Refused(_LOGIN_ERRORS.get(user, ReturnValue.USER_TYPE_INVALID))
@@ -73,6 +68,5 @@ def login(application: Application, session: int, user: int, pin: SecretBytes) -
 
 
 def logout(application: Application, session: int) -> tuple[()]:
-    """Handle C_Logout."""
     application.logout(application.session(session).token)
     return ()

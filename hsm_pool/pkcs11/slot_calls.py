@@ -25,7 +25,6 @@ _FLAGS: Final = (
 
 
 def initialize(application: Application, handshake: bytes, _: int, __: bytes) -> tuple[()]:
-    """Handle C_Initialize."""
     if handshake != _HANDSHAKE:
         raise Refused(ReturnValue.GENERAL_ERROR)
     application.initialized = True
@@ -33,14 +32,12 @@ def initialize(application: Application, handshake: bytes, _: int, __: bytes) ->
 
 
 def finalize(application: Application) -> tuple[()]:
-    """Handle C_Finalize."""
     application.close_all()
     application.initialized = False
     return ()
 
 
 def get_info(_: Application) -> tuple[object, ...]:
-    """Handle C_GetInfo."""
     return _CRYPTOKI, _padded(_MANUFACTURER, 32), 0, _padded(_MANUFACTURER, 32), _VERSION
 
 
@@ -51,7 +48,6 @@ def get_slot_list(application: Application, with_token: int, space: int) -> tupl
 
 
 def get_slot_info(application: Application, slot: int) -> tuple[object, ...]:
-    """Handle C_GetSlotInfo."""
     token = application.tokens.at(slot, refresh=False)
     text = f"vault {token.vault}" if token.vault else "Managed HSM"
     flags = SLOT_TOKEN_PRESENT if application.tokens.all(refresh=False) else 0
@@ -59,7 +55,6 @@ def get_slot_info(application: Application, slot: int) -> tuple[object, ...]:
 
 
 def get_token_info(application: Application, slot: int) -> tuple[object, ...]:
-    """Handle C_GetTokenInfo."""
     token, sessions = application.tokens.at(slot, refresh=False), application.sessions_at(slot)
     if not application.tokens.all(refresh=False):
         raise Refused(ReturnValue.TOKEN_NOT_PRESENT)
@@ -83,13 +78,11 @@ def get_token_info(application: Application, slot: int) -> tuple[object, ...]:
 
 
 def get_mechanism_list(application: Application, slot: int, space: int) -> tuple[object]:
-    """Handle C_GetMechanismList."""
     application.tokens.at(slot, refresh=False)
     return (numbers(list(mechanisms.INFORMATION), space),)
 
 
 def get_mechanism_info(application: Application, slot: int, mechanism: int) -> tuple[int, int, int]:
-    """Handle C_GetMechanismInfo."""
     application.tokens.at(slot, refresh=False)
     if mechanism not in mechanisms.INFORMATION:
         raise Refused(ReturnValue.MECHANISM_INVALID)

@@ -33,7 +33,6 @@ class Recorder:
         self._closed = False
 
     def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        """Remember the id of the test that is about to run."""
         self._test = item.nodeid
 
     @pytest.hookimpl(tryfirst=True)

@@ -38,8 +38,6 @@ _KEY_MESSAGES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """What the blob endpoint needs to know about a storage account."""
-
     name: str
     scope: str
     """The key of its resource id."""
@@ -50,8 +48,6 @@ class Account:
 
 
 class Accounts(Protocol):
-    """The simulated storage accounts."""
-
     def find(self, name: str) -> Account | None:
         """Return an account, or None if it does not exist."""
 

@@ -67,7 +67,6 @@ class BlobEndpoints:
         return self._resets.sign_in(partial(self._find, name))
 
     def data_ids(self) -> set[str]:
-        """Return the data ids of all accounts."""
         found = (self._find(stored["name"]) for stored in self._documents.below(SUBSCRIPTION_KEY, TYPE))
         return {account.data_id for account in found if account}
 

@@ -67,7 +67,6 @@ class Filter:
         self._matches = resource_filters.parse("".join(parts), _FIELDS)
 
     def matches(self, item: Document) -> bool:
-        """Return whether an object matches."""
         return self._matches(_comparable(item))
 
     def matches_named(self, item: Document) -> bool:

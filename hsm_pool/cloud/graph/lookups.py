@@ -31,8 +31,6 @@ def not_found(name: str) -> ApiError:
 
 
 class Lookups:
-    """Reads the directory. Thread-safe."""
-
     def __init__(self, principals: Principals) -> None:
         self._principals = principals
         self._directory = principals.directory

@@ -45,7 +45,6 @@ class Objects:
         )
 
     def create(self, kind: str, body: JsonFields) -> Document:
-        """Create an object, and return it."""
         created = credentials.timestamp(datetime.fromtimestamp(self._principals.now(), UTC))
         document: Document = {
             "id": new_id(),
@@ -109,7 +108,6 @@ class Objects:
         self._directory.add_member(group_id, member["id"])
 
     def remove_member(self, group: str, member_id: str) -> None:
-        """Remove a direct member from a group."""
         group_id = self._lookups.get(GROUP, group)["id"]
         member_id = (self._lookups.find(member_id) or {}).get("id", member_id)
         if group_id not in self._directory.direct_groups(member_id):
@@ -174,7 +172,6 @@ class Objects:
 
 
 def bad_request(message: str) -> ApiError:
-    """Return Graph's error for an invalid request."""
     return ApiError(400, "Request_BadRequest", message)
 
 

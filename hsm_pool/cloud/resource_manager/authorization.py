@@ -30,11 +30,9 @@ class Permissions:
         return self._read_grants()
 
     def at(self, scope: ResourceId) -> list[Document]:
-        """Return the action patterns of each role that applies at a scope."""
         return [grant for grant in self._grants if contains(grant["scope"], scope.key)]
 
     def allows(self, action: str, scope: ResourceId) -> bool:
-        """Return whether the caller may perform an action at a scope."""
         return self.caller.is_owner or any(
             action_patterns.allows(grant["actions"], grant["notActions"], action) for grant in self.at(scope)
         )
@@ -45,7 +43,6 @@ class Permissions:
             raise self.denial(action, scope, code)
 
     def denial(self, action: str, scope: ResourceId, code: str = "AuthorizationFailed") -> ApiError:
-        """Return the error for an action that the caller may not perform."""
         message = (
             f"The client with object id '{self.caller.object_id}' does not have authorization to perform "
             f"action '{action}' over scope '{scope}'. It needs a role at that scope or above it."

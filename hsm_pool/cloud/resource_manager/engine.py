@@ -96,7 +96,6 @@ class Engine:
         return call, target
 
     def find(self, call: Call) -> Document | None:
-        """Return the resource ``call.id``, or None."""
         find = self._type_of(call.id).find
         return find(call) if find else None
 

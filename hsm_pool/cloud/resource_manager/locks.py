@@ -24,18 +24,14 @@ _NOTES_LENGTH_MAX: Final = 512
 
 
 class Locks:
-    """Stores locks, and checks requests against them."""
-
     def __init__(self, documents: DocumentStore) -> None:
         self._documents = documents
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the lock type."""
         stored = StoredResources(self._documents, _lock, _SCHEMA).type(TYPE)
         return [replace(stored, list=self._list, patch=None)]
 
     def exist(self) -> bool:
-        """Return whether there is any lock."""
         return self._documents.has_below(SUBSCRIPTION_KEY, TYPE)
 
     def check(self, method: str, target: ResourceId) -> None:

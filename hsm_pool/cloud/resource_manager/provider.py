@@ -113,8 +113,6 @@ class ResourceType:
 
 
 class Provider(Protocol):
-    """A module that implements resource types."""
-
     def types(self) -> Sequence[ResourceType]:
         """Return the types."""
 
@@ -149,11 +147,9 @@ def accepted(call: Call, operation: ResourceId) -> Response:
 
 
 def not_found(target: ResourceId, code: str = "ResourceNotFound") -> ApiError:
-    """Return the error for a missing resource."""
     place = f" in the resource group '{target.group}'" if target.group else ""
     return ApiError(404, code, f"The resource '{target.type}/{target.name}' was not found{place}.")
 
 
 def group_not_found(target: ResourceId) -> ApiError:
-    """Return the error for a missing resource group."""
     return ApiError(404, "ResourceGroupNotFound", f"Resource group '{target.group}' could not be found.")

@@ -40,7 +40,6 @@ def resource_manager(
     encrypted: EncryptedResources,
     deliveries: Deliveries,
 ) -> Engine:
-    """Return the engine with all providers."""
     blocks, written = IdentityBlocks(tenant_id, documents), written or WrittenTypes()
     deployments = Deployments(tenant_id, documents, first_pool, guard)
     providers: list[Provider] = [

@@ -32,8 +32,6 @@ class StateUnreadable(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Group:
-    """A resource group."""
-
     name: str
     location: str
     tags: Mapping[str, str] = field(default_factory=dict)

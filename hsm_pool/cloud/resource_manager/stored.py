@@ -39,7 +39,6 @@ class StoredResources:
     """Removes the fields that a response must not contain."""
 
     def type(self, name: str) -> ResourceType:
-        """Return the handlers."""
         return ResourceType(name, self._find, self._list, self._put, self._patch, self._delete)
 
     def _find(self, call: Call) -> Document | None:

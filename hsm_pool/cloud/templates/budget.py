@@ -38,7 +38,6 @@ class Budget:
         self._extents: dict[int, tuple[Extent, object]] = {}
 
     def spend(self, steps: int = 1) -> None:
-        """Take steps from the budget, or fail."""
         self.steps -= steps
         if self.steps < 0:
             raise TemplateError(f"the template needs more than {self._steps_max:,} evaluation steps")

@@ -125,7 +125,6 @@ class Plan:
         return body
 
     def nested(self, resource: Resource, location: str, *, preview: bool = False) -> Plan:
-        """Return the plan of a nested deployment."""
         place = join(resource.place, "properties")
         source = part(resource.source, "properties", {}, resource.place)
         fields = {name: item for name, item in source.items() if name.lower() != "template"}

@@ -45,7 +45,6 @@ class Resource:
 
     @property
     def is_deployment(self) -> bool:
-        """Whether it is a nested deployment."""
         return self.id.type.lower() == scopes.DEPLOYMENT_TYPE.lower()
 
     def depend_on(self, other: Resource) -> Resource:

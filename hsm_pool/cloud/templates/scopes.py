@@ -86,7 +86,6 @@ def scope_path(base: ResourceId, subscription: str = "", group: str = "") -> str
 
 
 def functions(context: Context, content_version: str) -> dict[str, Function]:
-    """Return the scope and resource id functions."""
     scope, tenant_id = context.id.parent, context.tenant_id
     subscription = azure_subscription.subscription(tenant_id) | {
         "id": f"/subscriptions/{scope.subscription}",

@@ -46,7 +46,6 @@ class Unknown(str):
 
 
 def has_unknown(value: Any) -> bool:
-    """Return whether any part of a value is ``Unknown``."""
     if isinstance(value, dict | list):
         return any(map(has_unknown, value.values() if isinstance(value, dict) else value))
     return isinstance(value, Unknown)
@@ -64,7 +63,6 @@ class Evaluation:
     """If it is set, a pending expression is reported to it and becomes ``Unknown``."""
 
     def having(self, functions: Mapping[str, Function]) -> Evaluation:
-        """Return an evaluation with additional functions."""
         return replace(self, functions=ChainMap(functions, self.functions))  # type: ignore[arg-type]
 
     def value(self, value: Any, place: str) -> Any:

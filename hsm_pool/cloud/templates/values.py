@@ -25,21 +25,15 @@ class Secure:
 
 
 class SecureString(Secure, str):
-    """A secret string."""
-
     __slots__ = ()
 
 
 class SecureInt(Secure, int):
-    """A secret integer."""
-
     def __str__(self) -> str:
         return int.__repr__(self)
 
 
 class SecureFloat(Secure, float):
-    """A secret number with a fraction."""
-
     def __str__(self) -> str:
         return float.__repr__(self)
 

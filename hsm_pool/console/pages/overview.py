@@ -26,7 +26,6 @@ _SIGNALS: Final = {
 
 
 def overview(visit: Visit) -> Response:
-    """Show the live state of the pool."""
     visit.title, visit.section = "Overview", "overview"
     samples, events = visit.console.monitor.watch()
     sample = samples[-1]

@@ -171,12 +171,10 @@ class Attester:
 
     @property
     def pool_id(self) -> str:
-        """The id of the partition's pool."""
         return self._settings.pool_id
 
     @property
     def partition_index(self) -> int:
-        """Index of the partition."""
         return self._settings.index
 
     def certify(self, statement: bytes) -> bytes:

@@ -72,7 +72,6 @@ class KeyClaims:
 
     @staticmethod
     def of(version: ObjectVersion, part: Part, pool_id: str, partition_index: int) -> KeyClaims:
-        """Build the attestation claims for the private or the public part of a key version."""
         key = version.key
         return KeyClaims(
             pool_id=pool_id,

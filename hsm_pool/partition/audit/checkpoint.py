@@ -127,7 +127,6 @@ class Note:
         return self.checkpoint.text + "\n" + "".join(line + "\n" for line in self.signatures)
 
     def with_cosignatures(self, lines: Iterable[str]) -> Note:
-        """Return a copy of this signed checkpoint with these cosignature lines added."""
         known = set(self.signatures)
         return Note(self.checkpoint, (*self.signatures, *(line for line in lines if line not in known)))
 
@@ -185,17 +184,14 @@ class SignerKey:
 
     @staticmethod
     def from_message(message: audit_pb2.CheckpointSigner) -> SignerKey:
-        """Create a signer key from its protobuf message."""
         return SignerKey(message.name, message.public_key, message.certificate)
 
     def message(self) -> audit_pb2.CheckpointSigner:
-        """Return the key as a protobuf message."""
         return audit_pb2.CheckpointSigner(
             name=self.name, public_key=self.public_key, certificate=self.certificate
         )
 
     def document(self) -> dict[str, str]:
-        """Return the key as a JSON object."""
         return {
             "name": self.name,
             "public_key": base64.b64encode(self.public_key).decode(),
@@ -312,7 +308,6 @@ class Signer:
         self.public = SignerKey(name, public_key, certificate)
 
     def sign(self, checkpoint: Checkpoint) -> Note:
-        """Sign a checkpoint of this partition's log."""
         return Note(checkpoint, (self._line(_SIGNATURE_TYPE, self._key.sign(checkpoint.text.encode())),))
 
     def cosign(self, checkpoint: Checkpoint) -> str:

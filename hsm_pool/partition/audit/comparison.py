@@ -42,7 +42,6 @@ class Comparison:
         )
 
     def findings(self) -> list[str]:
-        """Return a description of each problem found."""
         differing = (self._differs(source, found) for source, found in self._differing.items())
         return [*differing, *self._beyond.values()]
 

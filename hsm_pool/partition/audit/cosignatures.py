@@ -30,7 +30,6 @@ class Cosignatures:
         self._signers.setdefault(partition, set()).add(key)
 
     def cosigned(self, checkpoint: Checkpoint, key: SignerKey) -> None:
-        """Record a verified cosignature of a checkpoint."""
         slot = (key, checkpoint.origin)
         self._newest[slot] = max(self._newest.get(slot, 0), checkpoint.number)
 

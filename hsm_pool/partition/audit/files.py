@@ -114,7 +114,6 @@ def records_name(first: int) -> str:
 
 
 def checkpoints_name(first: int) -> str:
-    """Return the name of the checkpoint file that starts at this checkpoint number."""
     return f"{CHECKPOINTS}{first:016d}.jsonl"
 
 

@@ -155,7 +155,6 @@ class CheckpointHistory:
                 path.unlink()
 
     def close(self) -> None:
-        """Close the file."""
         with self._lock:
             if self._file is not None:
                 os.close(self._file)

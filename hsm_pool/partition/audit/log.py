@@ -120,7 +120,6 @@ class AuditLog:
 
     @property
     def size(self) -> int:
-        """The number of records in the log."""
         return self._size
 
     def check(self) -> None:

@@ -35,7 +35,6 @@ class LostLog:
 
     @property
     def log_id(self) -> str:
-        """Id of the log."""
         return log_id_of(self.checkpoint)
 
     @property
@@ -52,7 +51,6 @@ class LostLog:
 
 
 def log_id_of(checkpoint: Checkpoint) -> str:
-    """Return the id of the log that a checkpoint belongs to."""
     return checkpoint.origin.rpartition("/")[2]
 
 

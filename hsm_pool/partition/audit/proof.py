@@ -45,7 +45,6 @@ class Inclusion:
     """The sibling hashes on the path from the record's leaf to the root (the audit path of RFC 6962)."""
 
     def document(self) -> dict[str, Any]:
-        """Return the proof as a JSON object."""
         return {"hashes": _encoded(self.hashes), "index": self.index, "record": self.record}
 
     @staticmethod
@@ -70,7 +69,6 @@ class Consistency:
     hashes: tuple[bytes, ...]
 
     def document(self) -> dict[str, Any]:
-        """Return the proof as a JSON object."""
         (root,) = _encoded((self.old_root,))
         return {"hashes": _encoded(self.hashes), "old_root": root, "old_size": self.old_size}
 
@@ -94,7 +92,6 @@ class Proof:
     shown: Inclusion | Consistency
 
     def render(self) -> bytes:
-        """Serialize the proof file."""
         kind = _INCLUSION if isinstance(self.shown, Inclusion) else _CONSISTENCY
         value = {
             "checkpoint": self.note.text,

@@ -80,7 +80,6 @@ class RoleChange:
     scope: str = ""
 
     def properties(self) -> dict[str, str]:
-        """Return this role change as a dictionary of audit record properties, omitting empty values."""
         named = {
             "roleDefinitionId": self.role_definition_id,
             "roleAssignment": self.assignment,

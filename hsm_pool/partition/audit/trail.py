@@ -80,7 +80,6 @@ class AuditTrail:
         self._thread = threading.Thread(target=self._run, name="audit-checkpoint", daemon=True)
 
     def start(self) -> None:
-        """Start the checkpoint thread."""
         self._thread.start()
 
     def close(self) -> None:

@@ -58,7 +58,6 @@ class Tree:
                 self._levels[level].append(roots.pop())
 
     def append(self, leaf: bytes) -> None:
-        """Append a leaf hash."""
         node = leaf
         self._levels[0].append(node)
         self.size += 1

@@ -100,7 +100,6 @@ class Report:
 
     @property
     def ok(self) -> bool:
-        """Whether there are no findings."""
         return not self.findings
 
 

@@ -218,7 +218,6 @@ def open_part(manifest: Manifest, index: int, part: bytes) -> SecretBytes:
 
 
 def part_digest(part: bytes) -> bytes:
-    """Return the digest of an encrypted backup part, as listed in the backup's manifest."""
     return hashlib.sha256(part).digest()
 
 

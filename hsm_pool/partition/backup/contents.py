@@ -53,7 +53,6 @@ class StoredObject:
 
     @property
     def size_about(self) -> int:
-        """The approximate size in bytes."""
         return sum(map(estimated_bytes, self.records))
 
 
@@ -68,12 +67,10 @@ class StoredAccess:
 
     @property
     def records(self) -> tuple[AccessRecord | PaymentRecord]:
-        """A tuple that contains the single record in this backup entry."""
         return (self.record,)
 
     @property
     def size_about(self) -> int:
-        """The approximate size in bytes."""
         return estimated_bytes(self.record)
 
 

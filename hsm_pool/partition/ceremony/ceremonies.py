@@ -75,7 +75,6 @@ class Ceremonies:
         return attempt.hardening if attempt and not attempt.complete else ()
 
     def current(self) -> Ceremony | None:
-        """Return the ceremony in progress, or None."""
         with self._lock:
             attempt = self._attempts.live()
             return attempt.snapshot() if attempt else None

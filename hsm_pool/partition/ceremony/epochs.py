@@ -40,7 +40,6 @@ class NewDomain:
 
     @property
     def domain(self) -> SecurityDomainFile:
-        """The parsed security domain file."""
         return container.parse(self.file)
 
 

@@ -40,7 +40,6 @@ class CeremonyChild:
 
     @property
     def alive(self) -> bool:
-        """Whether the child process is still running."""
         return self._process.poll() is None
 
     def ask(self, request: ceremony_pb2.CeremonyRequest) -> ceremony_pb2.CeremonyResponse:

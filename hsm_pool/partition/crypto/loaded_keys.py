@@ -16,16 +16,12 @@ from hsm_pool.partition.core.model import KeyType
 
 @dataclass(frozen=True, slots=True, repr=False)
 class RSAKey:
-    """A parsed RSA key."""
-
     private: rsa.RSAPrivateKey
     public: rsa.RSAPublicKey
 
 
 @dataclass(frozen=True, slots=True, repr=False)
 class ECKey:
-    """A parsed EC key."""
-
     private: ec.EllipticCurvePrivateKey
     public: ec.EllipticCurvePublicKey
 
@@ -44,8 +40,6 @@ MLDSAPublicKey = mldsa.MLDSA44PublicKey | mldsa.MLDSA65PublicKey | mldsa.MLDSA87
 
 @dataclass(frozen=True, slots=True, repr=False)
 class MLDSAKey:
-    """A parsed ML-DSA key."""
-
     private: MLDSAPrivateKey
     public: MLDSAPublicKey
 
@@ -56,8 +50,6 @@ MLKEMPublicKey = mlkem.MLKEM768PublicKey | mlkem.MLKEM1024PublicKey
 
 @dataclass(frozen=True, slots=True, repr=False)
 class MLKEMKey:
-    """A parsed ML-KEM key."""
-
     private: MLKEMPrivateKey
     public: MLKEMPublicKey
 
@@ -122,13 +114,11 @@ class LoadedKeyCache:
         return key
 
     def discard(self, token: Hashable) -> None:
-        """Remove one key from the cache."""
         with self._lock:
             self._keys.pop(token, None)
             self._invalidations += 1
 
     def clear(self) -> None:
-        """Remove all keys from the cache."""
         with self._lock:
             self._keys.clear()
             self._invalidations += 1

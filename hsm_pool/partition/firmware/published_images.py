@@ -20,7 +20,6 @@ class Published:
 
 
 def target_path(version: int) -> str:
-    """Return the path under which the firmware repository publishes the image with this version number."""
     return f"firmware-{version}.zip"
 
 

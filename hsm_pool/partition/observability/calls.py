@@ -31,8 +31,6 @@ class Spans(Protocol):
 
 @dataclass(slots=True)
 class Observation:
-    """The start time, trace span and status code of an API call that is being measured."""
-
     method: str
     span: Any
     system: str = GRPC

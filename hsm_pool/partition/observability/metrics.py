@@ -90,7 +90,6 @@ class CallMetrics:
             return {key: (sum(counts[:-1]), counts[-1]) for key, counts in self._counts.items()}
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the call duration histogram."""
         labels = ("rpc_method", "rpc_response_status_code", "rpc_system_name")
         found = HistogramMetricFamily(
             "rpc_server_call_duration_seconds",
@@ -137,7 +136,6 @@ class AzureCollector:
         self._availability = _Availability()
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the hit count, latency and availability metrics."""
         labels = ("activity_type", "activity_name", "status_code", "status_code_class")
         hits = CounterMetricFamily("mhsm_service_api_hit", "Calls (Azure: ServiceApiHit).", labels=labels)
         latency = SummaryMetricFamily(
@@ -187,7 +185,6 @@ class PartitionCollector:
         self._queues = queues
 
     def collect(self) -> Iterator[Metric]:
-        """Yield the partition's gauges and counters."""
         partition = self._partition
         states = GaugeMetricFamily(
             "mhsm_partition_state", "1 for the partition's current state, otherwise 0.", labels=("state",)
@@ -247,8 +244,6 @@ def _gauge(name: str, text: str, value: float) -> GaugeMetricFamily:
 
 
 class PartitionMetrics:
-    """All metrics of a partition."""
-
     def __init__(self, partition: Partition, queues: CallQueues) -> None:
         disable_created_metrics()  # type: ignore[no-untyped-call]
         self.registry = CollectorRegistry()

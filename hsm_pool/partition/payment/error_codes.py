@@ -7,8 +7,6 @@ from typing import Self
 
 
 class Code(StrEnum):
-    """A result code and its meaning."""
-
     OK = "00", "no error"
     NOT_VERIFIED = "01", "verification failed; in A6 a warning that the key's parity was corrected"
     WARNING = "02", "in DA, DE, EA and EE success with a double-length PVK; in M0 to M8 an invalid mode"

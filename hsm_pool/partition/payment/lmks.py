@@ -51,7 +51,6 @@ class Lmk(ABC):
         """Decrypt a PIN that :meth:`encrypt_pin` encrypted. Raise Rejected if it is invalid."""
 
     def encrypt_table(self, table: str) -> str:
-        """Encrypt a decimalization table under this local master key."""
         return "L" + to_hex(aes(self._table_key).encrypt(bytes.fromhex(table) + bytes(8)))
 
     def decrypt_table(self, text: str) -> str | None:

@@ -32,8 +32,6 @@ _BASE64_IGNORED = re.compile(r"[\s=\ufeff]+")
 
 @dataclass(frozen=True, slots=True)
 class Imported:
-    """An imported certificate with its private key and chain."""
-
     key: KeyMaterial
     """The private key, with its material as PKCS #8 DER."""
     chain: tuple[bytes, ...]

@@ -35,8 +35,6 @@ _TEXT_SAN_FIELDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class CertificateFacts:
-    """The certificate fields that API responses need."""
-
     not_before_ms: int
     expires_ms: int
     subject: str

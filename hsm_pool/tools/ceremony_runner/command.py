@@ -33,8 +33,6 @@ class CommandTimeout(Exception):
 
 @dataclass(slots=True)
 class Output:
-    """A command's exit code, captured text and output digests."""
-
     exit_code: int | None = None
     text: bytearray = field(default_factory=bytearray)
     stdout: Any = field(default_factory=hashlib.sha256)

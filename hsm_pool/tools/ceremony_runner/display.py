@@ -29,13 +29,11 @@ def show_plan(console: Console, plan: Plan) -> None:
 
 
 def show_parameters(console: Console, plan: Plan, values: Mapping[str, str]) -> None:
-    """Show the plan's parameter values, labeled with the names that an answers file uses for them."""
     lines = [f"  {entry.name}: {values.get(entry.name, '?')}  ({entry.prompt})" for entry in plan.parameters]
     show(console, "\nParameters", *lines)
 
 
 def show_step(console: Console, number: int, steps: int, step: Step) -> None:
-    """Display one ceremony step, including the exact command that it will run."""
     lines = [f"\nStep {number} of {steps} - {step.actor}", f"  {step.action}"]
     lines.append(f"  $ {shlex.join(step.command)}" if step.command else "  (manual check: no command)")
     if step.command and step.exit_code:

@@ -110,8 +110,6 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A parsed ceremony plan, together with the YAML text that it was parsed from."""
-
     title: str
     purpose: str
     parameters: tuple[Parameter, ...]
@@ -120,7 +118,6 @@ class Plan:
 
     @property
     def digest(self) -> str:
-        """The hexadecimal SHA-256 digest of the plan's text."""
         return hashlib.sha256(self.text.encode()).hexdigest()
 
     @property

@@ -63,7 +63,6 @@ class Identity:
 
     @property
     def certificate_pem(self) -> str:
-        """The certificate in PEM format."""
         return self.certificate.public_bytes(serialization.Encoding.PEM).decode()
 
 
@@ -120,7 +119,6 @@ def evidence(path: str) -> dict[str, str]:
 
 
 def sha256(data: bytes) -> str:
-    """Return the hexadecimal SHA-256 digest."""
     return hashlib.sha256(data).hexdigest()
 
 

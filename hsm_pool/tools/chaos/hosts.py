@@ -98,7 +98,6 @@ class Hosts:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """The address of each host."""
         return tuple(map(_address, range(_HOSTS)))
 
     def __enter__(self) -> Self:

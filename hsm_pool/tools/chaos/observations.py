@@ -44,7 +44,6 @@ class Findings:
         self._lock = threading.Lock()
 
     def add(self, kind: FindingKind, text: str) -> None:
-        """Record a violation."""
         self._found.set()
         with self._lock:
             self.counts[kind] += 1
@@ -132,7 +131,6 @@ class Observations:
             self._last[kind] = ended
 
     def count(self) -> int:
-        """Return how many operations have succeeded so far."""
         return self._succeeded.total()
 
     def longest_gap_ms(self, kind: Kind, since: float = 0.0, until: float = math.inf) -> int:

@@ -96,7 +96,6 @@ class Plan:
         return tuple(FAULTS) if self.faults == (ALL,) else self.faults
 
     def command(self) -> str:
-        """Return the command that repeats the run."""
         names = [part for name in self.workloads for part in ("--workload", name)]
         names += [part for name in self.faults or ("none",) for part in ("--faults", name)]
         names += ["--program", self.program] if self.program else []

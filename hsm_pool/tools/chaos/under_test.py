@@ -66,7 +66,6 @@ class PoolUnderTest:
         return load_connection(self.directory)
 
     def client(self, name: str = "application", **options: Any) -> Pool:
-        """Return a client that connects to the pool with the client identity called ``name``."""
         return Pool(self.connection, name, **options)
 
     def send_signal(self, index: int, part: str, number: signal.Signals) -> int | None:
@@ -88,7 +87,6 @@ class PoolUnderTest:
                 os.kill(process_id, signal.SIGCONT)
 
     def fabric(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """Run the fabric controller's command-line tool with these arguments, as an operator would."""
         command = [sys.executable, "-P", "-m", "fabric_controller", *arguments]
         return subprocess.run(
             [*command, "--data-dir", str(self.directory)],
@@ -107,7 +105,6 @@ class PoolUnderTest:
         return all(process_id is not None and is_running(process_id) for process_id in found)
 
     def processes(self) -> list[int]:
-        """Return the PIDs of the pool's running processes."""
         return [process_id for process_id in _process_ids(self.connection) if process_id]
 
     @property
@@ -243,7 +240,6 @@ def store_credentials(connection: Connection) -> grpc.ChannelCredentials:
 
 
 def status_of(client: Pool, index: int) -> pool_pb2.GetPartitionStatusResponse | None:
-    """Return a partition's status, or None if the request fails."""
     try:
         return client.partition_status(index)
     except MHSMError:

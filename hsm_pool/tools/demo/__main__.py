@@ -44,7 +44,6 @@ class Demo:
         self._started = time.monotonic()
 
     def say(self, text: str) -> None:
-        """Print a line of progress."""
         if not self._quiet:
             print(f"[{time.monotonic() - self._started:6.1f} s] {text}", flush=True)
 

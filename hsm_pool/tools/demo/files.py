@@ -61,7 +61,6 @@ def create_large_file(path: Path) -> None:
 
 
 def sha256(path: Path) -> bytes:
-    """Return the SHA-256 of a file."""
     with path.open("rb") as stream:
         return hashlib.file_digest(stream, "sha256").digest()
 

@@ -32,8 +32,6 @@ _REPORT_SECONDS = 2.0
 
 
 class Rehearsal:
-    """Runs one disaster recovery rehearsal, keeping all of its files in one directory."""
-
     def __init__(self, directory: Path, count: int, seed: int, *, quiet: bool) -> None:
         self._directory = directory
         self._count = count
@@ -43,7 +41,6 @@ class Rehearsal:
         self.seconds: dict[str, float] = {}
 
     def say(self, text: str) -> None:
-        """Print a line of progress."""
         if not self._quiet:
             print(f"[{time.monotonic() - self._started:6.1f} s] {text}", flush=True)
 

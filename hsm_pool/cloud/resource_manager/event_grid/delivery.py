@@ -121,7 +121,6 @@ class Deliveries:
                 self._is_reading = True
 
     def status(self, subscription: Document) -> Document:
-        """Return a subscription's counts and latest attempts."""
         self.load()
         reset_id = self._documents.reset_id()
         with self._changed:

@@ -19,8 +19,6 @@ _NOT_RETRIED: Final = frozenset({400, 401, 403, 413})
 
 @dataclass(slots=True)
 class Pending:
-    """An event that has not been delivered yet."""
-
     event: Document
     queued_ms: int
     due_ms: int = 0
@@ -47,7 +45,6 @@ class EventQueue:
         return cls(pending, stored["delivered"], stored["dropped"], stored["recent"])
 
     def to_document(self) -> Document:
-        """Return a copy for the store."""
         pending = [[one.event, one.queued_ms, one.due_ms, one.attempts] for one in self.pending]
         counts = {"delivered": self.delivered, "dropped": dict(self.dropped)}
         return {"pending": pending, **counts, "recent": list(self.recent)}
@@ -60,7 +57,6 @@ class EventQueue:
             self.count_dropped("queueFull")
 
     def count_dropped(self, reason: str, count: int = 1) -> None:
-        """Add to the number of events that were dropped for a reason."""
         self.dropped[reason] = self.dropped.get(reason, 0) + count
 
     def due(self, now_ms: int, count: int) -> list[Pending]:

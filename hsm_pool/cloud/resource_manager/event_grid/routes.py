@@ -62,7 +62,6 @@ class EventGrid:
         self._written = written
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the types and their actions."""
         stored = StoredResources(self._documents, _build_topic, None, render=returned_fields)
         topics = self._identities.add_to(stored.type(TOPIC_TYPE))
         delete_topic = partial(self._delete_topic, topics.delete)

@@ -61,7 +61,6 @@ _URL_SCHEMA: Final = Schema(
 
 
 def has_webhook(body: Document) -> bool:
-    """Return whether a subscription's destination is a webhook."""
     properties = JsonFields(request_schema.checked(body, _URL_SCHEMA)).nested("properties")
     return properties.nested("destination").string("endpointType").lower() == "webhook"
 

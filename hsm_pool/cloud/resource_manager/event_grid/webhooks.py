@@ -38,8 +38,6 @@ class WebhookError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """A webhook's URL."""
-
     scheme: str
     authority: str
     host: str
@@ -73,15 +71,12 @@ class WebhookResponse:
         self.headers, self.is_complete = {}, False
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """Store a header under its lowercase name."""
         self.headers[name.decode("latin-1").lower()] = value.decode("latin-1").strip()
 
     def on_body(self, data: bytes) -> None:
-        """Append to the body."""
         self.body += data
 
     def on_message_complete(self) -> None:
-        """Note that the response has ended."""
         self.is_complete = True
 
 

@@ -41,7 +41,6 @@ class DiskEncryptionSets:
         self._resources = resources
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the type."""
         kind = self._resources.recorded(TYPE, _build, {"federatedClientId": ("none",)})
         return [self._resources.with_key(kind, Encryption(_SERVICE, _choose, _show, waits_for_access=True))]
 

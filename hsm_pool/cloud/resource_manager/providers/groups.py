@@ -46,7 +46,6 @@ class Groups:
         self._hsms = hsms
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the group type and the lists of resources."""
         access = Access.NAMED_READERS
         handlers = (self._find, self._list, self._put, self._patch, self._delete)
         return [

@@ -199,7 +199,6 @@ def document(hsm: ManagedHsm, route: HsmRoute, subscription: str, tenant_id: str
 
 
 def deleted_document(hsm: ManagedHsm, subscription: str) -> dict[str, Any]:
-    """Build the DeletedManagedHsm resource JSON."""
     location = f"{subscription}/providers/Microsoft.KeyVault/locations/{hsm.location}"
     return {
         "id": f"{location}/deletedManagedHSMs/{hsm.name}",

@@ -32,7 +32,6 @@ class HsmKeys:
         self._ca_file = ca_file
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the key types."""
         return [ResourceType(name, forward=self._forward) for name in (_TYPE, f"{_TYPE}/versions")]
 
     def _forward(self, call: Call) -> Response:

@@ -50,7 +50,6 @@ class IdentityBlocks:
         self._documents = documents
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the read-only type of system-assigned identities."""
         return [ResourceType(SYSTEM_TYPE, self._find_system)]
 
     def add_to(self, kind: ResourceType, *, allow_missing: bool = False) -> ResourceType:
@@ -178,7 +177,6 @@ class WithIdentity:
         ]
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the provider's types."""
         return self._types
 
 

@@ -64,7 +64,6 @@ class ManagedHsms:
         self._now = now
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the Managed HSM types."""
         named, everyone = Access.NAMED_READERS, Access.EVERYONE
         writes = (self._put, self._patch, self._delete)
         return [

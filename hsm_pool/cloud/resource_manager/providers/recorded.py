@@ -72,7 +72,6 @@ class WrittenTypes:
         """The spelling and Unix milliseconds of each lowercase type, oldest first."""
 
     def add(self, name: str) -> None:
-        """Note that a resource of a type was written."""
         with self._lock:
             self._latest.pop(name.lower(), None)
             self._latest[name.lower()] = name, time.time_ns() // 1_000_000

@@ -22,7 +22,6 @@ class Roles:
         self._first_pool = first_pool
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the role types."""
         return [
             ResourceType(f"{_NAMESPACE}/roleAssignments", forward=self._forward),
             ResourceType(f"{_NAMESPACE}/roleDefinitions", forward=self._forward),

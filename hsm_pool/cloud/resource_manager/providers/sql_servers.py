@@ -60,7 +60,6 @@ class SqlServers:
         )
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the SQL types."""
         databases = self._resources.recorded(f"{TYPE}/databases", _database, _DATABASE_NOT_ENFORCED)
         return [
             self._servers,

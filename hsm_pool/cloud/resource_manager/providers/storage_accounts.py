@@ -58,8 +58,6 @@ _DATA_ERRORS: Final[dict[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """What the data plane needs to know about a storage account."""
-
     id: ResourceId
     instance_id: str
     """Distinguishes this account from a deleted one that had the same name."""
@@ -76,7 +74,6 @@ class StorageAccounts:
         self._documents = resources.documents
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the account type and its actions."""
         accounts = self._resources.recorded(TYPE, self._build, _NOT_ENFORCED, _aliases)
         return [
             self._resources.with_key(accounts, _ENCRYPTION),

@@ -37,7 +37,6 @@ class Subnets:
     """Removes the fields that a response must not contain."""
 
     def type(self) -> ResourceType:
-        """Return the handlers."""
         return ResourceType(TYPE, self._find, self._list, self._put, delete=self._delete)
 
     def _list(self, call: Call) -> list[Document]:

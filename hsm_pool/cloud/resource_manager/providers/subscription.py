@@ -33,7 +33,6 @@ class Subscription:
         self._documents = documents
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the types."""
         tenant, everyone = self._tenant_id, Access.EVERYONE
         tenants, subscriptions = (
             [azure_subscription.tenant(tenant)],

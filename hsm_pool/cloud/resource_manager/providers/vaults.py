@@ -26,7 +26,6 @@ class Vaults:
         self._first_pool = first_pool
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the vault types."""
         return [
             ResourceType(TYPE, self._find, self._list, forward=self._forward, listed=True),
             ResourceType(

@@ -68,8 +68,6 @@ class _Rejected(Exception):
 
 
 class Listener(Protocol):
-    """The interface through which a connection uses the HTTP server's shared state and callbacks."""
-
     connections: dict[Connection, None]
     """The open connections, ordered from longest idle to most recently active."""
     body_bytes: int
@@ -191,7 +189,6 @@ class Connection(asyncio.Protocol):
             self.until = boot_time() + limits.REST_REQUEST_SECONDS
 
     def on_url(self, url: bytes) -> None:
-        """Append a fragment of the request target."""
         self._target += url
 
     def on_header(self, name: bytes, value: bytes) -> None:
@@ -242,7 +239,6 @@ class Connection(asyncio.Protocol):
                 raise _Rejected(503)
 
     def on_message_complete(self) -> None:
-        """Queue the complete request for dispatch."""
         parser, headers = self._parser, self._headers
         if parser.should_upgrade():
             return  # the parser skipped the body: see _ignore_upgrade
@@ -390,7 +386,6 @@ def _date_header(seconds: int) -> str:
 
 
 def _serialize(response: HttpResponse, *, keep_alive: bool, head_only: bool = False) -> bytes:
-    """Serialize a response to its HTTP/1.1 wire format."""
     status, headers, body = response
     lines = "" if keep_alive else "Connection: close\r\n"
     for name, value in headers.items():

@@ -100,5 +100,4 @@ RESET_CONNECTION: Final = HttpResponse(0, MappingProxyType({}))
 
 
 def error_body(code: str, message: str) -> dict[str, object]:
-    """Return an error body in Azure's format."""
     return {"error": {"code": code, "message": message}}

@@ -8,8 +8,6 @@ from mhsm.payment.v1 import payment_pb2
 
 
 class PaymentService:
-    """The gRPC service that reports the Payment HSM's status and runs its key ceremonies."""
-
     def __init__(self, administration: PaymentAdministration) -> None:
         self._administration = administration
 

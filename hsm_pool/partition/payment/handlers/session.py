@@ -67,11 +67,9 @@ class Session:
         return self.selected or self._select(self.values.get("lmk_id") or next(iter(self.state.current), ""))
 
     def raw(self, name: str) -> bytes:
-        """Return the bytes of a binary field of the request."""
         return self.values[name].encode("latin-1")
 
     def decoded(self, name: str) -> bytes:
-        """Decode a hexadecimal field of the request into bytes."""
         return bytes.fromhex(self.values[name])
 
     def ksn(self, name: str) -> bytes:

@@ -34,8 +34,6 @@ class Malformed(Rejected):
 
 @dataclass(frozen=True)
 class Field:
-    """The definition of one named field in a host command or response."""
-
     name: str
     notation: str
     meaning: str
@@ -108,7 +106,6 @@ def with_fallback(layout: Layout) -> set[str]:
 
 
 def pattern(name: str, notation: str, expression: str, meaning: str = "") -> Field:
-    """Define a message field whose value must match a regular expression."""
     compiled = re.compile(expression, re.DOTALL)
 
     def find_end(message: str, offset: int, _: Values) -> int:
@@ -119,27 +116,22 @@ def pattern(name: str, notation: str, expression: str, meaning: str = "") -> Fie
 
 
 def digits(name: str, count: int, meaning: str = "") -> Field:
-    """Define a message field of ``count`` decimal digits."""
     return pattern(name, f"{count}N", f"[0-9]{{{count}}}", meaning)
 
 
 def hexadecimal(name: str, count: int, meaning: str = "") -> Field:
-    """Define a message field of ``count`` hexadecimal digits."""
     return pattern(name, f"{count}H", f"{HEX}{{{count}}}", meaning)
 
 
 def characters(name: str, count: int, meaning: str = "") -> Field:
-    """Define a message field of ``count`` printable characters."""
     return pattern(name, f"{count}A", f"[ -~]{{{count}}}", meaning)
 
 
 def binary(name: str, count: int, meaning: str = "") -> Field:
-    """Define a message field of ``count`` raw bytes."""
     return pattern(name, f"{count}B", f".{{{count}}}", meaning)
 
 
 def literal(name: str, text: str) -> Field:
-    """Define a message field with a fixed value, such as a delimiter."""
     return pattern(name, f"`{text}`" if text.isprintable() else f"0x{ord(text):02X}", re.escape(text))
 
 
@@ -187,7 +179,6 @@ def counted(name: str, length_field: str, base: int = 10, meaning: str = "") -> 
 
 
 def der(name: str, meaning: str) -> Field:
-    """Define a message field that holds a DER-encoded SEQUENCE."""
 
     def find_end(message: str, offset: int, _: Values) -> int:
         start = message[offset : offset + 4].encode("latin-1")

@@ -52,5 +52,4 @@ class Backups(Workload):
         self._restored += 1
 
     def report(self) -> dict[str, object]:
-        """Return the number of restored keys."""
         return {"restored": self._restored}

@@ -27,7 +27,6 @@ class Ceremonies(Workload):
         self._done = {"rotations": 0, "verifications": 0, "interrupted": 0}
 
     def prepare(self) -> None:
-        """Connect as the administrator."""
         self._administrator = self.connect("administrator")
 
     def step(self, _worker: int, rng: random.Random) -> None:
@@ -59,5 +58,4 @@ class Ceremonies(Workload):
                 )
 
     def report(self) -> dict[str, object]:
-        """Return the number of rotations, verifications and interrupted ceremonies."""
         return dict(self._done)

@@ -174,7 +174,6 @@ class Certificates(VaultWorkload):
         return found
 
     def cleanup_calls(self, name: str) -> Sequence[Callable[[], object]]:
-        """Return the calls that remove an issuer or a certificate."""
         client = self.client
         if "/issuers/" in name:
             return (partial(client.delete_certificate_issuer, name),)

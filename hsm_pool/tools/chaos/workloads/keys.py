@@ -48,7 +48,6 @@ class Keys(RecordedWorkload):
         self.record(worker, current.history, affected, operation, perform)
 
     def cleanup_calls(self, name: str) -> Sequence[Callable[[], object]]:
-        """Return the calls that delete and purge a key."""
         path = f"keys/{name}"
         return partial(self.client.delete_key, path), partial(self.client.purge_deleted_key, path)
 

@@ -65,5 +65,4 @@ class Program(Workload):
         self.context.findings.add("failed program", f"exit code {running.returncode}\n{end}")
 
     def report(self) -> dict[str, object]:
-        """Return the number of runs."""
         return {"runs": self._runs}

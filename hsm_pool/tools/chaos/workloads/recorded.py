@@ -96,7 +96,6 @@ class RecordedWorkload(Workload):
         raise NotImplementedError
 
     def cleanup_calls(self, name: str) -> Sequence[Callable[[], object]]:
-        """Return the calls that delete a test object, such as a key, when it is no longer needed."""
         raise NotImplementedError
 
     @property
@@ -230,7 +229,6 @@ class RecordedWorkload(Workload):
         super().close()
 
     def report(self) -> dict[str, object]:
-        """Return the number of checked histories for each linearizability verdict."""
         return {"histories": {verdict.value: self.verdicts[verdict] for verdict in Verdict}}
 
 

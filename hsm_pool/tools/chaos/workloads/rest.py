@@ -170,10 +170,8 @@ class Rest(Workload):
             left.pop()
 
     def close(self) -> None:
-        """Close the connections."""
         for caller in self._callers:
             caller.close()
 
     def report(self) -> dict[str, object]:
-        """Return the number of keys created."""
         return {"created": sum(map(len, self._created))}

@@ -40,5 +40,4 @@ class RollOuts(Workload):
             self.context.findings.add("broken invariant", "a rolling restart failed on a healthy pool")
 
     def report(self) -> dict[str, object]:
-        """Return the number of completed and failed rolling restarts."""
         return dict(self._ended)

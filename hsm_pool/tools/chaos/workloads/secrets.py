@@ -88,7 +88,6 @@ class Secrets(VaultWorkload):
         return value.removeprefix(self._prefix)[:64].decode(errors="replace")
 
     def cleanup_calls(self, name: str) -> Sequence[Callable[[], object]]:
-        """Return the calls that delete and purge a secret."""
         return partial(self.client.delete_secret, name), partial(self.client.purge_deleted_secret, name)
 
     def write_durable(self, name: str) -> Verify | None:

@@ -22,8 +22,6 @@ RESOLVE_SECONDS: Final = 120.0
 
 @dataclass(frozen=True, slots=True)
 class WorkloadContext:
-    """The objects that all workloads of a chaos run share, such as the pool and the list of violations."""
-
     pool: PoolUnderTest
     observations: Observations
     findings: Findings
@@ -66,7 +64,6 @@ class Workload:
         """Create the clients and keys that the workers need. Called while the pool is healthy."""
 
     def step(self, worker: int, rng: random.Random, /) -> None:
-        """Perform one unit of work."""
         raise NotImplementedError
 
     def after_idle(self, rng: random.Random, /) -> None:
@@ -113,7 +110,6 @@ class Workload:
             client.close()
 
     def report(self) -> dict[str, object]:
-        """Return workload-specific statistics for the report."""
         return {}
 
 
