@@ -1,9 +1,11 @@
 """The Managed HSM pool simulator. A package imports only from packages below it in this table.
 
 ==========  ==========================================================================================
+console/    The web console.
 cli/        The mhsm command.
 testing/    pytest fixtures for programs that use a Managed HSM.
 tools/      The demo, rehearsal, ceremony runner, chaos tests and firmware publishing.
+seed/       Reads seed files and applies them as a client.
 node/       Provisioning, the supervisor and the node agent. Never sees the pool's keys or shares.
 identity/   The development token issuer and attestation authority, and backup transfer to storage.
 cloud/      A local stand-in for Azure: a proxy for its host names, sign-in and Resource Manager.

@@ -571,12 +571,12 @@ class InternalError(MHSMError):
 
 
 def _concrete(base: type[MHSMError]) -> list[type[MHSMError]]:
-    found: list[type[MHSMError]] = []
+    classes: list[type[MHSMError]] = []
     for subclass in base.__subclasses__():
         if "reason" in vars(subclass):
-            found.append(subclass)
-        found.extend(_concrete(subclass))
-    return found
+            classes.append(subclass)
+        classes.extend(_concrete(subclass))
+    return classes
 
 
 BY_REASON: dict[str, type[MHSMError]] = {error.reason: error for error in _concrete(MHSMError)}

@@ -1,4 +1,7 @@
-"""All limits of the pool, with their units and reasons."""
+"""Limits that callers can observe or that several packages share, with their units and reasons.
+
+A limit that concerns only one module is defined in that module.
+"""
 
 from __future__ import annotations
 

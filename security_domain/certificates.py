@@ -32,15 +32,15 @@ def load_all(content: bytes) -> list[x509.Certificate]:
     Raises:
         UnreadableFile: The file has no certificate, or one cannot be parsed.
     """
-    found = []
+    certificates = []
     for number, data in enumerate(load_all_der(content), 1):
         try:
             certificate = x509.load_der_x509_certificate(data)
             _ = certificate.subject, certificate.issuer  # parsed on first use
         except Exception:  # noqa: BLE001 - parsers raise many types
             raise UnreadableFile(f"certificate {number} is damaged, or is not strict DER") from None
-        found.append(certificate)
-    return found
+        certificates.append(certificate)
+    return certificates
 
 
 def load_all_der(content: bytes) -> list[bytes]:
@@ -57,15 +57,15 @@ def load_all_der(content: bytes) -> list[bytes]:
     if pem.pfx_of(content):
         raise pem.wrong_content_error(content, "a certificate")
     blocks = pem.blocks(content)
-    found: list[bytes] = []
+    certificates: list[bytes] = []
     for block in filter(holds_certificates, blocks):
-        name = "the PKCS #7 block" if block.label in _PKCS7 else f"certificate {len(found) + 1}"
-        _add(found, block.decode(name), name, has_trailer=block.label.startswith("TRUSTED"))
+        name = "the PKCS #7 block" if block.label in _PKCS7 else f"certificate {len(certificates) + 1}"
+        _add(certificates, block.decode(name), name, has_trailer=block.label.startswith("TRUSTED"))
     if not blocks and (plain := pem.der_of(content)):
-        _add(found, plain, "the certificate")
-    if not found:
+        _add(certificates, plain, "the certificate")
+    if not certificates:
         raise pem.wrong_content_error(content, "a certificate")
-    return list(dict.fromkeys(found))
+    return list(dict.fromkeys(certificates))
 
 
 def holds_certificates(block: pem.Block) -> bool:
@@ -91,7 +91,7 @@ def check(data: bytes, number: int) -> None:
         _ = certificate["signature_value"], body["subject_public_key_info"], body["validity"].native
         name_bytes = max(len(body[name].chosen.contents) for name in ("subject", "issuer"))
     except Exception:  # noqa: BLE001 - the parser raises many kinds
-        raise _damaged(f"certificate {number}") from None
+        raise _damaged_error(f"certificate {number}") from None
     if name_bytes > _NAME_BYTES_MAX:
         raise UnreadableFile(
             f"the subject and issuer of certificate {number} must have at most {_NAME_BYTES_MAX} bytes each"
@@ -110,7 +110,7 @@ def _add(found: list[bytes], data: bytes, name: str, *, has_trailer: bool = Fals
     CERTIFICATE.
     """
     if not data:
-        raise _damaged(name)
+        raise _damaged_error(name)
     try:
         values: list[bytes] = []
         while data and len(values) <= CERTIFICATES_MAX:
@@ -119,7 +119,7 @@ def _add(found: list[bytes], data: bytes, name: str, *, has_trailer: bool = Fals
             # OpenSSL appends trust settings to a TRUSTED CERTIFICATE.
             data = b"" if has_trailer or not data[len(value) :].strip(b"\0\r\n") else data[len(value) :]
     except ValueError:
-        raise _damaged(name) from None
+        raise _damaged_error(name) from None
     for value in values:
         check(value, len(found) + 1)
         found.append(value)
@@ -130,13 +130,13 @@ def _in_pkcs7(data: bytes) -> list[bytes]:
     _, content = der.children(data)
     (signed_data,) = der.children(content)
     sets = [field for field in der.children(signed_data) if field.startswith(_CERTIFICATE_SET)]
-    found = [entry for field in sets for entry in der.children(field) if entry.startswith(_SEQUENCE)]
-    if not found:
+    entries = [entry for field in sets for entry in der.children(field) if entry.startswith(_SEQUENCE)]
+    if not entries:
         raise UnreadableFile("the PKCS #7 data contains no certificate")
-    return found
+    return entries
 
 
-def _damaged(name: str) -> UnreadableFile:
+def _damaged_error(name: str) -> UnreadableFile:
     return UnreadableFile(
         f"{name} is damaged: part of it is missing or changed, or it is another kind of data"
     )

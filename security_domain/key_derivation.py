@@ -128,8 +128,8 @@ def hash_function(name: str) -> Callable[..., Any]:
     """
     if name not in {"md5", "sha1", "sha224", "sha256", "sha384", "sha512"}:
         raise unsupported(name)
-    found: Callable[..., Any] = getattr(hashlib, name)
-    return found
+    function: Callable[..., Any] = getattr(hashlib, name)
+    return function
 
 
 def unsupported(algorithm: str) -> UnreadableFile:

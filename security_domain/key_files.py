@@ -45,10 +45,10 @@ def unvalidated_private_key(content: bytes, ask_passphrase: Callable[[], bytes] 
     if len(content) > FILE_BYTES_MAX:
         raise UnreadableFile(f"a key file must be at most {FILE_BYTES_MAX} bytes")
     blocks = [block for block in pem.blocks(content) if block.label.endswith(pem.PRIVATE)]
-    found = {block.decode("the private key"): block for block in blocks}
-    if len(found) > 1:
-        raise UnreadableFile(f"it contains {len(found)} private keys", "use a file with only one key")
-    data, block = found.popitem() if found else (pem.der_of(content), pem.Block("", ""))
+    by_der = {block.decode("the private key"): block for block in blocks}
+    if len(by_der) > 1:
+        raise UnreadableFile(f"it contains {len(by_der)} private keys", "use a file with only one key")
+    data, block = by_der.popitem() if by_der else (pem.der_of(content), pem.Block("", ""))
     if not data:
         raise pem.wrong_content_error(content, "a private key")
     try:
@@ -152,12 +152,12 @@ def public_key(content: bytes) -> PublicKeyTypes:
     if len(content) > FILE_BYTES_MAX:
         raise UnreadableFile(f"a key file must be at most {FILE_BYTES_MAX} bytes")
     blocks = pem.blocks(content)
-    found = [block for block in blocks if block.label.endswith("PUBLIC KEY")]
-    if len(found) > 1:
-        raise UnreadableFile(f"it contains {len(found)} public keys", "use a file with only one key")
+    public = [block for block in blocks if block.label.endswith("PUBLIC KEY")]
+    if len(public) > 1:
+        raise UnreadableFile(f"it contains {len(public)} public keys", "use a file with only one key")
     try:
-        if found:
-            return key_loading.public_key(found[0].decode("the public key"))
+        if public:
+            return key_loading.public_key(public[0].decode("the public key"))
         if any(block.label in pem.CERTIFICATES for block in blocks):
             return key_loading.certificate_key(certificates.leaf(content))
         if content.startswith(pem.OPENSSH_PUBLIC):

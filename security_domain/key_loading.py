@@ -49,7 +49,7 @@ def unvalidated_private_key(data: bytes) -> PrivateKeyTypes:
     """
     fields = list(islice(der.children(der.check(data)), _TRADITIONAL_DSA_FIELDS + 1))
     if len(fields) == _TRADITIONAL_DSA_FIELDS and all(field.startswith(_INTEGER) for field in fields):
-        raise _rejected("DSA")
+        raise _rejected_error("DSA")
     _check_algorithm(iter(fields[1:]))
     try:
         return serialization.load_der_private_key(data, None, unsafe_skip_rsa_key_validation=True)
@@ -95,7 +95,7 @@ def certificate_key(certificate: x509.Certificate) -> CertificatePublicKeyTypes:
         UnsupportedAlgorithm: The key is of an unknown type.
     """
     if name := _REJECTED.get(certificate.public_key_algorithm_oid.dotted_string):
-        raise _rejected(name)
+        raise _rejected_error(name)
     return certificate.public_key()
 
 
@@ -103,8 +103,8 @@ def _check_algorithm(fields: Iterator[bytes]) -> None:
     """Read the next DER field, and raise an error if it is a DSA or Diffie-Hellman AlgorithmIdentifier."""
     field = next(fields, b"")
     if field.startswith(_SEQUENCE) and (name := _REJECTED_DER.get(next(der.children(field), b""))):
-        raise _rejected(name)
+        raise _rejected_error(name)
 
 
-def _rejected(name: str) -> UnreadableFile:
+def _rejected_error(name: str) -> UnreadableFile:
     return UnreadableFile(f"{name} keys are not supported")

@@ -124,10 +124,10 @@ def certificate_der(file: bytes) -> bytes:
         InvalidOfficers: The file has no certificate, has several leaves, or the key is unsuitable.
     """
     try:
-        found = certificates.leaf(file)
+        leaf = certificates.leaf(file)
     except UnreadableFile as error:
         raise InvalidOfficers(str(error), error.remedy) from None
-    return parse_officer(found.public_bytes(serialization.Encoding.DER)).certificate_der
+    return parse_officer(leaf.public_bytes(serialization.Encoding.DER)).certificate_der
 
 
 def certificate_pem(der: bytes) -> bytes:

@@ -82,21 +82,21 @@ def _text(data: bytes) -> str:
 
 
 def _scan(text: str) -> list[Block]:
-    found: list[Block] = []
+    blocks: list[Block] = []
     open_label, start = "", 0
     for marker in _MARKER.finditer(text):
         label, is_end = marker[2].rstrip().upper(), marker[1].upper() == "END"
         if is_end and label == open_label:
-            found.append(Block(label, text[start : marker.start()].strip(_DASHES)))
+            blocks.append(Block(label, text[start : marker.start()].strip(_DASHES)))
         elif open_label:
-            found.append(Block(open_label, "", "END"))
+            blocks.append(Block(open_label, "", "END"))
         elif is_end:
-            found.append(Block(label, "", "BEGIN"))
+            blocks.append(Block(label, "", "BEGIN"))
         open_label, start = "" if is_end else label, marker.end()
     last_line = text.rstrip().rpartition("\n")[2].strip()
     if last_line.strip("-") and _CERTIFICATE_BEGIN.startswith(last_line):  # cut off within the BEGIN line
         open_label = "CERTIFICATE"
-    return [*found, Block(open_label, "", "END")] if open_label else found
+    return [*blocks, Block(open_label, "", "END")] if open_label else blocks
 
 
 def from_base64(data: bytes) -> bytes:

@@ -60,12 +60,12 @@ def newest_checkpoints(connection: Connection) -> list[str]:
     If the checkpoints are saved, a later verification can compare the logs with them and detect that a log
     was truncated or rewritten (guarantee G7).
     """
-    found = []
+    checkpoints = []
     with Pool(connection, "administrator", timeout_seconds=_CHECKPOINT_SECONDS) as pool:
         for entry in connection.partitions:
             with contextlib.suppress(MHSMError):
-                found.append(pool.call(get_checkpoint(), entry.index).checkpoint)
-    return [text for text in found if text]
+                checkpoints.append(pool.call(get_checkpoint(), entry.index).checkpoint)
+    return [text for text in checkpoints if text]
 
 
 def _recorded_checkpoints(pool: Pool, partitions: list[int]) -> list[str]:
@@ -73,10 +73,10 @@ def _recorded_checkpoints(pool: Pool, partitions: list[int]) -> list[str]:
 
     This queries every partition in ``partitions``, and merges their responses without duplicates.
     """
-    found: dict[str, None] = {}
+    notes: dict[str, None] = {}
     for partition in partitions:
-        found.update(dict.fromkeys(pool.call(get_checkpoint(), partition).noted_checkpoints))
-    return list(found)
+        notes.update(dict.fromkeys(pool.call(get_checkpoint(), partition).noted_checkpoints))
+    return list(notes)
 
 
 def partition_directory(export: Path, partition: int) -> Path:

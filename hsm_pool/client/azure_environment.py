@@ -31,7 +31,7 @@ def variables(connection: Connection, rest: RestConnection, vault: str = "") -> 
     directory = Path(connection.data_directory)
     authorities = directory / _AUTHORITIES
     write_authorities(authorities, Path(rest.ca_file))
-    found = {
+    values = {
         "AZURE_KEYVAULT_URL": vault_url(rest, vault) if vault else rest.url,
         "AZURE_MANAGEDHSM_URL": rest.url,
         "AZURE_AUTHORITY_HOST": rest.authority,
@@ -44,8 +44,8 @@ def variables(connection: Connection, rest: RestConnection, vault: str = "") -> 
     }
     if (directory / AZ_DIRECTORY).is_dir():
         more = {"AZURE_CONFIG_DIR": str(directory / AZ_DIRECTORY), "AZURE_CORE_INSTANCE_DISCOVERY": "false"}
-        found |= more
-    return found
+        values |= more
+    return values
 
 
 def write_authorities(file: Path, *pool_cas: Path) -> None:

@@ -133,13 +133,13 @@ def _backups_below(url: str, names: set[str]) -> list[str]:
 
     They are sorted by name in descending order, so the newest is first if the names are dates.
     """
-    found = []
+    backups = []
     for name in sorted(names, reverse=True)[:_SUBDIRECTORIES_SEARCHED_MAX]:
         child = f"{url.rstrip('/')}/{name}"
         with suppress(OSError):  # an unreadable directory is not a backup to suggest
             if MANIFEST in open_location(child).names():
-                found.append(child)
-    return found
+                backups.append(child)
+    return backups
 
 
 def manifest_of(location: Location) -> bytes:
@@ -211,12 +211,12 @@ def await_end(pool: Pool, state: backup_pb2.Restore, progress: Progress) -> back
     while not _is_finished(state):
         progress("records left", total - state.records_left, max(total, 1))
         time.sleep(_POLL_SECONDS)
-        found = pool.call(backup_calls.get_restore())
-        if found is None or found.restore_id != state.restore_id:
+        restore = pool.call(backup_calls.get_restore())
+        if restore is None or restore.restore_id != state.restore_id:
             raise RestoreState(
                 "another restore was started while the client was waiting for this restore to finish"
             )
-        state, total = found, max(total, found.records_left)
+        state, total = restore, max(total, restore.records_left)
     return state
 
 
@@ -256,19 +256,19 @@ def restore_key(
 
     others: list[tuple[int, str]] = []
     for index in range(parts):
-        found = restore_from_part(index, name)
-        if found.HasField("key"):
-            return found.key
-        others += [(index, other) for other in found.other_cases]
+        restored = restore_from_part(index, name)
+        if restored.HasField("key"):
+            return restored.key
+        others += [(index, other) for other in restored.other_cases]
         progress("parts searched", index + 1, parts)
     if len(others) > 1:
         names = " and ".join(other for _, other in others)
         message = f"several keys in the backup match when case is ignored, {names}: give the exact name"
         raise InvalidField(message, field="name")
     for index, other in others:
-        found = restore_from_part(index, other)
-        if found.HasField("key"):
-            return found.key
+        restored = restore_from_part(index, other)
+        if restored.HasField("key"):
+            return restored.key
     raise InvalidField(f"the backup does not hold {name}", field="name")
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Protocol
+from collections.abc import Callable, Iterable
+from typing import Any, Protocol
 
 
 class Finding(Protocol):
@@ -21,7 +21,13 @@ def no_response_from(partitions: Iterable[int]) -> str:
     return f"no response from partition {' or '.join(map(str, partitions))}"
 
 
-def summary_lines(findings: Iterable[Finding], per_rule_max: int | None = 5) -> list[str]:
+def _vault_or_hsm(finding: Finding) -> str:
+    return finding.vault or "Managed HSM"
+
+
+def summary_lines(
+    findings: Iterable[Finding], per_rule_max: int | None = 5, source: Callable[[Any], str] = _vault_or_hsm
+) -> list[str]:
     """Return lines that summarize the requests that Azure would have rejected, grouped by rule.
 
     Each group says what Azure does and how to fix the requests. The list is empty if there are no findings.
@@ -29,6 +35,7 @@ def summary_lines(findings: Iterable[Finding], per_rule_max: int | None = 5) -> 
     Args:
         findings: The records of those requests.
         per_rule_max: How many findings to show for each rule; None shows all.
+        source: Returns the label that says where a finding occurred.
     """
     by_rule: dict[str, list[Finding]] = {}
     for finding in findings:
@@ -37,11 +44,11 @@ def summary_lines(findings: Iterable[Finding], per_rule_max: int | None = 5) -> 
         return []
     total = sum(map(len, by_rule.values()))
     lines = [f"{total} Azure compatibility finding{'s' * (total > 1)}:"]
-    for rule, found in by_rule.items():
-        shown = found[:per_rule_max]
-        lines.append(f"{rule}: {found[0].azure}")
-        lines += [f"  {entry.count}x {entry.vault or 'Managed HSM'}: {entry.message}" for entry in shown]
-        if len(shown) < len(found):
-            lines.append(f"  and {len(found) - len(shown)} more")
-        lines.append(f"  Remedy: {found[0].remedy}")
+    for rule, group in by_rule.items():
+        shown = group[:per_rule_max]
+        lines.append(f"{rule}: {group[0].azure}")
+        lines += [f"  {entry.count}x {source(entry)}: {entry.message}" for entry in shown]
+        if len(shown) < len(group):
+            lines.append(f"  and {len(group) - len(shown)} more")
+        lines.append(f"  Remedy: {group[0].remedy}")
     return lines

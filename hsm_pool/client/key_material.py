@@ -84,8 +84,8 @@ def _read(file: bytes, encoding: str) -> bytes:
     except UnreadableFile:
         return b""
     if encoding == HEX:
-        found = _HEX.fullmatch(text)
-        return bytes.fromhex(re.sub(r"[:\s]", "", found[1])) if found else b""
+        match = _HEX.fullmatch(text)
+        return bytes.fromhex(re.sub(r"[:\s]", "", match[1])) if match else b""
     if not _BASE64.fullmatch(text) or len(text.rstrip("=")) % 4 == 1:
         return b""
     bare = text.rstrip("=").replace("-", "+").replace("_", "/")

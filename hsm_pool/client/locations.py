@@ -94,7 +94,7 @@ class _Directory:
                 content = stream.read(bytes_max + 1)
         except FileNotFoundError:
             raise InvalidField(f"{self._path / name} is missing", field="location") from None
-        return _bounded(content, name, bytes_max)
+        return _check_size(content, name, bytes_max)
 
     def write(self, name: str, content: bytes) -> None:
         self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -133,7 +133,7 @@ class _ObjectStore:
                 content = self._filesystem.cat_file(path, start=0, end=bytes_max + 1)
         except FileNotFoundError:
             raise InvalidField(f"{path} is missing", field="location") from None
-        return _bounded(content, name, bytes_max)
+        return _check_size(content, name, bytes_max)
 
     def write(self, name: str, content: bytes) -> None:
         path = f"{self._root}/{name}"
@@ -162,7 +162,7 @@ def _translate_errors(path: str) -> Iterator[None]:
         raise OSError(f"object store request failed for {path}: {cause}") from None
 
 
-def _bounded(content: bytes, name: str, bytes_max: int) -> bytes:
+def _check_size(content: bytes, name: str, bytes_max: int) -> bytes:
     if len(content) > bytes_max:
         raise InvalidField(f"{name} exceeds the limit of {bytes_max} bytes", field="location")
     return content

@@ -130,8 +130,8 @@ class PaymentAdmin:
         authorized, and the recent approval ceremonies.
         """
         request = payment_pb2.GetPaymentStatusRequest()
-        found: payment_pb2.GetPaymentStatusResponse = self._run("GetPaymentStatus", request, "read")
-        return found
+        response: payment_pb2.GetPaymentStatusResponse = self._run("GetPaymentStatus", request, "read")
+        return response
 
     def begin(self, proposal: payment_pb2.Proposal, request_id: str | None = None) -> payment_pb2.Ceremony:
         """Propose a change to the Payment HSM, and return the ceremony in which officers approve it.

@@ -14,7 +14,7 @@ from hsm_pool.common import issuer_server
 from hsm_pool.common.development_authority import NAME as DEVELOPMENT_AUTHORITY
 from hsm_pool.common.settings import Identity
 
-_SECONDS = 20.0
+_TIMEOUT_SECONDS = 20.0
 _NOTICE_SECONDS = 3.0
 _BYTES_MAX = 64 * 1024
 
@@ -106,7 +106,7 @@ def development_attestation(
 
 
 def _post(
-    connection: Connection, path: str, content: dict[str, Any], seconds: float = _SECONDS
+    connection: Connection, path: str, content: dict[str, Any], seconds: float = _TIMEOUT_SECONDS
 ) -> dict[str, Any]:
     if connection.is_machine_directory:
         raise NotAClientDirectory

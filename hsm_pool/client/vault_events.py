@@ -67,15 +67,15 @@ class EventReader:
 
     def read(self, wait_seconds: float = 0) -> list[Event]:
         """Return all unread events. If there are none, wait once for at most about ``wait_seconds``."""
-        found: list[Event] = []
+        events: list[Event] = []
         wait = math.ceil(min(max(0, wait_seconds), limits.EVENT_WAIT_SECONDS_MAX))
         while True:
             query = urlencode({"vault": self._vault, "after": self._after, "wait": wait})
             batch = self._request("GET", f"{event_feed.PATH}?{query}", wait)
-            found += batch["events"]
+            events += batch["events"]
             self._after, self.lost = batch["next"], self.lost + batch["lost"]
             if batch["next"] >= batch["last"]:
-                return found
+                return events
 
     def _request(self, method: str, target: str, wait_seconds: int = 0) -> dict[str, Any]:
         """Send an idempotent request, and repeat it at other partitions while it fails temporarily."""

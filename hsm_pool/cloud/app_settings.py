@@ -23,7 +23,7 @@ _SYNTAX: Final = (
     "the reference must have either SecretUri=https://VAULT.vault.azure.net/secrets/NAME[/VERSION] or "
     "VaultName=VAULT;SecretName=NAME[;SecretVersion=VERSION] in its parentheses"
 )
-_SECONDS: Final = 20.0
+_TIMEOUT_SECONDS: Final = 20.0
 
 
 def resolve(
@@ -45,7 +45,7 @@ def resolve(
             address = _address(text)
             if outage:  # otherwise each reference would wait for its own timeout
                 raise outage
-            resolved[name] = _checked(read(*address))
+            resolved[name] = _check_value(read(*address))
         except (CloudError, ValueError) as error:
             outage = error if isinstance(error, CloudError) and not error.status else outage
             warn(f"{name} keeps its Key Vault reference: {_cause(error)}")
@@ -62,7 +62,7 @@ def for_identity(
     """Call :func:`resolve` with the rights of a managed identity. Without one, nothing is resolved."""
     if not identity:
         return dict(variables)
-    client = CloudClient(gateway, partial(_token, connection, gateway, identity), _SECONDS)
+    client = CloudClient(gateway, partial(_token, connection, gateway, identity), _TIMEOUT_SECONDS)
     return resolve(
         variables, lambda host, path: client.call("GET", f"{path}?api-version=7.5", host=host)["value"], warn
     )
@@ -91,14 +91,14 @@ def _address(reference: str) -> tuple[str, str]:
     elif set(fields) - {"secretversion"} == {"vaultname", "secretname"} and "/" not in text:
         path = f"{fields['secretname']}/{fields.get('secretversion', '')}"
         uri = f"{azure_hosts.vault_url(fields['vaultname'])}/secrets/{path}"
-    found = _SECRET_URI.fullmatch(uri)
-    if not (found and text.endswith(")") and len(fields) == len(pairs)):
+    match = _SECRET_URI.fullmatch(uri)
+    if not (match and text.endswith(")") and len(fields) == len(pairs)):
         raise ValueError(_SYNTAX)
-    vault, name, version = found.groups("")
+    vault, name, version = match.groups("")
     return f"{vault.lower()}.{azure_hosts.VAULT_DOMAIN}", f"/secrets/{name}/{version}".removesuffix("/")
 
 
-def _checked(value: str) -> str:
+def _check_value(value: str) -> str:
     try:
         if b"\0" not in os.fsencode(value):
             return value

@@ -17,7 +17,7 @@ from hsm_pool.client import tokens
 from hsm_pool.client.connection import Connection, GatewayConnection
 from hsm_pool.common import azure_hosts
 
-_SECONDS: Final = 60.0
+_TIMEOUT_SECONDS: Final = 60.0
 _RETRY_SECONDS: Final = 0.2
 _RESPONSE_BYTES_MAX: Final = 16 * 1024 * 1024
 _PAGES_MAX: Final = 2_000
@@ -53,7 +53,7 @@ class CloudClient:
     """
 
     def __init__(
-        self, gateway: GatewayConnection, token: Callable[[], str], timeout_seconds: float = _SECONDS
+        self, gateway: GatewayConnection, token: Callable[[], str], timeout_seconds: float = _TIMEOUT_SECONDS
     ) -> None:
         self.gateway = gateway
         self._get_token = token
@@ -124,7 +124,7 @@ def sign_in(
     gateway: GatewayConnection,
     credentials: Mapping[str, str],
     resource: str = azure_hosts.RESOURCE_MANAGER,
-    timeout_seconds: float = _SECONDS,
+    timeout_seconds: float = _TIMEOUT_SECONDS,
 ) -> str:
     """Return an access token for the host name ``resource``, given a ``client_id`` and ``client_secret``."""
     form = {name: credentials[name] for name in ("client_id", "client_secret")}

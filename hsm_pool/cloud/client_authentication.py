@@ -14,9 +14,9 @@ from hsm_pool.cloud.principals import Principals
 
 def by_secret(principals: Principals, client_id: str, secret: str) -> Principal:
     """Return the principal that signs in with a client id and secret, or raise OAuthError."""
-    if found := _signed_in(principals, principals.of_secret(secret), client_id):
-        return found
-    principal, passwords = _registered(principals, client_id, credentials.PASSWORDS)
+    if signed_in := _signed_in(principals, principals.by_secret(secret), client_id):
+        return signed_in
+    principal, passwords = _find_credentials(principals, client_id, credentials.PASSWORDS)
     if principal is None:
         raise InvalidClient(7000215, _advice("AZURE_CLIENT_SECRET"))
     password = next((one for one in passwords if credentials.has_password(one, secret)), None)
@@ -29,9 +29,9 @@ def by_secret(principals: Principals, client_id: str, secret: str) -> Principal:
 
 def by_assertion(principals: Principals, client_id: str, text: str) -> Principal:
     """Return the principal that signs in with a client id and assertion, or raise OAuthError."""
-    if found := _signed_in(principals, principals.of_federated_token(text), client_id):
-        return found
-    principal, certificates = _registered(principals, client_id, credentials.CERTIFICATES)
+    if signed_in := _signed_in(principals, principals.by_federated_token(text), client_id):
+        return signed_in
+    principal, certificates = _find_credentials(principals, client_id, credentials.CERTIFICATES)
     assertion = Assertion(text, principals.now())
     if principal is None:
         if assertion.names_certificate:
@@ -55,7 +55,7 @@ def _signed_in(principals: Principals, holder: Principal | None, client_id: str)
     return None
 
 
-def _registered(
+def _find_credentials(
     principals: Principals, client_id: str, field: str
 ) -> tuple[Principal | None, list[Document]]:
     """Return the stored principal of a client id, if any, and its passwords or certificates.

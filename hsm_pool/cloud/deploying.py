@@ -127,7 +127,7 @@ def _wait(
         is_final, now = state["properties"]["provisioningState"] in _FINAL_STATES, time.monotonic()
         if progress and (is_final or now - reported_at >= _PROGRESS_SECONDS):
             reported_at = now
-            for resource_id, result in _finished(client, path):
+            for resource_id, result in _finished_operations(client, path):
                 if resource_id not in reported:
                     reported.add(resource_id)
                     progress(resource_id, result)
@@ -139,7 +139,7 @@ def _wait(
         state = client.call("GET", path + QUERY)
 
 
-def _finished(client: CloudClient, path: str) -> Iterator[tuple[str, str]]:
+def _finished_operations(client: CloudClient, path: str) -> Iterator[tuple[str, str]]:
     with suppress(CloudError):  # reading operations needs a permission of its own
         operations = [one["properties"] for one in client.items(f"{path}/operations{QUERY}")]
         for properties in sorted(operations, key=lambda one: one.get("timestamp", "")):

@@ -71,7 +71,7 @@ class Directory:
     def managed_identities(self) -> list[Principal]:
         """Return the user-assigned identities, followed by the system-assigned ones."""
         kinds = (_USER_ASSIGNED, _SYSTEM_ASSIGNED)
-        return [_principal(found) for kind in kinds for found in self._documents.below("", kind)]
+        return [_principal(stored) for kind in kinds for stored in self._documents.below("", kind)]
 
     def application(self, client_id: str) -> Document | None:
         return next(iter(self._documents.find(f"application:{client_id.lower()}")), None)
@@ -99,7 +99,7 @@ class Directory:
             self._documents.delete(_key(kind, object_id))
 
     def members(self, group_id: str) -> list[str]:
-        return [found["member"] for found in self._documents.below(_key(GROUP, group_id), _MEMBERSHIP)]
+        return [entry["member"] for entry in self._documents.below(_key(GROUP, group_id), _MEMBERSHIP)]
 
     def add_member(self, group_id: str, member_id: str) -> None:
         """Store a membership. Neither the group nor the member has to be stored."""
@@ -112,23 +112,23 @@ class Directory:
         self._documents.delete(f"{_key(GROUP, group_id)}/{member_id.lower()}")
 
     def direct_groups(self, object_id: str) -> list[str]:
-        return [found["group"] for found in self._documents.find(f"member:{object_id.lower()}")]
+        return [entry["group"] for entry in self._documents.find(f"member:{object_id.lower()}")]
 
     def groups(self, object_id: str) -> list[str]:
         """Return the ids of an object's groups, including those that it is in through other groups."""
-        found: set[str] = set()
+        group_ids: set[str] = set()
         pending = [object_id]
         while pending:
-            added = set(self.direct_groups(pending.pop())) - found
-            found |= added
+            added = set(self.direct_groups(pending.pop())) - group_ids
+            group_ids |= added
             pending += added
-        return sorted(found)
+        return sorted(group_ids)
 
     def federated_credentials(self, principal: Principal) -> list[Document]:
         """Return the ``issuer``, ``subject`` and ``audiences`` of each of a principal's credentials."""
         if principal.resource_id:
             key, kind = ResourceId.parse(principal.resource_id).key, f"{_USER_ASSIGNED}/{_FEDERATED}s"
-            return [found["properties"] for found in self._documents.below(key, kind)]
+            return [stored["properties"] for stored in self._documents.below(key, kind)]
         application = self.application(principal.client_id)
         return self.application_credentials(application["id"]) if application else []
 
@@ -147,8 +147,8 @@ class Directory:
 
     def issuer_keys(self, issuer: str) -> list[Document]:
         """Return the JSON Web Keys that are registered for an external issuer."""
-        found = self._documents.get(_issuer_key(issuer))
-        return found["keys"] if found else []
+        stored = self._documents.get(_issuer_key(issuer))
+        return stored["keys"] if stored else []
 
     def set_issuer_keys(self, issuer: str, keys: list[Document]) -> None:
         """Replace an issuer's keys. An empty list removes the issuer."""

@@ -129,7 +129,7 @@ class DocumentStore:
         """Return the keys of one kind below a key, the least recently written first."""
         query = "SELECT key FROM documents WHERE kind = ? AND key > ? AND key < ? ORDER BY rowid"
         with self._database() as database:
-            return [found for (found,) in database.execute(query, (kind.lower(), *_range(key)))]
+            return [child for (child,) in database.execute(query, (kind.lower(), *_range(key)))]
 
     def kinds(self) -> list[str]:
         """Return the kinds of the stored documents, in lowercase."""

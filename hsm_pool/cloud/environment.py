@@ -169,15 +169,15 @@ def _proxy_and_trust(
 
 def _ansible(variables: Mapping[str, str], inherited: Mapping[str, str]) -> dict[str, str]:
     """Return the variables with which Ansible's Azure modules use the sign-in method in ``variables``."""
-    found = {"AZURE_TENANT": variables["AZURE_TENANT_ID"]}
+    ansible = {"AZURE_TENANT": variables["AZURE_TENANT_ID"]}
     if "AZURE_CLIENT_SECRET" in variables:
-        found["AZURE_SECRET"] = variables["AZURE_CLIENT_SECRET"]
+        ansible["AZURE_SECRET"] = variables["AZURE_CLIENT_SECRET"]
     elif "IDENTITY_ENDPOINT" in variables:
-        found["ANSIBLE_AZURE_AUTH_SOURCE"] = "msi"
+        ansible["ANSIBLE_AZURE_AUTH_SOURCE"] = "msi"
     elif shutil.which("az", path=inherited.get("PATH", "")):
         # Only recent versions of the collection read AZURE_FEDERATED_TOKEN_FILE, but all can use az.
-        found["ANSIBLE_AZURE_AUTH_SOURCE"] = "cli"
-    return found
+        ansible["ANSIBLE_AZURE_AUTH_SOURCE"] = "cli"
+    return ansible
 
 
 def java_trust_store(bundle: bytes) -> bytes:

@@ -44,7 +44,7 @@ class ManagedIdentities:
         if "/" + "/".join(request.parts[:2]) != MANAGED_IDENTITY_PATH:
             return _error(404, "This port serves other paths over TLS only.")
         secret = request.headers.get("x-identity-header") or "/".join(request.parts[2:])
-        own = self._principals.of_secret(secret)
+        own = self._principals.by_secret(secret)
         if own is None:
             rule = "must be the value of the variable IDENTITY_HEADER, and its identity must still exist"
             return _error(401, f"X-IDENTITY-HEADER {rule}.")
@@ -60,18 +60,18 @@ class ManagedIdentities:
     def credentials(self, name: str) -> dict[str, str]:
         """Return the credentials of the one identity that a name or resource id selects, or a ``problem``."""
         key = _key_of(name)
-        found = [
+        identities = [
             identity
             for identity in self._directory.managed_identities()
             if identity.display_name.lower() == name.lower() or (key and _key_of(identity.resource_id) == key)
         ]
-        if len(found) == 1:
-            return self._principals.credentials(found[0]) | self._reference_identity(found[0])
-        if not found:
+        if len(identities) == 1:
+            return self._principals.credentials(identities[0]) | self._reference_identity(identities[0])
+        if not identities:
             kinds = "a user-assigned identity nor a resource with a system-assigned identity"
             return {"problem": f"{name} is neither {kinds}"}
-        ids = ", ".join(identity.resource_id for identity in found[:_LISTED_IDS_MAX])
-        return {"problem": f"{len(found)} identities are named {name}; use a resource id instead: {ids}"}
+        ids = ", ".join(identity.resource_id for identity in identities[:_LISTED_IDS_MAX])
+        return {"problem": f"{len(identities)} identities are named {name}; use a resource id instead: {ids}"}
 
     def _reference_identity(self, own: Principal) -> dict[str, str]:
         """Return the ``reference_identity`` of an app that uses another identity for Key Vault references.
@@ -82,9 +82,9 @@ class ManagedIdentities:
         chosen = resource.get("properties", {}).get("keyVaultReferenceIdentity")
         if not chosen or str(chosen).lower() == "systemassigned":
             return {}
-        found = self._user_assigned(str(chosen))
-        is_assigned = found and found.client_id in self._attached(own)
-        return {"reference_identity": found.resource_id if found and is_assigned else ""}
+        identity = self._user_assigned(str(chosen))
+        is_assigned = identity and identity.client_id in self._attached_client_ids(own)
+        return {"reference_identity": identity.resource_id if identity and is_assigned else ""}
 
     def _select(self, own: Principal, query: Mapping[str, str]) -> Principal | None:
         """Return the principal that a request gets, or None if the identity that it names is not available.
@@ -106,19 +106,19 @@ class ManagedIdentities:
             return None if is_generated(client_id or object_id) else own
         if named == own or not named.resource_id:
             return own
-        return named if is_development or named.client_id in self._attached(own) else None
+        return named if is_development or named.client_id in self._attached_client_ids(own) else None
 
     def _user_assigned(self, resource_id: str) -> Principal | None:
         key = _key_of(resource_id)
-        found = self._documents.get(key) if key else None
-        if found is None or found["type"].lower() != identities.TYPE.lower():
+        identity = self._documents.get(key) if key else None
+        if identity is None or identity["type"].lower() != identities.TYPE.lower():
             return None
-        return self._directory.by_object_id(found["properties"]["principalId"])
+        return self._directory.by_object_id(identity["properties"]["principalId"])
 
-    def _attached(self, own: Principal) -> list[str]:
+    def _attached_client_ids(self, own: Principal) -> list[str]:
         """Return the client ids of the user-assigned identities on the same resource as ``own``."""
-        found = self._documents.get(system_identity_id(ResourceId.parse(own.resource_id)).key)
-        return found[ATTACHED] if found else []
+        system = self._documents.get(system_identity_id(ResourceId.parse(own.resource_id)).key)
+        return system[ATTACHED] if system else []
 
 
 def _first(query: Mapping[str, str], names: tuple[str, ...]) -> str:

@@ -150,7 +150,7 @@ class Principals:
             claims[TRUSTED_SERVICE_CLAIM] = True
         return self._sign(claims, limits.DEVELOPMENT_TOKEN_SECONDS)
 
-    def of_secret(self, secret: str) -> Principal | None:
+    def by_secret(self, secret: str) -> Principal | None:
         """Return the principal to which :meth:`credentials` gave this secret, if it still exists."""
         if not (secret and secret.isascii()):
             return None
@@ -159,12 +159,12 @@ class Principals:
         subject = secret.partition(_SEPARATOR)[0]
         if not development_client.PRINCIPAL_NAME.fullmatch(subject.removeprefix(_IDENTITY_PREFIX)):
             return None
-        return self._of_subject(subject) if hmac.compare_digest(secret, self._secret(subject)) else None
+        return self._by_subject(subject) if hmac.compare_digest(secret, self._secret(subject)) else None
 
-    def of_federated_token(self, token: str) -> Principal | None:
+    def by_federated_token(self, token: str) -> Principal | None:
         """Return the principal to which :meth:`credentials` gave this token, if it still exists."""
         claims = self._claims(token, _FEDERATION_ISSUER)
-        return self._of_subject(claims["sub"]) if claims else None
+        return self._by_subject(claims["sub"]) if claims else None
 
     def caller(self, token: str) -> Caller | None:
         """Return the principal that an access token identifies, or None if the token is invalid.
@@ -184,7 +184,7 @@ class Principals:
         endpoint = f"https://{azure_hosts.GRAPH}/v1.0/directoryObjects/{object_id}/getMemberGroups"
         return {"_claim_names": {"groups": "src1"}, "_claim_sources": {"src1": {"endpoint": endpoint}}}
 
-    def _of_subject(self, subject: str) -> Principal | None:
+    def _by_subject(self, subject: str) -> Principal | None:
         if subject.startswith(_IDENTITY_PREFIX):
             return self.directory.by_object_id(subject.removeprefix(_IDENTITY_PREFIX))
         return self.named(subject)

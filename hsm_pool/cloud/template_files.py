@@ -72,7 +72,7 @@ class TemplateFile:
         name = self._declared_name(name, "a parameter")
         kind = self._type_of(self._section("parameters")[name])
         try:
-            self.parameters[name] = {"value": _converted(text, kind)}
+            self.parameters[name] = {"value": _parse_value(text, kind)}
         except ValueError as error:
             raise UnreadableFile(f"the parameter {name} must be {error}") from None
 
@@ -81,8 +81,8 @@ class TemplateFile:
         return str(values.field(self.template, "$schema")).rpartition("/")[2].lower()
 
     def _section(self, name: str) -> dict[str, Any]:
-        found = values.field(self.template, name)
-        return found if isinstance(found, dict) else {}
+        section = values.field(self.template, name)
+        return section if isinstance(section, dict) else {}
 
     def _add(self, content: dict[str, Any], path: Path) -> None:
         if isinstance(content.get("parametersJson"), str):
@@ -100,12 +100,12 @@ class TemplateFile:
 
     def _declared_name(self, name: str, subject: str) -> str:
         declared = self._section("parameters")
-        found = next((one for one in declared if one.lower() == name.lower()), None)
-        if found is None:
+        spelling = next((one for one in declared if one.lower() == name.lower()), None)
+        if spelling is None:
             raise UnreadableFile(
                 f"{subject} is not in the template, which has: {', '.join(declared) or 'none'}"
             )
-        return found
+        return spelling
 
     def _type_of(self, declaration: Any) -> str:
         for _ in range(limits.TEMPLATE_JSON_DEPTH_MAX):
@@ -188,7 +188,7 @@ def _object(content: bytes | str, path: Path) -> dict[str, Any]:
     return value
 
 
-def _converted(text: str, kind: str) -> Any:
+def _parse_value(text: str, kind: str) -> Any:
     """Raise ValueError with the requirement if the text is not of this type."""
     word = text.strip().lower()
     if kind == "int":

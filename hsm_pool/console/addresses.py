@@ -13,20 +13,20 @@ def urls(connection: Connection, vault: str) -> dict[str, str]:
 
     Azure's host name, which needs the gateway, is first. A pool without a token issuer has no URL.
     """
-    found = {}
+    urls = {}
     if gateway := connection.gateway:
-        found["URL for mhsm run"] = azure_hosts.vault_url(vault) if vault else gateway.hsm_url
+        urls["URL for mhsm run"] = azure_hosts.vault_url(vault) if vault else gateway.hsm_url
     if rest := connection.rest:
-        found["URL for mhsm env"] = vault_url(rest, vault) if vault else rest.url
-    return found
+        urls["URL for mhsm env"] = vault_url(rest, vault) if vault else rest.url
+    return urls
 
 
 def identifiers(connection: Connection, kind: Kind, vault: str, item: Item) -> dict[str, str]:
     """Return the identifiers of an object's version, by label."""
-    found: dict[str, str] = {}
+    by_label: dict[str, str] = {}
     for label, base in urls(connection, vault).items():
         newest = f"{base.rstrip('/')}/{kind.plural}/{item.name}"
-        if not found:
-            found["Identifier without version"] = newest
-        found[label.replace("URL", "Identifier")] = f"{newest}/{item.version}"
-    return {**found, "Name for gRPC": kind.resource(vault, item.name, item.version)}
+        if not by_label:
+            by_label["Identifier without version"] = newest
+        by_label[label.replace("URL", "Identifier")] = f"{newest}/{item.version}"
+    return {**by_label, "Name for gRPC": kind.resource(vault, item.name, item.version)}

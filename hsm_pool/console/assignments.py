@@ -101,8 +101,8 @@ class Assignments:
         """Return a role. An unknown one has its GUID as its name, and no permissions."""
         if (known := azure_roles.BUILT_IN.get(role_definition_id)) and known.azure:
             return Role(known.role_name, known.azure)
-        found = self._local_roles.get(role_definition_id) or self._custom_roles.get(role_definition_id)
-        return found or Role(role_definition_id, AzurePermissions())
+        role = self._local_roles.get(role_definition_id) or self._custom_roles.get(role_definition_id)
+        return role or Role(role_definition_id, AzurePermissions())
 
     def group_of(self, vault: str) -> str:
         """Return the resource group of a vault, or "" if it is unknown."""
@@ -178,16 +178,16 @@ class Assignments:
     def _custom_roles(self) -> Mapping[str, Role]:
         roles = {}
         with suppress(CloudError, PermissionDenied):
-            for found in self._cloud.resources(
+            for definition in self._cloud.resources(
                 "providers/Microsoft.Authorization/roleDefinitions", "2022-04-01"
             ):
-                blocks = found["properties"]["permissions"]
+                blocks = definition["properties"]["permissions"]
                 patterns = [
                     tuple(pattern for block in blocks for pattern in block[name])
                     for name in ("actions", "notActions", "dataActions", "notDataActions")
                 ]
-                roles[found["name"]] = Role(
-                    found["properties"]["roleName"], AzurePermissions(*patterns), True
+                roles[definition["name"]] = Role(
+                    definition["properties"]["roleName"], AzurePermissions(*patterns), True
                 )
         return roles
 
@@ -195,5 +195,5 @@ class Assignments:
     def _groups(self) -> Mapping[str, str]:
         with suppress(CloudError, PermissionDenied):
             vaults = self._cloud.resources("providers/Microsoft.KeyVault/vaults", "2023-07-01")
-            return {found["name"].lower(): ResourceId.parse(found["id"]).group for found in vaults}
+            return {vault["name"].lower(): ResourceId.parse(vault["id"]).group for vault in vaults}
         return {}

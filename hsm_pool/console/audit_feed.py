@@ -131,10 +131,10 @@ def _advance(pool: Pool, index: int, wanted: Filter, cursor: _Cursor, own_reads:
         start = max(cursor.next_index, size - window)
         request = wanted.request(start)
         records = read_records(pool, index, request)
-        found = deque((record for record in records if wanted.admits(record, own_reads)), RECORDS_SHOWN)
-        if len(found) == RECORDS_SHOWN or start == cursor.next_index:
+        admitted = deque((record for record in records if wanted.admits(record, own_reads)), RECORDS_SHOWN)
+        if len(admitted) == RECORDS_SHOWN or start == cursor.next_index:
             break
-    cursor.records.extend({**record, "partition": index} for record in found)
+    cursor.records.extend({**record, "partition": index} for record in admitted)
     cursor.next_index = request.start_index
 
 

@@ -20,7 +20,7 @@ from hsm_pool.limits import TOKEN_BYTES_MAX
 
 ITEMS_MAX: Final = 2_000
 """The number of items that the console reads from one list."""
-_SECONDS: Final = 10.0
+_TIMEOUT_SECONDS: Final = 10.0
 _AUDITED_READS: Final = ("ListVaults", "ListRoleDefinitions")
 """The pool's operations that the console's requests to Resource Manager cause."""
 
@@ -69,7 +69,7 @@ class Cloud:
 
     @cached_property
     def _client(self) -> CloudClient:
-        return CloudClient(self._gateway, lambda: self._token, _SECONDS)
+        return CloudClient(self._gateway, lambda: self._token, _TIMEOUT_SECONDS)
 
     @cached_property
     def _token(self) -> str:
@@ -81,7 +81,7 @@ class Cloud:
             credentials = tokens.principal_credentials(self._clients.connection(), ADMINISTRATOR)
         except tokens.NoIssuer as error:
             raise CloudError(str(error)) from None
-        return sign_in(gateway, credentials, timeout_seconds=_SECONDS)
+        return sign_in(gateway, credentials, timeout_seconds=_TIMEOUT_SECONDS)
 
     def _list(self, host: str, target: str, link_field: str) -> list[Document]:
         with _denials():

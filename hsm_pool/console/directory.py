@@ -40,8 +40,8 @@ class Entry:
 
 def read(cloud: Cloud) -> list[Entry]:
     """Return the entries, sorted by name."""
-    entries = [_service_principal(found) for found in cloud.directory("servicePrincipals")]
-    entries += (Entry(GROUP, found["displayName"], found["id"]) for found in cloud.directory("groups"))
+    entries = [_service_principal(item) for item in cloud.directory("servicePrincipals")]
+    entries += (Entry(GROUP, item["displayName"], item["id"]) for item in cloud.directory("groups"))
     return sorted(entries, key=lambda entry: (entry.name.casefold(), entry.object_id))
 
 

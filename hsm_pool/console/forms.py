@@ -154,13 +154,13 @@ def handle(visit: Visit, action: Action) -> Response:
     opened: Form | None = visit.session.forms.get(address)
     try:
         opened = form = action(visit)
-        values = _submitted(form, visit.form)
+        values = _read_values(form, visit.form)
         _validate(form, values, visit.form.get("confirm", ""))
         done = form.run({each.name: _resolve(each, values[each.name]) for each in form.fields})
     except EXPECTED as error:
         if opened is None:
             raise
-        return _render(visit, opened, _submitted(opened, visit.form), visit.problem(error))
+        return _render(visit, opened, _read_values(opened, visit.form), visit.problem(error))
     visit.session.notice = Notice(done.text, form.command(visit.clients, values))
     return RedirectResponse(done.location or form.back, 303)
 
@@ -174,7 +174,7 @@ def _render(visit: Visit, form: Form, values: dict[str, str], problem: Problem |
     return visit.render("form.html", status, form=form, values=values, problem=problem)
 
 
-def _submitted(form: Form, sent: Values) -> dict[str, str]:
+def _read_values(form: Form, sent: Values) -> dict[str, str]:
     values = {}
     for each in form.fields:
         value = sent.get(each.name, "").replace("\r\n", "\n")  # browsers send every line break as CRLF

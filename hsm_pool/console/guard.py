@@ -62,10 +62,10 @@ class Guard:
         return ""
 
     def _is_own(self, host: str) -> bool:
-        found = _HOST.fullmatch(host)
-        if found is None:
+        match = _HOST.fullmatch(host)
+        if match is None:
             return False
-        name = found["address"] or found["name"]
+        name = match["address"] or match["name"]
         try:
             ipaddress.ip_address(name)
         except ValueError:

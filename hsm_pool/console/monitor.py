@@ -181,12 +181,12 @@ class Monitor:
             rows = read_status_rows(self._clients.pool(ADMINISTRATOR, _CALL_SECONDS), connection)
         except EXPECTED as error:
             return Sample(time.time(), problem=problem_of(error))
-        found, reported = _controller(connection)
+        controller, reported = _controller(connection)
         nodes = tuple(
             _node(entry, row, reported.get(entry.index, {}))
             for entry, row in zip(connection.partitions, rows, strict=True)
         )
-        return Sample(time.time(), nodes, found, meter.read(connection, nodes))
+        return Sample(time.time(), nodes, controller, meter.read(connection, nodes))
 
 
 def changes(before: Sample, after: Sample) -> list[Event]:
@@ -315,8 +315,8 @@ def _scrape(endpoint: str) -> tuple[float, float] | None:
     try:
         with contextlib.closing(http.client.HTTPConnection(endpoint, timeout=_CALL_SECONDS)) as metrics:
             metrics.request("GET", "/metrics")
-            found = _METRIC.findall(metrics.getresponse().read(_FILE_BYTES_MAX))
-        count, total = (sum(float(v) for name, v in found if name == part) for part in (b"count", b"sum"))
+            samples = _METRIC.findall(metrics.getresponse().read(_FILE_BYTES_MAX))
+        count, total = (sum(float(v) for name, v in samples if name == part) for part in (b"count", b"sum"))
     except (OSError, ValueError, http.client.HTTPException):
         return None
     return count, total

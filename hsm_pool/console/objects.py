@@ -142,10 +142,10 @@ def versions_of(pool: Pool, kind: Kind, vault: str, name: str) -> list[Any]:
     Raises:
         KeyNotFound: There is no such object.
     """
-    found = list(getattr(pool, f"list_{kind.noun}_versions")(kind.resource(vault, name)))[::-1]
-    if not found:
+    versions = list(getattr(pool, f"list_{kind.noun}_versions")(kind.resource(vault, name)))[::-1]
+    if not versions:
         raise KeyNotFound(f"there is no {kind.noun} named {name}")
-    return found
+    return versions
 
 
 def position_of(versions: Sequence[Item], version: str) -> int:

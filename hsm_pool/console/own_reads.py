@@ -71,15 +71,15 @@ class ConsolePool(Pool):
         self._own_reads, self._caller = own_reads, caller
 
     def _run(self, call: Call[T]) -> T:
-        with self._noted(call):
+        with self._record_read(call):
             return super()._run(call)
 
     def _at(self, call: Call[T], index: int | None) -> T:
-        with self._noted(call):
+        with self._record_read(call):
             return super()._at(call, index)
 
     @contextmanager
-    def _noted(self, call: Call[T]) -> Iterator[None]:
+    def _record_read(self, call: Call[T]) -> Iterator[None]:
         # Revealing a secret is the user's own action, and must stay visible.
         hidden = call.kind == "read" and call.method != "GetSecret"
         operation = _AUDIT_NAMES.get(call.method, call.method)

@@ -25,7 +25,7 @@ class Principals:
     def __init__(self, ids: Mapping[str, str], read_labels: Callable[[], Mapping[str, str]] = dict) -> None:
         self.ids = ids
         self._labels = cache(read_labels)
-        self._names = {found: name for name, found in ids.items() if GUID.fullmatch(found)}
+        self._names = {id_: name for name, id_ in ids.items() if GUID.fullmatch(id_)}
 
     def label(self, principal: str) -> str:
         """Return the name for a principal ID or an audited caller, or the argument if it has no name."""
@@ -40,8 +40,8 @@ class Principals:
 
     def caller(self, text: str) -> str:
         """Convert a name or an object ID to a caller in the audit log. Other text is unchanged."""
-        found = self.ids.get(text, text)
-        return TOKEN_PREFIX + found.lower() if GUID.fullmatch(found) else found
+        principal = self.ids.get(text, text)
+        return TOKEN_PREFIX + principal.lower() if GUID.fullmatch(principal) else principal
 
 
 def require_id(text: str, field: str) -> str:

@@ -15,10 +15,10 @@ from typing import Any, Final
 from hsm_pool.cli.common.exit_codes import UNKNOWN, Failure
 
 _MODULES: Final = {"mhsm": "hsm_pool.cli", "mhsm-fabric": "fabric_controller"}
-_SECONDS: Final = 60.0
+_TIMEOUT_SECONDS: Final = 60.0
 
 
-def run(words: Sequence[str], data_directory: Path, seconds: float = _SECONDS) -> dict[str, Any]:
+def run(words: Sequence[str], data_directory: Path, seconds: float = _TIMEOUT_SECONDS) -> dict[str, Any]:
     """Run an mhsm or mhsm-fabric command and return its JSON result, if it printed one.
 
     Raises:
@@ -45,7 +45,7 @@ def run(words: Sequence[str], data_directory: Path, seconds: float = _SECONDS) -
 
 def _last_object(output: str) -> dict[str, Any]:
     try:
-        found = json.loads(output.strip().rpartition("\n")[2])
+        value = json.loads(output.strip().rpartition("\n")[2])
     except ValueError:
         return {}
-    return found if isinstance(found, dict) else {}
+    return value if isinstance(value, dict) else {}

@@ -72,10 +72,10 @@ class Application:
 
     def session(self, number: int) -> Session:
         """Return the session for a handle, or fail with CKR_SESSION_HANDLE_INVALID."""
-        found = self.sessions.get(number)
-        if found is None:
+        session = self.sessions.get(number)
+        if session is None:
             raise Refused(ReturnValue.SESSION_HANDLE_INVALID)
-        return found
+        return session
 
     def sessions_at(self, slot: int) -> list[Session]:
         return [item for item in list(self.sessions.values()) if item.token.slot == slot]
@@ -129,7 +129,7 @@ class Application:
         self._users.pop(slot, None)
         objects = list(self._objects.items())
         self.forget(
-            [handle for handle, (object_slot, found) in objects if object_slot == slot and found.is_private]
+            [handle for handle, (object_slot, item) in objects if object_slot == slot and item.is_private]
         )
 
     def is_logged_in(self, token: Token) -> bool:
@@ -165,10 +165,10 @@ class Application:
         Raises:
             Refused: The handle is invalid. ``wrong`` is the PKCS #11 error code to report in that case.
         """
-        slot, found = self._objects.get(handle, (None, None))
-        if found is None or slot != session.token.slot:
+        slot, item = self._objects.get(handle, (None, None))
+        if item is None or slot != session.token.slot:
             raise Refused(wrong)
-        return found
+        return item
 
     def key(self, session: Session, handle: int, mechanism: int, wrong: ReturnValue) -> TokenObject:
         """Return the key that a handle refers to, after checking that it may be used with ``mechanism``.
@@ -212,9 +212,9 @@ class Application:
         with self._lock:
             for handle in handles:
                 if handle in self._objects:
-                    _, found = self._objects.pop(handle)
-                    self._handles.pop(found.identity, None)
-                    removed.append(found)
+                    _, item = self._objects.pop(handle)
+                    self._handles.pop(item.identity, None)
+                    removed.append(item)
         invalid = set(handles)
         for session in list(self.sessions.values()):
             # Linear in the smaller set, not in sessions times handles.

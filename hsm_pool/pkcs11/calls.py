@@ -112,12 +112,12 @@ SessionCancel uu -
 
 
 def _calls() -> dict[int, Call]:
-    found = {}
+    calls = {}
     for number, line in enumerate(_TABLE.split("\n")[1:-1], start=1):
         name, request, response = line.replace("-", "").split(" ")
         sent = request.replace("*", "")
-        found[number] = Call(number, name, sent, response, _codes(request), _codes(response))
-    return found
+        calls[number] = Call(number, name, sent, response, _codes(request), _codes(response))
+    return calls
 
 
 CALLS: Final = _calls()

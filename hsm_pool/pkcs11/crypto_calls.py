@@ -75,7 +75,7 @@ def digest_init(application: Application, session: int, mechanism: RequestedMech
 
 def digest(application: Application, session: int, text: bytes, space: int) -> tuple[bytes | Space]:
     return _run_step(
-        application.session(session), "digest", lambda active: active.whole(text, space), ends=True
+        application.session(session), "digest", lambda active: active.run_once(text, space), ends=True
     )
 
 
@@ -98,7 +98,7 @@ def sign_init(application: Application, session: int, mechanism: RequestedMechan
 
 def sign(application: Application, session: int, text: bytes, space: int) -> tuple[bytes | Space]:
     return _run_step(
-        application.session(session), "sign", lambda active: active.whole(text, space), ends=True
+        application.session(session), "sign", lambda active: active.run_once(text, space), ends=True
     )
 
 
@@ -122,7 +122,7 @@ def verify_init(application: Application, session: int, mechanism: RequestedMech
 def verify(application: Application, session: int, text: bytes, signature: bytes) -> tuple[()]:
     own = application.session(session)
     own.signature = signature
-    _run_step(own, "verify", lambda active: active.whole(text, None), ends=True)
+    _run_step(own, "verify", lambda active: active.run_once(text, None), ends=True)
     return ()
 
 
@@ -151,7 +151,7 @@ def encrypt_init(
 
 def encrypt(application: Application, session: int, text: bytes, space: int) -> tuple[bytes | Space]:
     return _run_step(
-        application.session(session), "encrypt", lambda active: active.whole(text, space), ends=True
+        application.session(session), "encrypt", lambda active: active.run_once(text, space), ends=True
     )
 
 
@@ -177,7 +177,7 @@ def decrypt_init(
 
 def decrypt(application: Application, session: int, text: bytes, space: int) -> tuple[bytes | Space]:
     return _run_step(
-        application.session(session), "decrypt", lambda active: active.whole(text, space), ends=True
+        application.session(session), "decrypt", lambda active: active.run_once(text, space), ends=True
     )
 
 

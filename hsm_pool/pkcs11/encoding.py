@@ -155,12 +155,12 @@ class Reader:
     def values(self, codes: Iterable[str]) -> list[Any]:
         """Read one value for each p11-kit type code in ``codes``. Raise Malformed if any bytes remain."""
         try:
-            found = [_READ[code](self) for code in codes]
+            values = [_READ[code](self) for code in codes]
         except struct.error:
             raise Malformed("the request is truncated") from None
         if self._at != len(self._data):
             raise Malformed("the request has trailing bytes")
-        return found
+        return values
 
     def number(self) -> int:
         """Read an unsigned 64-bit integer (p11-kit type code ``u``)."""
@@ -202,13 +202,13 @@ class Reader:
     def attributes(self, depth: int = 0) -> Template:
         """Read an attribute template (p11-kit type code ``aA``)."""
         _check_depth(depth)
-        found: Template = {}
+        template: Template = {}
         for _ in range(self._count(5)):
             kind = self.length()
             if self.byte():
                 self.length()  # the value's length in the caller's memory
-                found[kind] = self._value(kind, depth)
-        return found
+                template[kind] = self._value(kind, depth)
+        return template
 
     def wanted_attributes(self) -> list[tuple[int, int]]:
         """Read the requested attribute types and the buffer size for each (p11-kit type code ``fA``)."""

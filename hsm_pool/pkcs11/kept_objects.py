@@ -40,9 +40,9 @@ class StoredObjects:
         """Yield all objects, skipping files that are unreadable or invalid."""
         for file in sorted(self._directory.glob("*.json")):
             try:
-                found = json.loads(file.read_bytes())
-                if found["format"] == FORMAT:
-                    attributes = {int(kind): _value(value) for kind, value in found["attributes"].items()}
+                stored = json.loads(file.read_bytes())
+                if stored["format"] == FORMAT:
+                    attributes = {int(kind): _value(value) for kind, value in stored["attributes"].items()}
                     if isinstance(flag := attributes.get(Attribute.DESTROYABLE), bytes):  # in older files
                         attributes[Attribute.DESTROYABLE] = flag != b"\0"
                     yield TokenObject(f"kept {file.stem}", with_defaults(attributes))

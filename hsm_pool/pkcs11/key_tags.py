@@ -64,15 +64,15 @@ class HalfTags:
         Invalid values do not raise an error, because users can edit tags through the other APIs.
         """
         words = self._get(tags, "flags").split()
-        found: Template = {kind: value for word, (kind, value) in self.flags.items() if word in words}
+        template: Template = {kind: value for word, (kind, value) in self.flags.items() if word in words}
         if mechanisms := self._get(tags, "mechanisms").split():
-            found[Attribute.ALLOWED_MECHANISMS] = [_mechanism(word) for word in mechanisms]
+            template[Attribute.ALLOWED_MECHANISMS] = [_mechanism(word) for word in mechanisms]
         if encoded := "".join(self._get(tags, name) for name in _SUBJECT_TAGS):
             try:
-                found[Attribute.SUBJECT] = base64.b64decode(encoded)
+                template[Attribute.SUBJECT] = base64.b64decode(encoded)
             except ValueError:
-                found[Attribute.SUBJECT] = b""
-        return found
+                template[Attribute.SUBJECT] = b""
+        return template
 
     def _get(self, tags: Mapping[str, str], name: str) -> str:
         return tags.get(self.prefix + name, "")

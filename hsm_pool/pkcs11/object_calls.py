@@ -90,15 +90,15 @@ def copy_object(application: Application, session: int, handle: int, template: T
 
 def destroy_object(application: Application, session: int, handle: int) -> tuple[()]:
     own = application.session(session)
-    found = application.object(own, handle, _NO_HANDLE)
-    if not found.is_destroyable:
+    item = application.object(own, handle, _NO_HANDLE)
+    if not item.is_destroyable:
         raise Refused(ReturnValue.ACTION_PROHIBITED)
-    if not found.is_session_object:
-        _check_writable(own, found.attributes)
-        if public_half := application.user(own).delete(found):
+    if not item.is_session_object:
+        _check_writable(own, item.attributes)
+        if public_half := application.user(own).delete(item):
             application.handle(own, public_half)
-    elif found.is_key:
-        application.user(own).delete_session_key(found)
+    elif item.is_key:
+        application.user(own).delete_session_key(item)
     application.forget([handle])
     return ()
 
@@ -111,16 +111,16 @@ def get_attribute_value(
     application: Application, session: int, handle: int, wanted: list[tuple[int, int]]
 ) -> tuple[list[tuple[int, Value | None]], int]:
     """Handle C_GetAttributeValue. Attributes that cannot be returned are listed without a value."""
-    found = application.object(application.session(session), handle, _NO_HANDLE)
+    item = application.object(application.session(session), handle, _NO_HANDLE)
     if not wanted:  # p11-kit's client aborts the program on a response without attributes
         raise Refused(ReturnValue.ARGUMENTS_BAD)
     # A request may name one large attribute many times.
-    if sum(len(found.get_bytes(kind)) for kind, _ in wanted) > _RESPONSE_BYTES_MAX:
+    if sum(len(item.get_bytes(kind)) for kind, _ in wanted) > _RESPONSE_BYTES_MAX:
         raise Refused(ReturnValue.DEVICE_MEMORY)
     result = ReturnValue.OK
     values: list[tuple[int, Value | None]] = []
     for kind, space in wanted:
-        value = None if kind in found.secret else found.attributes.get(kind)
+        value = None if kind in item.secret else item.attributes.get(kind)
         if isinstance(value, bytes) and 0 < space < len(value):
             values.append((kind, None))
             result = ReturnValue.BUFFER_TOO_SMALL
@@ -129,21 +129,21 @@ def get_attribute_value(
             value = None
         values.append((kind, value))
         if value is None and result is not ReturnValue.ATTRIBUTE_SENSITIVE:
-            hidden = kind in found.secret
+            hidden = kind in item.secret
             result = ReturnValue.ATTRIBUTE_SENSITIVE if hidden else ReturnValue.ATTRIBUTE_TYPE_INVALID
     return values, result
 
 
 def set_attribute_value(application: Application, session: int, handle: int, template: Template) -> tuple[()]:
     own = application.session(session)
-    found = application.object(own, handle, _NO_HANDLE)
-    check_change(found, template)
-    if found.is_session_object and not found.key_name:
-        changed = replace(found, attributes=found.attributes | template)
+    item = application.object(own, handle, _NO_HANDLE)
+    check_change(item, template)
+    if item.is_session_object and not item.key_name:
+        changed = replace(item, attributes=item.attributes | template)
         _check_size(changed.attributes)
     else:
-        _check_writable(own, found.attributes)
-        changed = application.user(own).change(found, template)
+        _check_writable(own, item.attributes)
+        changed = application.user(own).change(item, template)
     application.handle(own, changed)
     return ()
 
@@ -157,13 +157,13 @@ def find_objects_init(application: Application, session: int, template: Template
     if own.found is not None:
         raise Refused(ReturnValue.OPERATION_ACTIVE)
     session_objects = application.session_objects(own.token.slot).items()
-    found = [handle for handle, item in session_objects if not item.key_name and item.matches(template)]
+    handles = [handle for handle, item in session_objects if not item.key_name and item.matches(template)]
     if application.is_logged_in(own.token):
         others = application.user(own).find(template)
-        found += [application.handle(own, item) for item in others if application.is_visible(item)]
+        handles += [application.handle(own, item) for item in others if application.is_visible(item)]
     elif public := application.tokens.public_user(own.token):
-        found += [application.handle(own, item) for item in public.find_public(template)]
-    own.found = deque(found)
+        handles += [application.handle(own, item) for item in public.find_public(template)]
+    own.found = deque(handles)
     return ()
 
 
@@ -227,12 +227,12 @@ def wrap_key(
     """
     own = application.session(session)
     require_mechanism(mechanism.number, MechanismFlag.WRAP)
-    found = application.object(own, handle, ReturnValue.KEY_HANDLE_INVALID)
+    item = application.object(own, handle, ReturnValue.KEY_HANDLE_INVALID)
     key = application.key(own, wrapping, mechanism.number, ReturnValue.WRAPPING_KEY_HANDLE_INVALID)
-    if found.key_name or Attribute.VALUE in found.secret:
+    if item.key_name or Attribute.VALUE in item.secret:
         raise Refused(ReturnValue.KEY_UNEXTRACTABLE)
     # No wrapping key is trusted: only a security officer could mark one.
-    if found.get(Attribute.CLASS) != ObjectClass.SECRET_KEY or found.get(Attribute.WRAP_WITH_TRUSTED):
+    if item.get(Attribute.CLASS) != ObjectClass.SECRET_KEY or item.get(Attribute.WRAP_WITH_TRUSTED):
         raise Refused(ReturnValue.KEY_NOT_WRAPPABLE)
     if key.get(Attribute.KEY_TYPE) != KeyType.RSA or key.get(Attribute.CLASS) != ObjectClass.PUBLIC_KEY:
         raise Refused(ReturnValue.WRAPPING_KEY_TYPE_INCONSISTENT)
@@ -242,7 +242,7 @@ def wrap_key(
     needed = public_operations.signature_bytes(key)
     if space == EMPTY or space < needed:
         return (Space(needed),)
-    return (public_operations.encrypt(key, mechanism, found.get_bytes(Attribute.VALUE)),)
+    return (public_operations.encrypt(key, mechanism, item.get_bytes(Attribute.VALUE)),)
 
 
 def unwrap_key(

@@ -66,7 +66,7 @@ class Active:
         """The input that produced the pending output; a retry must supply the same input."""
         self._in_parts = False
 
-    def whole(self, text: bytes, space: int | None) -> bytes | Space:
+    def run_once(self, text: bytes, space: int | None) -> bytes | Space:
         """Run a single-part operation and return its output.
 
         If the output buffer (``space`` bytes) is absent or too small, return the required size as a
@@ -209,7 +209,7 @@ def _over_digest(
     signing_info = SIGNATURES[mechanism.number]
     if (signing_info.scheme is Mechanism.ECDSA) != (key.get(Attribute.KEY_TYPE) == KeyType.EC):
         raise Refused(ReturnValue.KEY_TYPE_INCONSISTENT)
-    pss = Pss.of(mechanism) if signing_info.scheme is Mechanism.RSA_PKCS_PSS else None
+    pss = Pss.parse(mechanism) if signing_info.scheme is Mechanism.RSA_PKCS_PSS else None
     length = signature_bytes(key)
     if signing_info.digest:
         hashed = signing_info.digest()

@@ -10,7 +10,7 @@ from typing import Final
 from hsm_pool.client.new_file import write_new_file
 from hsm_pool.common.secret import SecretBytes
 
-BYTES: Final = 10
+_RANDOM_BYTES: Final = 10
 """Random bytes in a PIN; enough to make guessing infeasible without a lockout."""
 LENGTH_MAX: Final = 64
 DEVELOPMENT_CLIENT: Final = "application"
@@ -27,7 +27,7 @@ def create(directory: Path, client: str) -> SecretBytes:
     Raises:
         FileExistsError: The client already has a PIN.
     """
-    pin = SecretBytes(base64.b32encode(secrets.token_bytes(BYTES)).lower())
+    pin = SecretBytes(base64.b32encode(secrets.token_bytes(_RANDOM_BYTES)).lower())
     write_new_file(path_of(directory, client), pin.reveal())
     return pin
 
@@ -54,9 +54,9 @@ def pin_of(directory: Path, client: str) -> SecretBytes | None:
 
 def client_of(directory: Path, pin: SecretBytes) -> str | None:
     """Return the name of the client with this PIN, or None."""
-    found = None
+    client = None
     for file in (directory / "clients").glob(f"*{_SUFFIX}"):
         known = pin_of(directory, file.stem)
         if known and known.equals(pin):
-            found = file.stem
-    return found
+            client = file.stem
+    return client

@@ -30,7 +30,7 @@ class Pss:
     salt_bytes: int
 
     @classmethod
-    def of(cls, mechanism: RequestedMechanism) -> Pss:
+    def parse(cls, mechanism: RequestedMechanism) -> Pss:
         digest, mask, salt_bytes = mechanism.numbers
         if digest not in DIGESTS or mask not in MASKS or salt_bytes > 512:
             raise Refused(ReturnValue.MECHANISM_PARAM_INVALID)

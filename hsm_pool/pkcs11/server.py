@@ -64,12 +64,12 @@ Function = Callable[..., tuple[Any, ...]]
 
 
 def _functions() -> dict[int, Function]:
-    found = {}
+    functions = {}
     for call in CALLS.values():
         for module in (slot_calls, session_calls, object_calls, crypto_calls):
             if function := getattr(module, call.function, None):
-                found[call.number] = function
-    return found
+                functions[call.number] = function
+    return functions
 
 
 FUNCTIONS: Final = _functions()

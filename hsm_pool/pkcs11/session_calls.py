@@ -43,9 +43,9 @@ def close_all_sessions(application: Application, slot: int) -> tuple[()]:
 
 
 def get_session_info(application: Application, session: int) -> tuple[int, int, int, int]:
-    found = application.session(session)
-    state = _LOGGED_IN * application.is_logged_in(found.token) + _WRITES * found.writes
-    return found.token.slot, state, SESSION_SERIAL | SESSION_READ_WRITE * found.writes, 0
+    own = application.session(session)
+    state = _LOGGED_IN * application.is_logged_in(own.token) + _WRITES * own.writes
+    return own.token.slot, state, SESSION_SERIAL | SESSION_READ_WRITE * own.writes, 0
 
 
 def session_cancel(application: Application, session: int, flags: int) -> tuple[()]:
@@ -60,10 +60,10 @@ def session_cancel(application: Application, session: int, flags: int) -> tuple[
 
 
 def login(application: Application, session: int, user: int, pin: SecretBytes) -> tuple[()]:
-    found = application.session(session)
+    own = application.session(session)
     if user != USER:
         raise Refused(_LOGIN_ERRORS.get(user, ReturnValue.USER_TYPE_INVALID))
-    application.login(found.token, pin)
+    application.login(own.token, pin)
     return ()
 
 

@@ -96,13 +96,13 @@ class User:
             replacements = Replacements(stored)
             for key in self._keys(template):
                 yield from (
-                    found
-                    for found in objects_of(key)
-                    if found.matches(template) and not replacements.hides(found)
+                    item
+                    for item in objects_of(key)
+                    if item.matches(template) and not replacements.hides(item)
                 )
         if self.vault and is_stored and wanted != ObjectClass.PUBLIC_KEY:
-            yield from (found for found in self._certificates() if found.matches(template))
-        yield from (found for found in stored if found.matches(template))
+            yield from (item for item in self._certificates() if item.matches(template))
+        yield from (item for item in stored if item.matches(template))
 
     def find_public(self, template: Template) -> list[TokenObject]:
         """Return the token objects that an application may see before login.
@@ -111,15 +111,15 @@ class User:
         request. If the pool denies access to a class, its objects are omitted and the search still succeeds.
         The search must not fail, because programs search all tokens in turn and give up at the first error.
         """
-        found: list[TokenObject] = []
+        items: list[TokenObject] = []
         for kind in _PUBLIC_CLASSES:
             if template.get(Attribute.CLASS, kind) != kind:
                 continue
             with contextlib.suppress(PermissionDenied):
                 if kind is ObjectClass.CERTIFICATE and not self.vault:  # these are all files
                     next(self.pool.list_keys(1), None)
-                found += list(self.find({**template, Attribute.CLASS: kind}))
-        return [item for item in found if not item.is_private and not item.is_session_object]
+                items += list(self.find({**template, Attribute.CLASS: kind}))
+        return [item for item in items if not item.is_private and not item.is_session_object]
 
     def _keys(self, template: Template) -> Iterator[keys_pb2.Key]:
         """Yield the pool keys that may match a search template.

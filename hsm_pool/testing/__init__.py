@@ -54,18 +54,18 @@ def pytest_testnodedown(node: Any) -> None:
 
     The findings describe requests that Azure would have rejected. A worker that crashed sends none.
     """
-    if found := getattr(node, "workeroutput", {}).get(_WORKER_FINDINGS):
-        node.config.stash.setdefault(_FINDINGS, []).extend(found)
+    if collected := getattr(node, "workeroutput", {}).get(_WORKER_FINDINGS):
+        node.config.stash.setdefault(_FINDINGS, []).extend(collected)
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
     """Print a summary of the tests' requests that Azure would have rejected, if there were any."""
-    if found := config.stash.get(_FINDINGS, None):
+    if collected := config.stash.get(_FINDINGS, None):
         from hsm_pool.testing import findings
 
-        if lines := findings.summary(found):
+        if lines := findings.summary(collected):
             terminalreporter.section("Azure would behave differently", yellow=True)
-        for line in (*lines, *findings.gaps(found)):
+        for line in (*lines, *findings.gaps(collected)):
             terminalreporter.line(line)
 
 
@@ -88,8 +88,8 @@ def _managed_hsm(
     seeds = [seed.load(path) for path in config.getini("mhsm_seed_files")]
     exempt = [*config.getini("mhsm_strict_except"), *config.getoption("mhsm_strict_except")]
     strict = bool(exempt or config.getoption("mhsm_strict") or config.getini("mhsm_strict"))
-    found = config.stash.setdefault(_FINDINGS, [])
-    getattr(config, "workeroutput", {})[_WORKER_FINDINGS] = found
+    collected = config.stash.setdefault(_FINDINGS, [])
+    getattr(config, "workeroutput", {})[_WORKER_FINDINGS] = collected
     directory = tmp_path_factory.mktemp("managed-hsm") / "data"
     try:
         pool = ManagedHSM(directory, strict=strict, strict_except=exempt)
@@ -100,7 +100,7 @@ def _managed_hsm(
         process_setup.use_pool(pool, patch)
         for content in seeds:
             seed.apply(pool, content)
-        recorder = Recorder(pool, found)
+        recorder = Recorder(pool, collected)
         config.pluginmanager.register(recorder, Recorder.NAME)
         yield pool
         config.pluginmanager.unregister(recorder)

@@ -6,6 +6,7 @@ They are kept as plain dictionaries, so that pytest-xdist workers can send them 
 from __future__ import annotations
 
 from collections.abc import Iterable
+from operator import attrgetter
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
@@ -58,4 +59,4 @@ def summary(findings: Iterable[Finding]) -> list[str]:
     """
     complete = (finding for finding in findings if _MISSING not in finding)
     ordered = sorted(complete, key=lambda finding: (finding["rule"], finding["test"]))
-    return summary_lines(SimpleNamespace(vault=finding["test"], **finding) for finding in ordered)
+    return summary_lines((SimpleNamespace(**finding) for finding in ordered), source=attrgetter("test"))

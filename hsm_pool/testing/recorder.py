@@ -21,14 +21,14 @@ class Recorder:
 
     Args:
         pool: The session's pool.
-        found: The list to which the collected findings are appended.
+        collected: The list to which the collected findings are appended.
     """
 
     NAME: Final = "managed-hsm-recorder"
 
-    def __init__(self, pool: ManagedHSM, found: list[findings.Finding]) -> None:
+    def __init__(self, pool: ManagedHSM, collected: list[findings.Finding]) -> None:
         self._pool = pool
-        self._found = found
+        self._collected = collected
         self._test = "setup"
         self._closed = False
 
@@ -67,6 +67,6 @@ class Recorder:
 
     def _collect(self) -> None:
         try:
-            self._found += findings.take(self._pool.administrator, self._test)
+            self._collected += findings.take(self._pool.administrator, self._test)
         except MHSMError as error:  # the test may have broken the pool on purpose
             warnings.warn(f"the pool's compatibility findings could not be read: {error}", stacklevel=1)

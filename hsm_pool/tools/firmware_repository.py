@@ -237,7 +237,7 @@ class Repository:
 
     def _publish_snapshot(self, targets_version: int, online: dict[str, CryptoSigner]) -> None:
         snapshot = Snapshot(version=1, expires=_now() + OFFLINE_VALIDITY)
-        if self._published():
+        if self._is_published():
             snapshot.version = self._newest("snapshot").signed.version + 1
         snapshot.meta["targets.json"].version = targets_version
         self._write(f"{snapshot.version}.snapshot.json", Metadata(snapshot), [online["snapshot"]])
@@ -245,12 +245,12 @@ class Repository:
 
     def _publish_timestamp(self, snapshot_version: int, online: dict[str, CryptoSigner]) -> None:
         stamp = Timestamp(version=1, expires=_now() + ONLINE_VALIDITY)
-        if self._published():
+        if self._is_published():
             stamp.version = self._newest("timestamp").signed.version + 1
         stamp.snapshot_meta.version = snapshot_version
         self._replace_timestamp(Metadata(stamp), online["timestamp"])
 
-    def _published(self) -> bool:
+    def _is_published(self) -> bool:
         return (self._metadata / "timestamp.json").exists()
 
     def _replace_timestamp(self, metadata: Metadata[Timestamp], signer: CryptoSigner) -> None:

@@ -36,7 +36,7 @@ def interruptible() -> Iterator[None]:
         if len(received) == 1:
             raise _Interrupted
 
-    with _handled(interrupt):
+    with _use_handler(interrupt):
         yield
 
 
@@ -44,14 +44,14 @@ def interruptible() -> Iterator[None]:
 def defer_signals() -> Iterator[None]:
     """Delay the handling of SIGINT, SIGTERM and SIGHUP until the ``with`` block has finished."""
     received: list[int] = []
-    with _handled(lambda number, _: received.append(number)):
+    with _use_handler(lambda number, _: received.append(number)):
         yield
     if received:
         signal.raise_signal(received[0])
 
 
 @contextmanager
-def _handled(handler: Callable[[int, Any], None]) -> Iterator[None]:
+def _use_handler(handler: Callable[[int, Any], None]) -> Iterator[None]:
     before = {number: signal.getsignal(number) for number in _SIGNALS}
     taken = [number for number, old in before.items() if old is not signal.SIG_IGN]
     for number in taken:

@@ -125,7 +125,7 @@ HOSTS = Plan(
 @pytest.mark.parametrize("name", default_cases(PLANS, "short", others=pytest.mark.soak))
 def test_the_pool_keeps_its_promises(name: str, soak: bool, seed: int, tmp_path: Path) -> None:
     plan = PLANS[name]
-    if name == "power" and (lacking := own_disk.missing() or missing_programs("strace")):
+    if name == "power" and (lacking := own_disk.why_unavailable() or missing_programs("strace")):
         pytest.skip(lacking)
     if soak:
         plan = dataclasses.replace(plan, seconds=10 * plan.seconds, seed=seed)

@@ -185,8 +185,8 @@ def _run(
             with suppress(BrokenPipeError), process.stdin:
                 process.stdin.write(accounts.encode())
             for line in process.stdout:
-                if not running.port and (found := _LISTENING.search(line)):
-                    running.port = int(found[1])
+                if not running.port and (match := _LISTENING.search(line)):
+                    running.port = int(match[1])
                     events.put(running)
     finally:
         events.put(None)

@@ -67,8 +67,8 @@ class BlobEndpoints:
         return self._resets.sign_in(partial(self._find, name))
 
     def data_ids(self) -> set[str]:
-        found = (self._find(stored["name"]) for stored in self._documents.below(SUBSCRIPTION_KEY, TYPE))
-        return {account.data_id for account in found if account}
+        accounts = (self._find(stored["name"]) for stored in self._documents.below(SUBSCRIPTION_KEY, TYPE))
+        return {account.data_id for account in accounts if account}
 
     def key_error(self, name: str) -> str | None:
         """Return Azure's error code if the account's customer-managed key is unavailable."""

@@ -41,10 +41,10 @@ def target(table: routes.Routes, host: str, port: int = _HTTPS_PORT) -> tuple[st
         issuer.sendall(f"GET {PATH}{name} HTTP/1.1\r\nHost: {LOOPBACK}\r\nConnection: close\r\n\r\n".encode())
         with issuer.makefile("rb") as stream:
             response = stream.read(_RESPONSE_BYTES_MAX)
-    if found := _PORT.search(response):
+    if match := _PORT.search(response):
         if port != _HTTPS_PORT:
             raise routes.Rejected(f"Azure's host names are served on port {_HTTPS_PORT} only")
-        return LOOPBACK, int(found[1])
+        return LOOPBACK, int(match[1])
     if not response.startswith(b"HTTP/1.1 4"):  # a failure must not send a simulated account's data to Azure
         raise ConnectionError(0, "the pool cannot look up storage accounts")
     return None

@@ -63,8 +63,8 @@ class Graph:
         lookups = self._lookups
         match method, path:
             case "GET", ["me"]:
-                found = lookups.get(SERVICE_PRINCIPAL, caller.object_id)
-                return Response(200, found | {"displayName": caller.name or found["displayName"]})
+                principal = lookups.get(SERVICE_PRINCIPAL, caller.object_id)
+                return Response(200, principal | {"displayName": caller.name or principal["displayName"]})
             case "GET", [collection] if collection in _KINDS:
                 return lists.page(request, lookups.search(_KINDS[collection], request))
             case "GET", [collection, _] if collection in _KINDS:
@@ -92,13 +92,13 @@ class Graph:
 
         match method, relation:
             case "GET", ["owners"] if object_id():
-                return lists.filtered(request, [])
+                return lists.filtered_page(request, [])
             case "GET", ["members"] if collection == "groups":
                 members = map(self._lookups.find, self._directory.members(object_id()))
-                return lists.filtered(request, filter(None, members))
+                return lists.filtered_page(request, filter(None, members))
             case "GET", ["memberof"]:
                 groups = self._directory.direct_groups(object_id())
-                return lists.filtered(request, (self._lookups.get(GROUP, one) for one in groups))
+                return lists.filtered_page(request, (self._lookups.get(GROUP, one) for one in groups))
             case "GET", ["federatedidentitycredentials", *names] if collection == "applications":
                 return federation.application_credentials(
                     self._directory, object_id(), request, method, names
@@ -133,7 +133,7 @@ class Graph:
             case "DELETE", [_, "members", member_id, "$ref"] if kind == GROUP:
                 objects.remove_member(name, member_id)
             case _, [_, "federatedidentitycredentials", *names] if kind == APPLICATION:
-                application_id = objects.stored(kind, name)["id"]
+                application_id = objects.require(kind, name)["id"]
                 return federation.application_credentials(
                     self._directory, application_id, request, method, names
                 )

@@ -34,26 +34,26 @@ def application_credentials(
     """Handle a request for an application's federated credentials, or for the one in ``names``."""
     stored = directory.application_credentials(application_id)
     if not names and method == "GET":
-        return lists.filtered(request, stored)
+        return lists.filtered_page(request, stored)
     if not names and method == "POST":
         if len(stored) >= limits.FEDERATED_CREDENTIALS_MAX:
             raise bad_request(f"An application can have at most {len(stored)} federated credentials.")
         created = _credential(str(uuid.uuid4()), JsonFields(request.json()), stored)
         directory.put_application_credential(application_id, created)
         return Response(201, created)
-    found = next((one for one in stored if names in ([one["id"]], [one["name"].lower()])), None)
-    if found is None:
+    credential = next((one for one in stored if names in ([one["id"]], [one["name"].lower()])), None)
+    if credential is None:
         raise not_found(request.parts[-1])
     if method == "GET":
-        return Response(200, found)
+        return Response(200, credential)
     if method == "DELETE":
-        directory.delete_application_credential(application_id, found["id"])
+        directory.delete_application_credential(application_id, credential["id"])
     elif method == "PATCH":
-        body = JsonFields(found | request.json())
-        if body.string("name") != found["name"]:
+        body = JsonFields(credential | request.json())
+        if body.string("name") != credential["name"]:
             raise body.field_error("cannot be changed", "name")
-        others = [one for one in stored if one is not found]
-        directory.put_application_credential(application_id, _credential(found["id"], body, others))
+        others = [one for one in stored if one is not credential]
+        directory.put_application_credential(application_id, _credential(credential["id"], body, others))
     else:
         raise _method_not_allowed("DELETE, GET, PATCH")
     return Response(204)

@@ -61,9 +61,9 @@ class Filter:
         """The name or id for which the first term with a string searches, or ""."""
         for index in range(1, len(parts), 2):
             # A list is compared as lines of text, so an item is a substring between two line breaks.
-            if found := _ANY.search(parts[index - 1]):
-                parts[index - 1] = parts[index - 1][: found.start()]
-                parts[index] = f"substringof('\n{parts[index][1:-1]}\n', {found[1]}"
+            if match := _ANY.search(parts[index - 1]):
+                parts[index - 1] = parts[index - 1][: match.start()]
+                parts[index] = f"substringof('\n{parts[index][1:-1]}\n', {match[1]}"
         self._matches = resource_filters.parse("".join(parts), _FIELDS)
 
     def matches(self, item: Document) -> bool:
@@ -75,7 +75,7 @@ class Filter:
         return self.matches({**item, field: [self.name] if field in _LIST_FIELDS else self.name})
 
 
-def filtered(request: Request, items: Iterable[Document]) -> Response:
+def filtered_page(request: Request, items: Iterable[Document]) -> Response:
     """Return one page of the items that match the request's filter."""
     return page(request, filter(Filter(request).matches, items))
 

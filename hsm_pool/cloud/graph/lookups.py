@@ -41,10 +41,10 @@ class Lookups:
         stored = [self.render(kind, one) for one in self._directory.objects(kind)]
         if kind == SERVICE_PRINCIPAL:
             stored += map(_managed_identity, self._directory.managed_identities())
-        found = list(filter(wanted.matches, stored))
-        if found or not wanted.name or request.headers.get("commandname") == _CREATES_PRINCIPAL:
-            return found
-        derived = self._derived(kind, wanted.name)
+        matches = list(filter(wanted.matches, stored))
+        if matches or not wanted.name or request.headers.get("commandname") == _CREATES_PRINCIPAL:
+            return matches
+        derived = self._find_derived(kind, wanted.name)
         return [derived] if derived and wanted.matches_named(derived) else []
 
     def get(self, kind: str, name: str) -> Document:
@@ -53,7 +53,7 @@ class Lookups:
         Raises:
             ApiError: There is none.
         """
-        if found := self._stored(kind, name) or self._derived(kind, name):
+        if found := self._find_stored(kind, name) or self._find_derived(kind, name):
             return found
         raise not_found(name)
 
@@ -61,8 +61,8 @@ class Lookups:
         """Return the object of any kind that has an id. An unknown GUID counts as a service principal."""
         if not GUID.fullmatch(object_id):
             return None
-        stored = (self._stored(kind, object_id) for kind in (SERVICE_PRINCIPAL, GROUP, APPLICATION))
-        return next(filter(None, stored), None) or self._derived(SERVICE_PRINCIPAL, object_id)
+        stored = (self._find_stored(kind, object_id) for kind in (SERVICE_PRINCIPAL, GROUP, APPLICATION))
+        return next(filter(None, stored), None) or self._find_derived(SERVICE_PRINCIPAL, object_id)
 
     def render(self, kind: str, stored: Document) -> Document:
         """Return a stored object without its password hashes."""
@@ -75,28 +75,28 @@ class Lookups:
             shown["servicePrincipalNames"] = [stored["appId"], *application.get("identifierUris", [])]
         return shown
 
-    def _stored(self, kind: str, object_id: str) -> Document | None:
+    def _find_stored(self, kind: str, object_id: str) -> Document | None:
         if found := self._directory.get(kind, object_id):
             return self.render(kind, found)
         identity = self._directory.by_object_id(object_id) if kind == SERVICE_PRINCIPAL else None
         return _managed_identity(identity) if identity else None
 
-    def _derived(self, kind: str, name: str) -> Document | None:
+    def _find_derived(self, kind: str, name: str) -> Document | None:
         if kind == APPLICATION or is_generated(name):
             return None
         derived_from = f"group/{name}" if kind == GROUP else name
         object_id = name.lower() if GUID.fullmatch(name) else self._principals.object_id(derived_from)
-        found = {**_type(kind), "id": object_id, "displayName": name}
+        document = {**_type(kind), "id": object_id, "displayName": name}
         if kind == GROUP:
             # It has no mailNickname, so the search of "az ad group create" does not find it.
-            return found | {"mailEnabled": False, "securityEnabled": True, "groupTypes": []}
+            return document | {"mailEnabled": False, "securityEnabled": True, "groupTypes": []}
         if kind == USER:
-            return found | {"userPrincipalName": name, "accountEnabled": True}
-        found |= _service_principal(object_id, "Application")
+            return document | {"userPrincipalName": name, "accountEnabled": True}
+        document |= _service_principal(object_id, "Application")
         if object_id == self._principals.development_client_id:
             development = self._principals.named(development_client.NAME)
-            found |= {"id": development.object_id, "displayName": development.display_name}
-        return found
+            document |= {"id": development.object_id, "displayName": development.display_name}
+        return document
 
 
 def _type(kind: str) -> Document:

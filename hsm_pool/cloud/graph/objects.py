@@ -34,7 +34,7 @@ class Objects:
         self._directory = principals.directory
         self._lookups = lookups
 
-    def stored(self, kind: str, object_id: str) -> Document:
+    def require(self, kind: str, object_id: str) -> Document:
         """Return an object that is to be changed."""
         if found := self._directory.get(kind, object_id):
             return found
@@ -60,26 +60,26 @@ class Objects:
         if kind == APPLICATION:
             document |= {"appId": new_id(), "identifierUris": [], "requiredResourceAccess": []}
         elif kind == SERVICE_PRINCIPAL:
-            document |= self._of_application(body.string("appId"))
+            document |= self._service_principal_for(body.string("appId"))
         return self._lookups.render(kind, self._save(kind, document, body))
 
     def update(self, kind: str, object_id: str, body: JsonFields) -> None:
         """Replace the fields that the body contains."""
-        document = self._save(kind, self.stored(kind, object_id), body)
+        document = self._save(kind, self.require(kind, object_id), body)
         if kind == APPLICATION and (principal := self._directory.by_client_id(document["appId"])):
             names = dict.fromkeys(("displayName", "appDisplayName"), document["displayName"])
-            self._put(SERVICE_PRINCIPAL, self.stored(SERVICE_PRINCIPAL, principal.object_id) | names)
+            self._put(SERVICE_PRINCIPAL, self.require(SERVICE_PRINCIPAL, principal.object_id) | names)
 
     def delete(self, kind: str, object_id: str) -> None:
         """Delete an object. An application's service principal is deleted with it."""
-        document = self.stored(kind, object_id)
+        document = self.require(kind, object_id)
         if kind == APPLICATION and (principal := self._directory.by_client_id(document["appId"])):
             self._directory.delete(SERVICE_PRINCIPAL, principal.object_id)
         self._directory.delete(kind, object_id)
 
     def add_password(self, kind: str, object_id: str, body: JsonFields) -> Document:
         """Generate a password, and return its credential with the password."""
-        document = self.stored(kind, object_id)
+        document = self.require(kind, object_id)
         credential, password = credentials.new_password(
             body.nested("passwordCredential"), self._principals.now()
         )
@@ -88,7 +88,7 @@ class Objects:
 
     def remove_password(self, kind: str, object_id: str, body: JsonFields) -> None:
         """Remove the password whose ``keyId`` the body contains."""
-        document = self.stored(kind, object_id)
+        document = self.require(kind, object_id)
         remaining = [one for one in document[PASSWORDS] if one["keyId"] != body.string("keyId").lower()]
         if remaining == document[PASSWORDS]:
             raise body.field_error("must be the id of one of the object's passwords", "keyId")
@@ -114,7 +114,7 @@ class Objects:
             raise not_found(member_id)
         self._directory.remove_member(group_id, member_id)
 
-    def _of_application(self, client_id: str) -> Document:
+    def _service_principal_for(self, client_id: str) -> Document:
         application = self._directory.application(client_id)
         if application is None:
             raise bad_request(f"appId must be the client id of an application, got '{client_id}'.")

@@ -58,10 +58,10 @@ class Destinations:
 
     def literal_addresses(self) -> list[str]:
         """Return the allowed IPv4 addresses that must be assigned to the namespace to be reachable."""
-        found = filter(None, {_address(pattern.partition(":")[0]) for pattern in self._allowed})
+        addresses = filter(None, {_address(pattern.partition(":")[0]) for pattern in self._allowed})
         return [
             str(one)
-            for one in sorted(found)
+            for one in sorted(addresses)
             if not (one.is_loopback or one.is_link_local or one.is_multicast or one.is_unspecified)
         ]
 

@@ -144,7 +144,7 @@ async def _connect(targets: list[tuple[str, int]], *, retry: bool) -> socket.soc
     """Connect to the first address that accepts. With ``retry``, wait for a server that is restarting."""
     loop = asyncio.get_running_loop()
     addresses = [
-        found for target in targets for found in await loop.getaddrinfo(*target, type=socket.SOCK_STREAM)
+        info for target in targets for info in await loop.getaddrinfo(*target, type=socket.SOCK_STREAM)
     ]
     while True:
         for family, kind, _, _, address in addresses:

@@ -148,8 +148,8 @@ def with_view(kind: ResourceType, view: Callable[[Call, Document], Document]) ->
     assert find and list_all
 
     def get(call: Call) -> Response:
-        if found := find(call):
-            return Response(200, view(call, found))
+        if resource := find(call):
+            return Response(200, view(call, resource))
         has_group = not call.id.group or call.engine.find(call.to(ResourceId(call.id.pairs[:2])))
         raise not_found(call.id) if has_group else group_not_found(call.id)
 

@@ -102,11 +102,11 @@ class Engine:
     def resources(self, call: Call) -> list[Document]:
         """Return the resources in the group or subscription ``call.id``."""
         stored = self._documents.below(call.id.key)
-        found = [item for item in stored if "location" in item and ResourceId.parse(item["id"]).group]
+        resources = [item for item in stored if "location" in item and ResourceId.parse(item["id"]).group]
         for kind in self._types.values():
             if kind.listed and kind.list:
-                found += kind.list(call.to(call.id.child(kind.name)))
-        return found
+                resources += kind.list(call.to(call.id.child(kind.name)))
+        return resources
 
     def type_names(self) -> list[str]:
         """Return the names of the types that have a provider, without their actions."""
@@ -177,12 +177,12 @@ class Engine:
             raise group_not_found(call.id)
 
     def _get(self, call: Call) -> Response:
-        found = self.find(call)
-        if found is None:
+        resource = self.find(call)
+        if resource is None:
             self._require_group(call)
             raise not_found(call.id)
         checks_existence = call.request.method == "HEAD" and call.id.type == GROUP_TYPE
-        return Response(204) if checks_existence else Response(200, found)
+        return Response(204) if checks_existence else Response(200, resource)
 
     def _list(self, kind: ResourceType, call: Call) -> Response:
         """List a collection. A caller without a role at its scope sees only the items that it may read."""

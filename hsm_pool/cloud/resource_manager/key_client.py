@@ -68,8 +68,8 @@ class KeyUrl:
         Raises:
             InvalidField: It does not name a key on a host that the pool simulates.
         """
-        if found := _KEY_URL.fullmatch(text):
-            return cls(found[1].lower(), found[2], found[3] or "")
+        if match := _KEY_URL.fullmatch(text):
+            return cls(match[1].lower(), match[2], match[3] or "")
         hosts = f"NAME.{azure_hosts.VAULT_DOMAIN} or NAME.{azure_hosts.HSM_DOMAIN}"
         raise InvalidField(
             f"{field} must name a key as https://HOST/keys/KEY[/VERSION], at {hosts}", field=field

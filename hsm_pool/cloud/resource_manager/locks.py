@@ -39,11 +39,13 @@ class Locks:
         if target.type.lower() == TYPE.lower():
             return
         if method == "DELETE":
-            found = self._affecting(target)
+            locks = self._locks_affecting(target)
         else:
-            found = [lock for lock in self._inherited(target) if lock["properties"]["level"] == "ReadOnly"]
-        if found:
-            scopes = ",".join(sorted({str(ResourceId.parse(lock["id"]).parent) for lock in found}))
+            locks = [
+                lock for lock in self._inherited_locks(target) if lock["properties"]["level"] == "ReadOnly"
+            ]
+        if locks:
+            scopes = ",".join(sorted({str(ResourceId.parse(lock["id"]).parent) for lock in locks}))
             operation = "delete" if method == "DELETE" else "write"
             message = (
                 f"The scope '{target}' cannot perform {operation} operation "
@@ -52,12 +54,12 @@ class Locks:
             raise ApiError(409, "ScopeLocked", message)
 
     def _list(self, call: Call) -> list[Document]:
-        return self._affecting(call.id.parent)
+        return self._locks_affecting(call.id.parent)
 
-    def _affecting(self, scope: ResourceId) -> list[Document]:
-        return [*self._inherited(scope.parent), *self._documents.below(scope.key, TYPE)]
+    def _locks_affecting(self, scope: ResourceId) -> list[Document]:
+        return [*self._inherited_locks(scope.parent), *self._documents.below(scope.key, TYPE)]
 
-    def _inherited(self, scope: ResourceId) -> list[Document]:
+    def _inherited_locks(self, scope: ResourceId) -> list[Document]:
         return [lock for one in scope.lineage() for lock in self._documents.below(one.child(TYPE).key, TYPE)]
 
 

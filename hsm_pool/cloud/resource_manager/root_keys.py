@@ -125,7 +125,7 @@ class RootKeys:
         stored = self._load(resource)
         before = stored or RootKey(choice.url)
         try:
-            state = self._checked(before, service, choice, self._client.now_ms())
+            state = self._check_key(before, service, choice, self._client.now_ms())
         except ApiError:
             return before
         is_recent = abs(state.checked_ms - before.checked_ms) < _SAVE_INTERVAL_MS
@@ -136,10 +136,10 @@ class RootKeys:
         return state
 
     def _load(self, resource: ResourceId) -> RootKey | None:
-        found = self._documents.get(_document_key(resource))
-        return RootKey(**found) if found else None
+        stored = self._documents.get(_document_key(resource))
+        return RootKey(**stored) if stored else None
 
-    def _checked(self, state: RootKey, service: Service, choice: KeyChoice, now_ms: int) -> RootKey:
+    def _check_key(self, state: RootKey, service: Service, choice: KeyChoice, now_ms: int) -> RootKey:
         if state.needs_revalidation:
             return state
 
@@ -210,7 +210,7 @@ class RootKeys:
         except KeyProblem as problem:
             previous = KeyChoice(state.url, state.principal_id, follows_latest=False)
             cached = self._unwrapped.get(state.wrapped)
-            if cached and not self._checked(state, service, previous, self._client.now_ms()).is_revoked:
+            if cached and not self._check_key(state, service, previous, self._client.now_ms()).is_revoked:
                 return cached
             raise KeyProblem(problem.cause, f"The current key must be accessible. {problem}") from None
 

@@ -148,8 +148,8 @@ class Store:
             identity = status.st_ino, status.st_size, status.st_ctime_ns
             if identity != self._cached[0]:
                 self._cached = identity, read(self._file)
-            found = self._cached[1]
-            return replace(found, groups=dict(found.groups), hsms=dict(found.hsms))
+            resources = self._cached[1]
+            return replace(resources, groups=dict(resources.groups), hsms=dict(resources.hsms))
 
     @contextmanager
     def transaction(self) -> Iterator[Resources]:

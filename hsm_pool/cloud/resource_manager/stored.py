@@ -42,13 +42,13 @@ class StoredResources:
         return ResourceType(name, self._find, self._list, self._put, self._patch, self._delete)
 
     def _find(self, call: Call) -> Document | None:
-        found = self.documents.get(call.id.key)
-        return found and self.render(found)
+        stored = self.documents.get(call.id.key)
+        return stored and self.render(stored)
 
     def _list(self, call: Call) -> list[Document]:
         parent = call.id.parent
         scope = parent if parent == call.subscription else call.id
-        return [self.render(found) for found in self.documents.below(scope.key, call.id.type)]
+        return [self.render(stored) for stored in self.documents.below(scope.key, call.id.type)]
 
     def _put(self, call: Call) -> Response:
         body = self._body(call)
@@ -63,7 +63,7 @@ class StoredResources:
             if stored is None:
                 raise not_found(call.id)
             replaced = {name: body[name] for name in ("tags", "identity") if name in body}
-            patched = _merged(stored, body) | replaced
+            patched = _apply_merge_patch(stored, body) | replaced
             return Response(200, self._save(call, JsonFields(_without_nulls(patched)), stored))
 
     def _delete(self, call: Call) -> Response:
@@ -109,14 +109,14 @@ def _without_nulls(fields: Mapping[str, Any]) -> Document:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def _merged(stored: Mapping[str, Any], patch: Mapping[str, Any]) -> Document:
+def _apply_merge_patch(stored: Mapping[str, Any], patch: Mapping[str, Any]) -> Document:
     """Apply a JSON merge patch (RFC 7396)."""
     merged = dict(stored)
     for name, value in patch.items():
         if value is None:
             merged.pop(name, None)
         elif isinstance(value, dict) and isinstance(stored.get(name), dict):
-            merged[name] = _merged(stored[name], value)
+            merged[name] = _apply_merge_patch(stored[name], value)
         else:
             merged[name] = value
     return merged

@@ -142,8 +142,8 @@ class Plan:
 
     def outputs(self, *, preview: bool = False) -> dict[str, Fields]:
         """Return the ``type`` and ``value`` of each output. A preview omits those that are pending."""
-        types, found = self._template.types, {}
-        evaluation = self._evaluation.having(self._functions)
+        types, outputs = self._template.types, {}
+        evaluation = self._evaluation.with_functions(self._functions)
         if preview:
             evaluation = replace(evaluation, on_pending=lambda _: None)
         for name, output in self._template.section("outputs").items():
@@ -157,28 +157,30 @@ class Plan:
                 value = evaluation.value(field(output, "value"), join(place, "value"))
             if not has_unknown(value):
                 value = types.check(value, output, place)
-                found[name] = {"type": types.name(output, value, place), "value": value}
-        return found
+                outputs[name] = {"type": types.name(output, value, place), "value": value}
+        return outputs
 
     def _runtime(self, resource: Resource, preview: bool) -> Evaluation:
         def depend(pending: Pending) -> None:
             if pending.resource:
                 resource.depend_on(pending.resource)
 
-        return replace(resource.evaluation.having(self._functions), on_pending=depend if preview else None)
+        return replace(
+            resource.evaluation.with_functions(self._functions), on_pending=depend if preview else None
+        )
 
     def _find(self, name: str) -> Resource | None:
         """Return the resource of this template, or of the enclosing one, after it is done."""
-        found = self.resources.find(name) or []
-        self.budget.spend(len(found))
-        found = [one for one in found if one.is_deployed] or found
-        if len({one.id.key for one in found}) > 1:
+        matches = self.resources.find(name) or []
+        self.budget.spend(len(matches))
+        matches = [one for one in matches if one.is_deployed] or matches
+        if len({one.id.key for one in matches}) > 1:
             raise ArgumentError(f"the name {quoted(name)} matches several resources; use a resource id")
-        if not found:
+        if not matches:
             return self._outer._find(name) if self._outer else None
-        if not found[0].is_done:
-            raise Pending(found[0])
-        return found[0]
+        if not matches[0].is_done:
+            raise Pending(matches[0])
+        return matches[0]
 
     def _locate(self, name: str, resource: Resource | None, api_version: str) -> tuple[ResourceId, str]:
         if resource and resource.id.pairs:

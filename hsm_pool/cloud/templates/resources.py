@@ -63,9 +63,9 @@ class Resource:
             if current is dependent:
                 raise _cycle_error([dependent, other])
             self.evaluation.budget.spend(1 + len(current.dependencies) // _EDGES_PER_STEP)
-            found = [one for one in current.dependencies if not one.is_done and one not in seen]
-            seen.update(found)
-            unvisited += found
+            waiting = [one for one in current.dependencies if not one.is_done and one not in seen]
+            seen.update(waiting)
+            unvisited += waiting
 
 
 class Resources:
@@ -118,16 +118,16 @@ class Resources:
             at = join(place, "copy")
             name = evaluation.part(loop, "name", "", at)
             iterations = evaluation.iterations(loop, ("", name), at)
-            found = [self._add(source, place, one, parent) for one in iterations]
-            self._names[name.lower()].extend(found)
-            self._serialize(found, loop, evaluation, at)
+            resources = [self._add(source, place, one, parent) for one in iterations]
+            self._names[name.lower()].extend(resources)
+            self._serialize(resources, loop, evaluation, at)
             if symbol:
-                self._budget.scan([symbol] * len(found))
-                self.symbols |= {f"{symbol}[{index}]": [one] for index, one in enumerate(found)}
+                self._budget.scan([symbol] * len(resources))
+                self.symbols |= {f"{symbol}[{index}]": [one] for index, one in enumerate(resources)}
         else:
-            found = [self._add(source, place, evaluation, parent)]
+            resources = [self._add(source, place, evaluation, parent)]
         if symbol:
-            self.symbols[symbol] = found
+            self.symbols[symbol] = resources
 
     def _charge(self, source: Fields) -> None:
         self._budget.spend(_RESOURCE_STEPS + len(source))
@@ -188,12 +188,12 @@ class Resources:
         place = join(resource.place, "dependsOn")
         for entry in resource.evaluation.part(resource.source, "dependsOn", [], resource.place):
             for name in entry if isinstance(entry, list) else [entry]:
-                found = self.find(expect(name, "string", place))
-                if found is None:
+                matches = self.find(expect(name, "string", place))
+                if matches is None:
                     raise TemplateError(f"the resource {quoted(name)} is not defined in the template", place)
-                self._budget.spend(1 + len(found) // _EDGES_PER_STEP)
+                self._budget.spend(1 + len(matches) // _EDGES_PER_STEP)
                 # A short name can match both a resource and its child.
-                others = [one for one in found if one is not resource] or found
+                others = [one for one in matches if one is not resource] or matches
                 resource.dependencies |= dict.fromkeys(others)
 
 

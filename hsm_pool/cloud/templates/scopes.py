@@ -55,12 +55,12 @@ class Context:
 def parse_id(text: str, place: str = "") -> ResourceId:
     """Parse the id of a resource, a subscription or the tenant. An id is public even if made of secrets."""
     try:
-        found = ResourceId.from_segments([one for one in reveal(text).split("/") if one], "a resource id")
+        parsed = ResourceId.from_segments([one for one in reveal(text).split("/") if one], "a resource id")
     except InvalidField as error:
         raise TemplateError(error.message, place) from None
-    if found.is_collection:
+    if parsed.is_collection:
         raise TemplateError("a resource id must end with a name", place)
-    return found
+    return parsed
 
 
 def resource_path(scope: str, type_name: str, names: list[str]) -> str:

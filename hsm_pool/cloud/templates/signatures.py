@@ -66,9 +66,9 @@ def check_arguments(parameters: str, arguments: Sequence[Any]) -> None:
         )
         raise ArgumentError(f"the number of arguments must be {count}, got {len(arguments)}")
     for index, argument in enumerate(arguments):
-        allowed, found = types[min(index, len(types) - 1)], kind(argument)
-        if found not in allowed and (found == "lambda" or "any" not in allowed):
-            raise ArgumentError(f"argument {index + 1} must be of type {' or '.join(allowed)}, got {found}")
+        allowed, actual = types[min(index, len(types) - 1)], kind(argument)
+        if actual not in allowed and (actual == "lambda" or "any" not in allowed):
+            raise ArgumentError(f"argument {index + 1} must be of type {' or '.join(allowed)}, got {actual}")
 
 
 def check_items(items: Iterable[Any], types: str, subject: str = "items") -> None:

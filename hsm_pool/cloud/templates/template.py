@@ -62,7 +62,7 @@ class Evaluation:
     on_pending: Callable[[Pending], None] | None = None
     """If it is set, a pending expression is reported to it and becomes ``Unknown``."""
 
-    def having(self, functions: Mapping[str, Function]) -> Evaluation:
+    def with_functions(self, functions: Mapping[str, Function]) -> Evaluation:
         return replace(self, functions=ChainMap(functions, self.functions))  # type: ignore[arg-type]
 
     def value(self, value: Any, place: str) -> Any:
@@ -87,7 +87,7 @@ class Evaluation:
             self.budget.spend(_ITERATION_STEPS + len(self.indexes))
             indexes = (*((name, index) for name in names), *self.indexes)
             function = Function(partial(_copy_index, indexes), "string|int? int?", scans=False)
-            yield replace(self.having({"copyindex": function}), indexes=indexes)
+            yield replace(self.with_functions({"copyindex": function}), indexes=indexes)
 
     def loop(self, loop: Fields, name: str, place: str) -> Any:
         """Return the array that a loop's ``input`` generates."""
@@ -173,23 +173,23 @@ class Template:
 
     def section(self, name: str) -> Fields:
         """Return a top-level object, such as ``outputs``."""
-        found: Fields = part(self.source, name, {}, self.place)
-        if len(found) > _SECTION_SIZES.get(name, len(found)):
+        section: Fields = part(self.source, name, {}, self.place)
+        if len(section) > _SECTION_SIZES.get(name, len(section)):
             raise TemplateError(f"a template must have at most {_SECTION_SIZES[name]} {name}", self.place)
-        return found
+        return section
 
     def parameters(self) -> dict[str, Fields]:
         """Check all parameters and variables. Return the ``type`` and ``value`` of each known parameter."""
-        found = {}
+        values = {}
         for key, (name, declaration) in self._declared.items():
             with suppress(Pending):
                 value = self._cached("parameter", self._parameter, key)
                 type_name = self.types.name(declaration, value, self._at("parameters", name))
-                found[name] = {"type": type_name, "value": value}
+                values[name] = {"type": type_name, "value": value}
         for key in self._variables:
             with suppress(Pending):
                 self._cached("variable", self._variable, key)
-        return found
+        return values
 
     def _at(self, section: str, name: str) -> str:
         return join(join(self.place, section), name)
@@ -212,7 +212,7 @@ class Template:
             rules = self.types.resolve(declaration, place)
             if "defaultvalue" not in rules and rules.get("nullable") is not True:
                 raise TemplateError("the parameter has no default value, so a value must be provided", place)
-            evaluation = self.evaluation.having(self.context.default_functions)
+            evaluation = self.evaluation.with_functions(self.context.default_functions)
             value = evaluation.value(rules.get("defaultvalue"), join(place, "defaultValue"))
         return self.types.check(value, declaration, place)
 
@@ -220,15 +220,15 @@ class Template:
         return self._variables[key](self.evaluation)
 
     def _declared_variables(self) -> dict[str, Callable[[Evaluation], Any]]:
-        found: dict[str, Callable[[Evaluation], Any]] = {}
+        variables: dict[str, Callable[[Evaluation], Any]] = {}
         for key, item in self.section("variables").items():
             place = self._at("variables", key)
             if key.lower() == "copy" and isinstance(item, list):
                 for name, loop, at in named_loops(item, place):
-                    found[name.lower()] = partial(Evaluation.loop, loop=loop, name=name, place=at)
+                    variables[name.lower()] = partial(Evaluation.loop, loop=loop, name=name, place=at)
             else:
-                found[key.lower()] = partial(Evaluation.value, value=item, place=place)
-        return found
+                variables[key.lower()] = partial(Evaluation.value, value=item, place=place)
+        return variables
 
     def _user_functions(self) -> Iterator[tuple[str, Function]]:
         for index, group in enumerate(part(self.source, "functions", [], self.place)):
@@ -255,7 +255,10 @@ class Template:
                 raise ArgumentError(f"the function has no parameter {quoted(name)}")
             return values[name.lower()]
 
-        evaluation, at = self.evaluation.having({"parameters": _lookup(parameter)}), join(place, "output")
+        evaluation, at = (
+            self.evaluation.with_functions({"parameters": _lookup(parameter)}),
+            join(place, "output"),
+        )
         return self.types.check(evaluation.value(field(output, "value"), join(at, "value")), output, at)
 
 

@@ -69,17 +69,17 @@ class Types:
             raise TemplateError(TOO_DEEP, place) from None
 
     def _follow(self, pointer: str, place: str) -> Any:
-        found: Any = self._definitions if pointer.startswith(_DEFINITIONS) else None
+        node: Any = self._definitions if pointer.startswith(_DEFINITIONS) else None
         self._budget.scan(pointer)
         for segment in pointer.split("/")[2:]:
-            if isinstance(found, list):
-                self._budget.spend(len(found))
-                found = {str(index): item for index, item in enumerate(found)}
+            if isinstance(node, list):
+                self._budget.spend(len(node))
+                node = {str(index): item for index, item in enumerate(node)}
             name = segment.replace("~1", "/").replace("~0", "~")
-            found = found.get(name) if isinstance(found, dict) else None
-        if found is None:
+            node = node.get(name) if isinstance(node, dict) else None
+        if node is None:
             raise TemplateError(f"the type '{pointer[:100]}' is not defined", place)
-        return found
+        return node
 
     def _check(self, value: Any, declaration: Any, place: str) -> Any:
         rules = self.resolve(declaration, place)

@@ -24,7 +24,7 @@ from hsm_pool.partition.pki import certificate_reading
 from mhsm.keys.v1 import keys_pb2
 
 
-def enter(visit: Visit, kind: Kind) -> str:
+def select_vault(visit: Visit, kind: Kind) -> str:
     """Return the name of the vault in the request's URL, or "" if the request is for the Managed HSM.
 
     This also stores the vault's name in the request context ``visit``, and sets the page's active menu
@@ -42,7 +42,7 @@ def vault_option(vault: str) -> list[str]:
 
 
 def _list(kind: Kind, visit: Visit) -> Response:
-    vault = enter(visit, kind)
+    vault = select_vault(visit, kind)
     visit.title, visit.tab = vault or "Keys", kind.plural
     search, deleted = visit.parameter("search").strip(), bool(visit.parameter("deleted"))
     pool = visit.pool(APPLICATION)
@@ -63,7 +63,7 @@ def _list(kind: Kind, visit: Visit) -> Response:
 
 
 def _show(kind: Kind, visit: Visit, status: int = 200, **revealed: Any) -> Response:
-    vault, name = enter(visit, kind), visit.name("name")
+    vault, name = select_vault(visit, kind), visit.name("name")
     visit.title = name
     visit.trail.append((vault or "Keys", kind.path(vault)))
     pool = visit.pool(APPLICATION)
@@ -94,7 +94,7 @@ def _show(kind: Kind, visit: Visit, status: int = 200, **revealed: Any) -> Respo
 
 def reveal(visit: Visit) -> Response:
     """Show the page of a secret version with its value revealed. No other page reads secret values."""
-    name = SECRET.resource(enter(visit, SECRET), visit.name("name"), visit.name("version"))
+    name = SECRET.resource(select_vault(visit, SECRET), visit.name("name"), visit.name("version"))
     try:
         value = visit.pool(APPLICATION).get_secret(name).value
     except EXPECTED as error:

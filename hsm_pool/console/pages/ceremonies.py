@@ -67,14 +67,14 @@ def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Prog
         "-new" if ceremony_progress.stage(ceremony) == "new officers" else ""
     )
     attempt, domain = f"attempt-{suffix}.json", f"security-domain-{suffix}.json"
-    found = []
+    rows = []
     file = ceremony.security_domain_file
     for entry in container.parse(file).officers if file else ():
         name = _common_name(entry.certificate_der) or f"Officer {entry.index}"
         key = f"{name}.key" if _FILE_STEM.fullmatch(name) else ceremony_progress.OFFICER_KEY
         files = ("--attempt", attempt, "--security-domain", domain, "--officer-key", key)
         submitted = entry.thumbprint in ceremony.accepted_officers
-        found.append(
+        rows.append(
             _Officer(name, entry.thumbprint, submitted, clients.command(*_COMMAND, "submit-share", *files))
         )
     purpose = ceremony_progress.purpose(ceremony).replace("_", " ")
@@ -91,7 +91,7 @@ def _progress(ceremony: security_domain_pb2.Ceremony, clients: Clients) -> _Prog
         ceremony.expires.ToDatetime(UTC),
         {label: words(data) for label, data in compared.items() if data},
         clients.command(*_COMMAND, "fetch-file", "--partition", str(ceremony.partition_index), *outputs),
-        found,
+        rows,
     )
 
 

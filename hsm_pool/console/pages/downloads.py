@@ -11,7 +11,7 @@ from hsm_pool.cli.certificates import certificate_files
 from hsm_pool.console.clients import APPLICATION
 from hsm_pool.console.forms import Action
 from hsm_pool.console.objects import CERTIFICATE, KEY
-from hsm_pool.console.pages.browse import enter
+from hsm_pool.console.pages.browse import select_vault
 from hsm_pool.console.visit import Page, Visit
 from hsm_pool.errors import InvalidField
 
@@ -25,18 +25,18 @@ def _attachment(content: bytes, file_name: str, media_type: str) -> Response:
 
 
 def _public_key(visit: Visit) -> Response:
-    vault, name = enter(visit, KEY), visit.name("name")
-    found = visit.pool(APPLICATION).get_key(KEY.resource(vault, name, visit.name("version", required=False)))
-    if not found.public_key_der:
+    vault, name = select_vault(visit, KEY), visit.name("name")
+    key = visit.pool(APPLICATION).get_key(KEY.resource(vault, name, visit.name("version", required=False)))
+    if not key.public_key_der:
         raise InvalidField(f"{name} is a symmetric key and has no public key")
-    pem = serialization.load_der_public_key(found.public_key_der).public_bytes(
+    pem = serialization.load_der_public_key(key.public_key_der).public_bytes(
         serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
     )
     return _attachment(pem, f"{name}.pub.pem", _PEM)
 
 
 def _certificate(visit: Visit) -> Response:
-    vault, name = enter(visit, CERTIFICATE), visit.name("name")
+    vault, name = select_vault(visit, CERTIFICATE), visit.name("name")
     file_format = visit.parameter("format") or "pem"
     if file_format not in _CERTIFICATE_TYPES:
         raise InvalidField("format must be pem or der", field="format")

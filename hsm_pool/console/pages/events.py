@@ -30,15 +30,15 @@ def _events(visit: Visit) -> Response:
     cloud = visit.cloud
     if not cloud.exists:
         return visit.render("no_cloud.html")
-    found = cloud.resources("providers/Microsoft.EventGrid/eventSubscriptions", _API_VERSION)
+    subscriptions = cloud.resources("providers/Microsoft.EventGrid/eventSubscriptions", _API_VERSION)
     topics = cloud.resources("providers/Microsoft.EventGrid/systemTopics", _API_VERSION)
     for topic in topics[:_TOPICS_SHOWN]:
         path = ResourceId(ResourceId.parse(topic["id"]).pairs[1:]).url_path.removeprefix("/")
-        found += cloud.resources(f"{path}/eventSubscriptions", _API_VERSION)
+        subscriptions += cloud.resources(f"{path}/eventSubscriptions", _API_VERSION)
     return visit.render(
         "events.html",
-        subscriptions=[one for one in found if "delivery" in one],
-        recorded=[one["name"] for one in found if "delivery" not in one],
+        subscriptions=[one for one in subscriptions if "delivery" in one],
+        recorded=[one["name"] for one in subscriptions if "delivery" not in one],
         incomplete=len(topics) > _TOPICS_SHOWN,
         outcomes=_OUTCOMES,
         moment=lambda time_ms: f"{datetime.fromtimestamp(time_ms / 1_000, UTC):%Y-%m-%d %H:%M:%S}",

@@ -20,7 +20,7 @@ from hsm_pool.console.attribute_fields import (
 from hsm_pool.console.clients import APPLICATION, Operand
 from hsm_pool.console.forms import Action, Done, Field, Form, Values, choices, lines
 from hsm_pool.console.objects import CERTIFICATE, KEY, KINDS, SECRET, Item, Kind
-from hsm_pool.console.pages.browse import enter, vault_option
+from hsm_pool.console.pages.browse import select_vault, vault_option
 from hsm_pool.console.visit import Page, Visit, url, valid_name, valid_number
 from hsm_pool.errors import InvalidField, KeyNotFound, PermissionDenied
 
@@ -54,7 +54,7 @@ def _update_words(kind: Kind, vault: str, name: str, version: str, *options: str
 
 
 def _create_key(visit: Visit) -> Form:
-    vault = enter(visit, KEY)
+    vault = select_vault(visit, KEY)
     types = {
         label: f"--type {key_type} " + (f"--curve {curve}" if curve else f"--size {size}")
         for label, (key_type, curve, size) in _KEY_TYPES.items()
@@ -82,7 +82,7 @@ def _create_key(visit: Visit) -> Form:
 
 
 def _rotate_key(visit: Visit) -> Form:
-    vault, name = enter(visit, KEY), visit.name("name")
+    vault, name = select_vault(visit, KEY), visit.name("name")
     pool, resource = visit.pool(APPLICATION), KEY.resource(vault, name)
     rotate = ["mhsm", "key", "rotate", Operand(name), *vault_option(vault)]
     title, back = f"Rotate {name}", KEY.path(vault, name)
@@ -110,7 +110,7 @@ def _rotate_key(visit: Visit) -> Form:
 
 
 def _set_secret(visit: Visit) -> Form:
-    vault, existing = enter(visit, SECRET), visit.name("name", required=False)
+    vault, existing = select_vault(visit, SECRET), visit.name("name", required=False)
     previous = _previous(visit, SECRET) if existing else None
 
     def run(values: Values) -> Done:
@@ -144,7 +144,7 @@ def _set_secret(visit: Visit) -> Form:
 
 
 def _create_certificate(visit: Visit) -> Form:
-    vault = enter(visit, CERTIFICATE)
+    vault = select_vault(visit, CERTIFICATE)
 
     def run(values: Values) -> Done:
         name = valid_name(values["name"], "name")
@@ -182,7 +182,7 @@ def _create_certificate(visit: Visit) -> Form:
 
 
 def _renew_certificate(visit: Visit) -> Form:
-    vault, name = enter(visit, CERTIFICATE), visit.name("name")
+    vault, name = select_vault(visit, CERTIFICATE), visit.name("name")
     previous = _previous(visit, CERTIFICATE)
 
     def run(values: Values) -> Done:
@@ -198,7 +198,7 @@ def _renew_certificate(visit: Visit) -> Form:
 
 
 def _edit(kind: Kind, visit: Visit) -> Form:
-    vault, name, version = enter(visit, kind), visit.name("name"), visit.name("version")
+    vault, name, version = select_vault(visit, kind), visit.name("name"), visit.name("version")
     pool, resource = visit.pool(APPLICATION), kind.resource(vault, name, version)
     item = _version(visit, kind, version)
 
@@ -246,7 +246,7 @@ def _edit(kind: Kind, visit: Visit) -> Form:
 
 
 def _set_enabled(kind: Kind, visit: Visit, *, enabled: bool) -> Form:
-    vault, name, version = enter(visit, kind), visit.name("name"), visit.name("version")
+    vault, name, version = select_vault(visit, kind), visit.name("name"), visit.name("version")
     verb = "Enable" if enabled else "Disable"
     resource = kind.resource(vault, name, version)
 
@@ -265,7 +265,7 @@ def _set_enabled(kind: Kind, visit: Visit, *, enabled: bool) -> Form:
 
 
 def _delete(kind: Kind, visit: Visit) -> Form:
-    vault, name = enter(visit, kind), visit.name("name")
+    vault, name = select_vault(visit, kind), visit.name("name")
 
     def run(_: Values) -> Done:
         getattr(visit.pool(APPLICATION), f"delete_{kind.noun}")(kind.resource(vault, name))
@@ -277,7 +277,7 @@ def _delete(kind: Kind, visit: Visit) -> Form:
 
 
 def _recover(kind: Kind, visit: Visit) -> Form:
-    vault, name = enter(visit, kind), visit.name("name")
+    vault, name = select_vault(visit, kind), visit.name("name")
 
     def run(_: Values) -> Done:
         getattr(visit.pool(APPLICATION), f"recover_deleted_{kind.noun}")(kind.resource(vault, name))
@@ -289,7 +289,7 @@ def _recover(kind: Kind, visit: Visit) -> Form:
 
 
 def _purge(kind: Kind, visit: Visit) -> Form:
-    vault, name = enter(visit, kind), visit.name("name")
+    vault, name = select_vault(visit, kind), visit.name("name")
 
     def run(_: Values) -> Done:
         getattr(visit.pool(APPLICATION), f"purge_deleted_{kind.noun}")(kind.resource(vault, name))

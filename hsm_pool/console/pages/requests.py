@@ -88,10 +88,10 @@ def _show(visit: Visit) -> Response:
     partition, index = visit.number("partition", PARTITIONS - 1), visit.number("index", 2**63)
     pool = visit.pool(ADMINISTRATOR, _CALL_SECONDS)
     request = audit_pb2.QueryRecordsRequest(start_index=index, page_size=1)
-    found = pool.call(audit_calls.query_records(request), partition).records
-    if not found or found[0].index != index:
+    records = pool.call(audit_calls.query_records(request), partition).records
+    if not records or records[0].index != index:
         raise AuditRecordNotFound(f"partition {partition} has no audit record {index}")
-    row = _row(json.loads(found[0].json))
+    row = _row(json.loads(records[0].json))
     visit.title = row.record["operationName"]
     policy: list[str] = []
     if row.grants and (grant := row.grants[0]).vault:

@@ -37,19 +37,19 @@ def _resources(visit: Visit) -> Response:
     if not cloud.exists:
         return visit.render("no_cloud.html")
     listed = cloud.resources("resources", _API_VERSION)
-    found = [
+    resources = [
         _Resource(ResourceId.parse(item["id"]), item["type"], item.get("location", ""))
         for item in listed
         if search.casefold() in item["id"].casefold()
     ]
     by_group = defaultdict(list)
-    for resource in found[:_ROWS_SHOWN]:
+    for resource in resources[:_ROWS_SHOWN]:
         by_group[resource.id.group.lower()].append(resource)
     groups = [
         (group["name"], by_group[group["name"].lower()])
         for group in cloud.resources("resourceGroups", _API_VERSION)
         if group["name"].lower() in by_group
-        or (len(found) <= _ROWS_SHOWN and search.casefold() in group["name"].casefold())
+        or (len(resources) <= _ROWS_SHOWN and search.casefold() in group["name"].casefold())
     ]
     locks = [
         (lock, ResourceId.parse(lock["id"]).parent)
@@ -67,7 +67,7 @@ def _resources(visit: Visit) -> Response:
         groups=groups[:_ROWS_SHOWN],
         locks=locks[:_ROWS_SHOWN],
         search=search,
-        incomplete=max(len(found), len(groups), len(locks)) > _ROWS_SHOWN or len(listed) == ITEMS_MAX,
+        incomplete=max(len(resources), len(groups), len(locks)) > _ROWS_SHOWN or len(listed) == ITEMS_MAX,
     )
 
 

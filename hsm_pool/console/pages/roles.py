@@ -23,15 +23,14 @@ from mhsm.roles.v1 import roles_pb2
 _ASSIGNMENTS_SHOWN: Final = 200
 
 
-def _enter(visit: Visit) -> str:
-    """Return the URL of the roles page for the vault that the request names, or for the Managed HSM.
-
-    This also stores the vault's name in the request context ``visit``, and sets the page's active menu
-    section and breadcrumbs.
-    """
+def _select_vault(visit: Visit) -> None:
+    """Set the visit's vault (empty for the Managed HSM), menu section and breadcrumbs from its URL."""
     vault = visit.vault = visit.name("vault", required=False)
     visit.section = "vaults" if vault else "roles"
     visit.trail = [("Vaults", "/vaults")] if vault else []
+
+
+def _list_url(vault: str) -> str:
     return f"/vaults/{vault}/roles" if vault else "/roles"
 
 
@@ -41,7 +40,7 @@ def _roles(pool: Pool, vault: str) -> list[roles_pb2.RoleDefinition]:
 
 
 def _list(visit: Visit) -> Response:
-    _enter(visit)
+    _select_vault(visit)
     vault = visit.vault
     visit.title, visit.tab = vault or "Roles", "roles"
     pool, search = visit.pool(ADMINISTRATOR), visit.parameter("search").strip()
@@ -63,8 +62,8 @@ def _list(visit: Visit) -> Response:
     policies = None
     if vault:
         with suppress(PermissionDenied):
-            found = pool.get_vault(vault)
-            policies = found.access_policies if found.uses_access_policies else None
+            record = pool.get_vault(vault)
+            policies = record.access_policies if record.uses_access_policies else None
     return visit.render(
         "roles.html",
         rows=rows[:_ASSIGNMENTS_SHOWN],
@@ -76,7 +75,8 @@ def _list(visit: Visit) -> Response:
 
 
 def _assign(visit: Visit) -> Form:
-    back = _enter(visit)
+    _select_vault(visit)
+    back = _list_url(visit.vault)
     pool, suggested = visit.pool(ADMINISTRATOR), visit.parameter("role")
     roles = definitions(pool) if suggested else _roles(pool, visit.vault)
     ids = {role.role_name: role.role_definition_id for role in roles}
@@ -120,17 +120,18 @@ def _assign(visit: Visit) -> Form:
 
 
 def _remove(visit: Visit) -> Form:
-    back = _enter(visit)
+    _select_vault(visit)
+    back = _list_url(visit.vault)
     pool = visit.pool(ADMINISTRATOR)
-    found = pool.get_role_assignment(visit.name("name"), visit.parameter("scope"))
-    principal = visit.principals.label(found.principal_id)
+    assignment = pool.get_role_assignment(visit.name("name"), visit.parameter("scope"))
+    principal = visit.principals.label(assignment.principal_id)
 
     def run(_: Values) -> Done:
-        pool.delete_role_assignment(found.name, found.scope)
+        pool.delete_role_assignment(assignment.name, assignment.scope)
         return Done(f"Removed a role assignment of {principal}.")
 
-    words = ["mhsm", "role", "assignment", "delete", found.name, "--scope", found.scope]
-    description = f"{principal} loses this role at {found.scope} immediately."
+    words = ["mhsm", "role", "assignment", "delete", assignment.name, "--scope", assignment.scope]
+    description = f"{principal} loses this role at {assignment.scope} immediately."
     return Form("Remove the role assignment", "Remove", words, run, back, description, destructive=True)
 
 

@@ -89,7 +89,7 @@ def attest(version: ObjectVersion, attester: Attester) -> KeyAttestation:
 
     The result is deterministic: a partition always returns the same bytes for the same key version.
     """
-    claims = KeyClaims.of(version, Part.PRIVATE, attester.pool_id, attester.partition_index)
+    claims = KeyClaims.from_version(version, Part.PRIVATE, attester.pool_id, attester.partition_index)
     public = dataclasses.replace(claims, part=Part.PUBLIC)
     return KeyAttestation(
         certificates_pem=attester.certificates_pem,

@@ -71,7 +71,7 @@ class KeyClaims:
     origin: KeyOrigin
 
     @staticmethod
-    def of(version: ObjectVersion, part: Part, pool_id: str, partition_index: int) -> KeyClaims:
+    def from_version(version: ObjectVersion, part: Part, pool_id: str, partition_index: int) -> KeyClaims:
         key = version.key
         return KeyClaims(
             pool_id=pool_id,
@@ -163,10 +163,10 @@ class KeyClaims:
 
 def _match_claim(pattern: re.Pattern[str], claims: dict[int, Any], label: int) -> re.Match[str]:
     value = claims.get(label)
-    found = pattern.fullmatch(value) if isinstance(value, str) else None
-    if found is None:
+    match = pattern.fullmatch(value) if isinstance(value, str) else None
+    if match is None:
         raise ValueError(f"claim {label} must be a string that matches {pattern.pattern}")
-    return found
+    return match
 
 
 def _enum_member(names: dict[K, str], value: Any) -> K:

@@ -140,17 +140,17 @@ class Note:
         if not isinstance(text, str):
             raise CheckpointInvalid("a checkpoint must be a string")
         body, blank, lines = text.partition("\n\n")
-        found = _BODY.fullmatch(body + "\n") if len(text) <= _NOTE_BYTES_MAX else None
-        if found is None or not blank or not lines.endswith("\n"):
+        match = _BODY.fullmatch(body + "\n") if len(text) <= _NOTE_BYTES_MAX else None
+        if match is None or not blank or not lines.endswith("\n"):
             raise CheckpointInvalid(
                 f"a checkpoint must be a signed note (C2SP tlog-checkpoint) of at most {_NOTE_BYTES_MAX} "
                 "characters"
             )
         try:
-            root, previous = (base64.b64decode(found[name], validate=True) for name in ("root", "previous"))
+            root, previous = (base64.b64decode(match[name], validate=True) for name in ("root", "previous"))
         except binascii.Error:
             raise CheckpointInvalid("the hashes in a checkpoint must be base64") from None
-        checkpoint = Checkpoint(found["origin"], int(found["size"]), root, int(found["number"]), previous)
+        checkpoint = Checkpoint(match["origin"], int(match["size"]), root, int(match["number"]), previous)
         if checkpoint.text != body + "\n":
             raise CheckpointInvalid("the checkpoint is not in its canonical form")
         return Note(checkpoint, tuple(lines.splitlines()))
@@ -169,7 +169,7 @@ def _statement(name: str, public_key: bytes) -> bytes:
     return _STATEMENT + public_key + name.encode()
 
 
-def _cosigned(text: str, seconds: int) -> bytes:
+def _cosignature_message(text: str, seconds: int) -> bytes:
     return f"cosignature/v1\ntime {seconds}\n{text}".encode()
 
 
@@ -278,7 +278,7 @@ class SignerKey:
             line,
             _COSIGNATURE_TYPE,
             72,
-            lambda head: _cosigned(checkpoint.text, int.from_bytes(head, "big")),
+            lambda head: _cosignature_message(checkpoint.text, int.from_bytes(head, "big")),
         )
         return int.from_bytes(head, "big")
 
@@ -313,7 +313,7 @@ class Signer:
     def cosign(self, checkpoint: Checkpoint) -> str:
         """Cosign another partition's checkpoint, and return the signature line to add to it."""
         seconds = int(time.time())
-        signature = self._key.sign(_cosigned(checkpoint.text, seconds))
+        signature = self._key.sign(_cosignature_message(checkpoint.text, seconds))
         return self._line(_COSIGNATURE_TYPE, seconds.to_bytes(8, "big") + signature)
 
     def _line(self, kind: bytes, data: bytes) -> str:

@@ -22,14 +22,14 @@ class Cosignatures:
         self._newest: dict[tuple[SignerKey, str], int] = {}
         self._signers: dict[int, set[SignerKey]] = {}
 
-    def signed(self, partition: int, key: SignerKey) -> None:
+    def add_signer(self, partition: int, key: SignerKey) -> None:
         """Record that ``partition`` used ``key`` to sign checkpoints of its own current audit log.
 
         The caller must already have verified the key.
         """
         self._signers.setdefault(partition, set()).add(key)
 
-    def cosigned(self, checkpoint: Checkpoint, key: SignerKey) -> None:
+    def add_cosignature(self, checkpoint: Checkpoint, key: SignerKey) -> None:
         slot = (key, checkpoint.origin)
         self._newest[slot] = max(self._newest.get(slot, 0), checkpoint.number)
 

@@ -70,7 +70,7 @@ def _page(paths: list[Path], token: str) -> ExportPage:
 
 
 def _parse(token: str) -> tuple[str, int]:
-    found = _TOKEN.fullmatch(token)
-    if found is None:
+    match = _TOKEN.fullmatch(token)
+    if match is None:
         raise InvalidField("the page token is not valid", field="page_token")
-    return found[1], int(found[2])
+    return match[1], int(match[2])

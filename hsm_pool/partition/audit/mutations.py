@@ -37,7 +37,7 @@ class Mutations:
         self._add_finding = add_finding
         self._known: dict[int, tuple[int, bytes]] = {}
 
-    def of_log(self, partition: int, before: int) -> LogMutations:
+    def for_log(self, partition: int, before: int) -> LogMutations:
         """Return a checker for the records of one log.
 
         Args:

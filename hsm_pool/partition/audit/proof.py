@@ -45,7 +45,7 @@ class Inclusion:
     """The sibling hashes on the path from the record's leaf to the root (the audit path of RFC 6962)."""
 
     def document(self) -> dict[str, Any]:
-        return {"hashes": _encoded(self.hashes), "index": self.index, "record": self.record}
+        return {"hashes": _to_base64(self.hashes), "index": self.index, "record": self.record}
 
     @staticmethod
     def from_document(value: dict[str, Any]) -> Inclusion:
@@ -69,8 +69,8 @@ class Consistency:
     hashes: tuple[bytes, ...]
 
     def document(self) -> dict[str, Any]:
-        (root,) = _encoded((self.old_root,))
-        return {"hashes": _encoded(self.hashes), "old_root": root, "old_size": self.old_size}
+        (root,) = _to_base64((self.old_root,))
+        return {"hashes": _to_base64(self.hashes), "old_root": root, "old_size": self.old_size}
 
     @staticmethod
     def from_document(value: dict[str, Any]) -> Consistency:
@@ -153,14 +153,14 @@ class Proof:
         return cosigned
 
 
-def _encoded(hashes: tuple[bytes, ...]) -> list[str]:
+def _to_base64(hashes: tuple[bytes, ...]) -> list[str]:
     return [base64.b64encode(value).decode() for value in hashes]
 
 
 def _hashes(values: Any) -> tuple[bytes, ...]:
     if not isinstance(values, list):
         raise TypeError
-    found = tuple(base64.b64decode(value, validate=True) for value in values)
-    if any(len(value) != HASH_BYTES for value in found):
+    hashes = tuple(base64.b64decode(value, validate=True) for value in values)
+    if any(len(value) != HASH_BYTES for value in hashes):
         raise ValueError
-    return found
+    return hashes

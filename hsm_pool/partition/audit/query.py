@@ -23,10 +23,10 @@ def normalize_time(text: str) -> str:
     Raises:
         ValueError: The text is not a valid date or time.
     """
-    found = _TIME.fullmatch(text)
-    if found is None:
+    match = _TIME.fullmatch(text)
+    if match is None:
         raise ValueError("the time must be an ISO 8601 date or timestamp in UTC")
-    day, hour, minute, second, fraction = found.groups("")
+    day, hour, minute, second, fraction = match.groups("")
     whole = f"{day}T{hour or '00'}:{minute or '00'}:{second or '00'}.{fraction.ljust(3, '0')}Z"
     if datetime.fromisoformat(whole).hour != int(hour or 0):  # Python 3.14 reads 24:00 as the next day
         raise ValueError("the hour must be 0 to 23")
@@ -98,14 +98,14 @@ def page(directory: Path, start: int, end: int, size: int, wanted: Filter) -> Pa
     The search starts at index ``start`` and stops before index ``end``. Each call scans a limited number of
     records, so a page can be short even though more matches follow.
     """
-    found: list[tuple[int, bytes]] = []
+    records: list[tuple[int, bytes]] = []
     page_bytes, next_index = 0, start
     for examined, (index, record) in enumerate(records_from(directory, start)):
         at_scan_limit = examined >= limits.AUDIT_SCAN_RECORDS_MAX
-        if index >= end or len(found) == size or page_bytes >= limits.AUDIT_PAGE_BYTES or at_scan_limit:
+        if index >= end or len(records) == size or page_bytes >= limits.AUDIT_PAGE_BYTES or at_scan_limit:
             break
         next_index = index + 1
         if wanted.matches(record):
-            found.append((index, record))
+            records.append((index, record))
             page_bytes += len(record)
-    return Page(found, next_index, next_index < end)
+    return Page(records, next_index, next_index < end)

@@ -115,7 +115,7 @@ class Claims:
         """
         self._covered[partition] = (size, sequence)
 
-    def kept_from(self, partition: int, log_id: str) -> RetentionBoundary:
+    def boundary(self, partition: int, log_id: str) -> RetentionBoundary:
         """Return the oldest record and checkpoint that a log must contain. Call it after reading all logs.
 
         The result is called the log's retention boundary. Audit records state these boundaries, and the

@@ -32,11 +32,11 @@ class Signers:
             key.check(self._root, self._pool_id)
             known.append(key)
 
-    def any(self) -> bool:
+    def has_keys(self) -> bool:
         """Return whether at least one signer key has been verified and added."""
         return any(self._keys.values())
 
-    def of_line(self, line: str) -> SignerKey:
+    def key_for_line(self, line: str) -> SignerKey:
         """Return the key that a checkpoint's signature line refers to.
 
         If several keys have the signer's name, the key ID in the line selects among them.
@@ -70,11 +70,11 @@ class Signers:
             raise CheckpointInvalid(
                 f"checkpoint {note.checkpoint.number} is not signed by its partition, which owns the log"
             )
-        self.of_line(note.signatures[0]).verify(note.checkpoint, note.signatures[0])
+        self.key_for_line(note.signatures[0]).verify(note.checkpoint, note.signatures[0])
         cosigned = {}
         for line in note.signatures[1:]:
             if signer_of(line).startswith(own):
                 raise CheckpointInvalid("a partition has cosigned its own checkpoint")
-            key = self.of_line(line)
+            key = self.key_for_line(line)
             cosigned[key.partition] = key.verify_cosignature(note.checkpoint, line)
         return cosigned

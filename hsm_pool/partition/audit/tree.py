@@ -77,7 +77,7 @@ class Tree:
         Raises:
             Forgotten: :meth:`forget` dropped a node that this root needs.
         """
-        size = self._checked(size)
+        size = self._resolve_size(size)
         return self._root(0, size) if size else EMPTY_ROOT
 
     def frontier(self, size: int | None = None) -> tuple[bytes, ...]:
@@ -85,7 +85,7 @@ class Tree:
 
         The largest subtree comes first. By default, ``size`` is the current number of leaves.
         """
-        size = self._checked(size)
+        size = self._resolve_size(size)
         return tuple(
             self._node(level, (size >> level) - 1)
             for level in reversed(range(size.bit_length()))
@@ -94,7 +94,7 @@ class Tree:
 
     def forget(self, size: int) -> None:
         """Free memory by dropping nodes that are needed only for proofs about the first ``size`` leaves."""
-        size = self._checked(size)
+        size = self._resolve_size(size)
         for level, nodes in enumerate(self._levels):
             first = _first_remembered(size, level)
             if first > self._firsts[level]:
@@ -109,7 +109,7 @@ class Tree:
         Raises:
             Forgotten: :meth:`forget` dropped a node that the proof needs.
         """
-        size = self._checked(size)
+        size = self._resolve_size(size)
         if not 0 <= index < size:
             raise ValueError(f"the leaf index must be less than the tree size {size}, got {index}")
         path: list[bytes] = []
@@ -132,7 +132,7 @@ class Tree:
         Raises:
             Forgotten: :meth:`forget` dropped a node that the proof needs.
         """
-        size = self._checked(size)
+        size = self._resolve_size(size)
         if not 0 <= old_size <= size:
             raise ValueError(f"the old tree size must be 0 to {size}, got {old_size}")
         if old_size in {0, size}:
@@ -151,7 +151,7 @@ class Tree:
             proof.append(self._root(start, end))
         return tuple(reversed(proof))
 
-    def _checked(self, size: int | None) -> int:
+    def _resolve_size(self, size: int | None) -> int:
         if size is None:
             return self.size
         if not 0 <= size <= self.size:

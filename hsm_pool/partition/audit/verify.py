@@ -141,7 +141,7 @@ class Verifier:
         """
         for partition, directory in sorted(directories.items()):
             self._collect_signers(partition, directory)
-        if self._refused and not self._signers.any():
+        if self._refused and not self._signers.has_keys():
             # Otherwise each signature would be a finding.
             _, why = next(iter(self._refused))
             self._add_finding(
@@ -152,7 +152,7 @@ class Verifier:
             return self._report
         for partition, why in self._refused:
             self._add_finding(partition, why)
-        anchors = [*self._witnessed(directories), *self._external_anchors(kept)]
+        anchors = [*self._witness_anchors(directories), *self._external_anchors(kept)]
         for partition in range(PARTITIONS):
             own_anchors = [anchor for anchor in anchors if anchor.checkpoint.partition == partition]
             if partition in directories:
@@ -195,7 +195,7 @@ class Verifier:
             except CheckpointInvalid as error:
                 self._refused[partition, str(error)] = None
 
-    def _witnessed(self, directories: dict[int, Path]) -> list[Anchor]:
+    def _witness_anchors(self, directories: dict[int, Path]) -> list[Anchor]:
         return [
             Anchor(checkpoint, f"partition {witness}")
             for witness, directory in sorted(directories.items())
@@ -204,17 +204,17 @@ class Verifier:
 
     def _read_witnessed(self, witness: int, path: Path) -> list[Checkpoint]:
         """Verify and return the checkpoints that partition ``witness`` stored when it cosigned them."""
-        found: list[Checkpoint] = []
+        checkpoints: list[Checkpoint] = []
         if not path.exists():
-            return found
+            return checkpoints
         try:
             for entry in read_peers(path):
                 note = Note.parse(entry["checkpoint"])
                 self._signers.check_note(note, note.checkpoint.partition)
-                found.append(note.checkpoint)
+                checkpoints.append(note.checkpoint)
         except (Unreadable, CheckpointInvalid, OSError) as error:
             self._add_finding(witness, f"{path.name}: {error}")
-        return found
+        return checkpoints
 
     def _check_witnesses(self, directories: dict[int, Path]) -> None:
         """Check that each partition still stores the checkpoints that it cosigned.
@@ -228,14 +228,14 @@ class Verifier:
                 self._add_finding(witness, what)
 
     def _external_anchors(self, kept: Iterable[tuple[str, str]]) -> list[Anchor]:
-        found: list[Anchor] = []
+        anchors: list[Anchor] = []
         for text, source in kept:
             try:
                 # Anchors are trusted as given, because their signing keys may have been lost with the log.
-                found.append(Anchor(Note.parse(text).checkpoint, source))
+                anchors.append(Anchor(Note.parse(text).checkpoint, source))
             except CheckpointInvalid as error:
                 self._add_finding(-1, f"{source}: {error}")
-        return found
+        return anchors
 
     # -- one log -------------------------------------------------------------------------
 
@@ -267,22 +267,22 @@ class Verifier:
 
     def _checkpoints(self, report: LogReport, directory: Path, name: str) -> list[Checkpoint]:
         """Return a log's checkpoints after checking that each is signed and follows the previous one."""
-        found: list[Checkpoint] = []
+        checkpoints: list[Checkpoint] = []
         cosigned: set[int] = set()
         for path in files.list_files(directory, files.CHECKPOINTS):
             for line in files.read_lines(path):
                 try:
                     self._checkpoint_line(
-                        files.parse(line, path.name), name, report.partition, found, cosigned
+                        files.parse(line, path.name), name, report.partition, checkpoints, cosigned
                     )
                 except (CheckpointInvalid, Unreadable, KeyError, TypeError) as error:
                     self._add_finding(report.partition, f"{path.name}: {error}")
-        report.checkpoints, report.cosigned = len(found), len(cosigned)
-        if found:
-            report.first_checkpoint = found[0].number
+        report.checkpoints, report.cosigned = len(checkpoints), len(cosigned)
+        if checkpoints:
+            report.first_checkpoint = checkpoints[0].number
         else:
             self._add_finding(report.partition, "there is no checkpoint")
-        return found
+        return checkpoints
 
     def _check_missing(self, partition: int, checkpoints: list[Checkpoint], anchors: list[Anchor]) -> None:
         """Check that each checkpoint held by a peer or a backup is also in the log's own checkpoint files.
@@ -320,7 +320,7 @@ class Verifier:
                 raise CheckpointInvalid("the first checkpoint must not refer to a previous checkpoint")
             found.append(checkpoint)
             self._signers.check_note(note, partition)
-            self._cosignatures.signed(partition, self._signers.of_line(note.signatures[0]))
+            self._cosignatures.add_signer(partition, self._signers.key_for_line(note.signatures[0]))
         elif "cosignatures" in value:
             if not found or value["number"] != found[-1].number:
                 raise CheckpointInvalid(
@@ -342,9 +342,9 @@ class Verifier:
         for line in lines:
             if signer_of(line).startswith(f"{self._pool_id}/partition/{partition}/"):
                 raise CheckpointInvalid("a partition has cosigned its own checkpoint")
-            key = self._signers.of_line(line)
+            key = self._signers.key_for_line(line)
             key.verify_cosignature(checkpoint, line)
-            self._cosignatures.cosigned(checkpoint, key)
+            self._cosignatures.add_cosignature(checkpoint, key)
 
     def _verify_records(
         self, report: LogReport, paths: list[Path], roots: list[Anchor], comparison: Comparison
@@ -358,7 +358,7 @@ class Verifier:
         position = bisect.bisect_left(pending, first.first, key=lambda anchor: anchor.checkpoint.size)
         self._report.anchors_before += _count_external(pending[:position])
         begin = position
-        mutations = self._mutations.of_log(partition, first.sequence)
+        mutations = self._mutations.for_log(partition, first.sequence)
         position = _compare(tree, pending, position, comparison)
         covered_sequence = first.sequence
         for path in paths:
@@ -399,7 +399,7 @@ class Verifier:
         Call this after all logs have been read.
         """
         for log in self._report.logs:
-            boundary = self._claims.kept_from(log.partition, log.log_id)
+            boundary = self._claims.boundary(log.partition, log.log_id)
             if log.first_record > boundary.first_record:
                 what = f"records {boundary.first_record} to {log.first_record - 1} were removed"
                 self._add_finding(log.partition, what)

@@ -243,7 +243,7 @@ class Ceremonies:
             CommitUnknown: The final commit timed out. The pool's status shows whether it took effect.
         """
         with self._lock:
-            attempt = self._attempts.named(attempt_id)
+            attempt = self._attempts.require(attempt_id)
             try:
                 result = attempt.child.ask(
                     ceremony_pb2.CeremonyRequest(submit=ceremony_pb2.SubmitCommand(submission=submission))
@@ -280,7 +280,7 @@ class Ceremonies:
             CommitUnknown: The final commit timed out. The pool's status shows whether it took effect.
         """
         with self._lock:
-            attempt = self._attempts.named(attempt_id)
+            attempt = self._attempts.require(attempt_id)
             if attempt.purpose is not Purpose.RECOVERY:
                 raise CeremonyState("a restore blob can be uploaded only during a recovery")
             upload = ceremony_pb2.UploadCommand(restore_blob=restore_blob)
@@ -314,7 +314,7 @@ class Ceremonies:
             CeremonyState: The attempt is not in progress.
         """
         with self._lock:
-            self._attempts.named(attempt_id)
+            self._attempts.require(attempt_id)
             self._attempts.end()
 
     # -- starting ------------------------------------------------------------------------

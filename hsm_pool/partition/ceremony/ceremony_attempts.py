@@ -213,7 +213,7 @@ class Attempts:
             self.end()
         return self.current
 
-    def named(self, attempt_id: bytes) -> Attempt:
+    def require(self, attempt_id: bytes) -> Attempt:
         """Return the ceremony in progress if its ID is ``attempt_id``.
 
         Raises:

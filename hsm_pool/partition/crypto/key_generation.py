@@ -178,11 +178,11 @@ def _asymmetric(key: _Asymmetric) -> KeyMaterial:
         size_bits = 8 * len(key.public_key().public_bytes_raw())
     else:
         key_type = KeyType.EC
-        found = [curve for curve, kind in CURVES.items() if kind.name == key.curve.name]
-        if not found:
+        curves = [curve for curve, kind in CURVES.items() if kind.name == key.curve.name]
+        if not curves:
             text = "the curve must be one of CURVE_P256, CURVE_P384, CURVE_P521, CURVE_P256K"
             raise InvalidField(enum_message(text), field="material")
-        curve = found[0]
+        curve = curves[0]
         size_bits = CURVE_BITS[curve]
     return KeyMaterial(
         key_type,

@@ -29,7 +29,7 @@ def images_of(targets: Targets) -> dict[int, Published]:
     Raises:
         FirmwareRefused: The custom metadata of a target is malformed or does not match its name.
     """
-    found: dict[int, Published] = {}
+    images: dict[int, Published] = {}
     for name, target in targets.targets.items():
         try:
             custom = target.unrecognized_fields["custom"]
@@ -39,5 +39,5 @@ def images_of(targets: Targets) -> dict[int, Published]:
             raise FirmwareRefused("the repository's metadata for a firmware image is malformed") from None
         if name != target_path(manifest.version) or len(measurement) != 48:
             raise FirmwareRefused("the repository's metadata for a firmware image is malformed")
-        found[manifest.version] = Published(manifest, measurement, target.length)
-    return found
+        images[manifest.version] = Published(manifest, measurement, target.length)
+    return images

@@ -56,7 +56,7 @@ class _Files(FetcherInterface):
 
 
 @contextmanager
-def _verified() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     """Convert any repository error into FirmwareRefused."""
     try:
         yield
@@ -98,7 +98,7 @@ class FirmwareSource:
         Raises:
             FirmwareRefused: The metadata does not verify or has expired.
         """
-        with _verified():
+        with _translate_errors():
             self._updater().get_targetinfo(target_path(1))  # any target name loads the targets metadata
 
     def fetch(self, version: int) -> tuple[Published, bytes]:
@@ -108,7 +108,7 @@ class FirmwareSource:
             FirmwareRefused: The version does not exist, or the image or its metadata does not verify.
         """
         name = target_path(version)
-        with _verified():
+        with _translate_errors():
             updater = self._updater()
             target = updater.get_targetinfo(name)
             if target is None:

@@ -91,7 +91,7 @@ class CallMetrics:
 
     def collect(self) -> Iterator[Metric]:
         labels = ("rpc_method", "rpc_response_status_code", "rpc_system_name")
-        found = HistogramMetricFamily(
+        family = HistogramMetricFamily(
             "rpc_server_call_duration_seconds",
             "Duration of calls; each message of a stream counts as a call (rpc.server.call.duration).",
             labels=labels,
@@ -101,8 +101,8 @@ class CallMetrics:
         for (method, code, system), (*calls, seconds) in counted.items():
             bounds = (*map(str, _BUCKETS_SECONDS), "+Inf")
             buckets = list(zip(bounds, accumulate(calls), strict=True))
-            found.add_metric((method.removeprefix("/"), code, system), buckets, seconds)
-        yield found
+            family.add_metric((method.removeprefix("/"), code, system), buckets, seconds)
+        yield family
 
 
 class _Availability:
@@ -160,15 +160,15 @@ class AzureCollector:
         )
 
     def _by_activity(self) -> dict[tuple[str, str, str, str], tuple[float, float]]:
-        found: dict[tuple[str, str, str, str], tuple[float, float]] = {}
+        totals: dict[tuple[str, str, str, str], tuple[float, float]] = {}
         for (method, code, _), (calls, seconds) in self._calls.totals().items():
             rule = OPERATIONS.get(method)
             if rule is None or Kind.CLIENT not in rule.callers or rule.polled:
                 continue  # internal calls and health polling do not count as service usage
             key = _activity(method.removeprefix("/"), code)
-            before = found.get(key, (0.0, 0.0))
-            found[key] = before[0] + calls, before[1] + seconds
-        return found
+            before = totals.get(key, (0.0, 0.0))
+            totals[key] = before[0] + calls, before[1] + seconds
+        return totals
 
 
 def _activity(method: str, code: str) -> tuple[str, str, str, str]:

@@ -102,10 +102,10 @@ class Tracing:
         )
 
     def _parent(self, metadata: Metadata) -> Context:
-        found = [value for name, value in metadata if name == "traceparent"]
-        if len(found) != 1 or not isinstance(found[0], str) or not _TRACEPARENT.fullmatch(found[0]):
+        headers = [value for name, value in metadata if name == "traceparent"]
+        if len(headers) != 1 or not isinstance(headers[0], str) or not _TRACEPARENT.fullmatch(headers[0]):
             return Context()
-        return self._propagator.extract({"traceparent": found[0]}, Context())
+        return self._propagator.extract({"traceparent": headers[0]}, Context())
 
     def end(self, span: Span, code: str) -> None:
         """End the span of a call that ended with this google.rpc.Code."""

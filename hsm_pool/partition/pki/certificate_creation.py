@@ -73,8 +73,8 @@ def versions(keys: PoolKeys, new: NewCertificate, now_ms: int) -> tuple[ObjectVe
     times = (0, 0)
     if is_issued:
         leaf = certificate_reading.leaf(new.chain, material.public_key_der)
-        found = certificate_reading.facts(leaf or new.chain[0])
-        times = found.not_before_ms, found.expires_ms or 1  # 0 would mean that it has no expiry
+        facts = certificate_reading.facts(leaf or new.chain[0])
+        times = facts.not_before_ms, facts.expires_ms or 1  # 0 would mean that it has no expiry
     content = record_pb2.CertificateContent(
         private_key=b"" if is_issued else material.material.reveal(),
         chain=new.chain,

@@ -159,8 +159,8 @@ def as_pem(key: PrivateKey | None, chain: Sequence[bytes]) -> SecretBytes:
 
 def pfx_to_pem(data: SecretBytes) -> SecretBytes:
     """Convert a PFX to PEM. The PFX must have been written by :func:`as_pfx` with an empty password."""
-    found = pfx.load(data.reveal(), "")
-    return _pem([key.reveal() for key in found.keys], found.certificates)
+    contents = pfx.load(data.reveal(), "")
+    return _pem([key.reveal() for key in contents.keys], contents.certificates)
 
 
 def _pem(keys: Sequence[bytes], chain: Sequence[bytes]) -> SecretBytes:

@@ -78,7 +78,7 @@ def facts(certificate_der: bytes) -> CertificateFacts:
 
 def has_public_key(certificate_der: bytes, public_key_der: bytes) -> bool:
     """Return whether a certificate contains this public key, even if the encodings differ."""
-    embedded = _encoded(certificate_der, "subject_public_key_info")
+    embedded = _field_der(certificate_der, "subject_public_key_info")
     if embedded == public_key_der:
         return True
     try:
@@ -102,11 +102,11 @@ def order_chain(chain: Sequence[bytes], first: bytes) -> tuple[bytes, ...]:
 
     Certificates that are not on the path from the leaf to the root are placed at the end.
     """
-    remaining = {item: _encoded(item, "subject") for item in chain if item != first}
-    found, issuer_name = [first], _encoded(first, "issuer")
+    remaining = {item: _field_der(item, "subject") for item in chain if item != first}
+    found, issuer_name = [first], _field_der(first, "issuer")
     while issuer := next((item for item, subject in remaining.items() if subject == issuer_name), None):
         found.append(issuer)
-        issuer_name = _encoded(issuer, "issuer")
+        issuer_name = _field_der(issuer, "issuer")
         del remaining[issuer]
     return (*found, *remaining)
 
@@ -143,7 +143,7 @@ def _basic_constraints(extension: Any) -> dict[str, Any]:
     return {"ca": True, "path_len_constraint": min(max(length, 0), 2**31 - 1)}
 
 
-def _encoded(certificate_der: bytes, field: str) -> bytes:
+def _field_der(certificate_der: bytes, field: str) -> bytes:
     """Return one field of a certificate's tbsCertificate as DER, without decoding it.
 
     This is faster than :func:`facts`, which also decodes the subject. That matters because every request that
@@ -160,7 +160,7 @@ def _encoded(certificate_der: bytes, field: str) -> bytes:
 def _expires_ms(certificate_der: bytes) -> int:
     try:
         return _milliseconds(
-            asn1_x509.Validity.load(_encoded(certificate_der, "validity"))["not_after"].native
+            asn1_x509.Validity.load(_field_der(certificate_der, "validity"))["not_after"].native
         )
     except Exception:  # noqa: BLE001 - as above
         raise _unreadable() from None

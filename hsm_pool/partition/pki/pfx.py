@@ -128,9 +128,9 @@ class _Reader:
             if (matched := next(matching, None)) is None:
                 raise _wrong_password()
             password = matched
-        found = Contents()
-        self._decrypt(items, password, found)
-        return found
+        contents = Contents()
+        self._decrypt(items, password, contents)
+        return contents
 
     def _decrypt(self, items: Sequence[_Item], password: Password, found: Contents) -> None:
         for item in items:

@@ -115,10 +115,10 @@ def parse_key_set(content: bytes) -> dict[str, IssuerKey]:
         entries = json.loads(content)["keys"]
         if not isinstance(entries, list) or len(entries) > limits.TOKEN_KEYS_MAX:
             raise KeysUnavailable
-        found = [(entry["kid"], _key(entry)) for entry in entries if isinstance(entry.get("kid"), str)]
+        keys = [(entry["kid"], _key(entry)) for entry in entries if isinstance(entry.get("kid"), str)]
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise KeysUnavailable from None
-    return {key_id: key for key_id, key in found if key is not None}
+    return {key_id: key for key_id, key in keys if key is not None}
 
 
 def _key(entry: dict[str, Any]) -> IssuerKey | None:

@@ -194,7 +194,7 @@ class Runner:
             with self._interrupts.guard():
                 if changed:
                     self._interaction.change_actor(step.actor)
-                if self._confirmed(number, step, fields):
+                if self._confirm_step(number, step, fields):
                     journal.begin(number)
                     self._act(step, fields, output)
         except KeyboardInterrupt:
@@ -218,12 +218,12 @@ class Runner:
         )
         return fields
 
-    def _confirmed(self, number: int, step: Step, fields: dict[str, Any]) -> bool:
+    def _confirm_step(self, number: int, step: Step, fields: dict[str, Any]) -> bool:
         show_step(self._console, number, len(self._steps), step)
         for path in step.inputs:
-            found = self._evidence("input", path)
-            fields["inputs"].append(found)
-            if self._seen.get(path, found) != found:
+            item = self._evidence("input", path)
+            fields["inputs"].append(item)
+            if self._seen.get(path, item) != item:
                 raise _StepFailed(f"{path} has changed since an earlier step of this ceremony")
         fields["answer"] = self._interaction.confirm(number)
         if fields["answer"] != CONTINUE:
@@ -249,7 +249,7 @@ class Runner:
         fields["result"] = DONE
 
     def _evidence(self, kind: str, path: str) -> dict[str, str]:
-        found = evidence(path)
-        lines = (f"  {kind}: {path}", f"    SHA-256 {found['sha256']}", f"    words   {found['words']}")
+        item = evidence(path)
+        lines = (f"  {kind}: {path}", f"    SHA-256 {item['sha256']}", f"    words   {item['words']}")
         show(self._console, *lines)
-        return found
+        return item

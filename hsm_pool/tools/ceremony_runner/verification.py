@@ -105,13 +105,13 @@ class Verified:
         ``path``, its ``sha256`` digest, and that digest as ``words``. For the plan, the path is "".
         """
         plan = self.document["plan"]
-        found = [("plan", {"path": "", "sha256": plan["digest"], "words": plan["words"]})]
+        items = [("plan", {"path": "", "sha256": plan["digest"], "words": plan["words"]})]
         number = 1
         for entry in self.document["entries"][:-1]:
             for kind in ("inputs", "outputs"):
-                found += [(f"step {number}, {kind[:-1]}", item) for item in entry[kind]]
+                items += [(f"step {number}, {kind[:-1]}", item) for item in entry[kind]]
             number += entry["result"] == DONE
-        return found
+        return items
 
 
 @dataclass(frozen=True, slots=True)

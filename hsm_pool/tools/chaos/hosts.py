@@ -58,7 +58,8 @@ _KEEPER: Final = "trap '' CHLD; echo; exec cat"
 It prints a line when it is ready and exits when its input closes. It ignores SIGCHLD, so the kernel reaps
 orphaned processes.
 """
-_SECONDS: Final = 20.0
+_TIMEOUT_SECONDS: Final = 20.0
+"""How long a setup command may run, and how long a namespace's process may take to exit."""
 
 
 class NoHosts(Exception):
@@ -290,7 +291,7 @@ def _end(started: subprocess.Popen[bytes]) -> None:
     assert started.stdin
     started.stdin.close()
     try:
-        started.wait(_SECONDS)
+        started.wait(_TIMEOUT_SECONDS)
     except subprocess.TimeoutExpired:
         started.kill()  # a host's process 1 ends with it, and so all others
         started.wait()
@@ -300,7 +301,7 @@ def _end(started: subprocess.Popen[bytes]) -> None:
 
 
 def _run(command: Sequence[str]) -> None:
-    done = subprocess.run(command, capture_output=True, text=True, timeout=_SECONDS, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_SECONDS, check=False)
     if done.returncode:
         raise NoHosts(f"{' '.join(command)} failed: {done.stderr.strip()[-200:]}")
 

@@ -90,12 +90,12 @@ class Invariants:
         canaries = {"the known key": self._canary}
         for workload in workloads:
             canaries.update(workload.canaries())
-        scanner, found = Scanner(canaries), Counter[str]()
+        scanner, leaks = Scanner(canaries), Counter[str]()
         for path in files_under(self._pool.files):
             if path.suffix in _SECRET_FILES:
                 continue
             with contextlib.suppress(FileNotFoundError):  # the pool goes on writing, and renames what is new
                 for form, count in scanner.scan_file(path).items():
-                    found[f"{path.relative_to(self._pool.files)} holds {form}"] += count
-        for text in found:
+                    leaks[f"{path.relative_to(self._pool.files)} holds {form}"] += count
+        for text in leaks:
             self._findings.add("broken invariant", text)

@@ -70,8 +70,8 @@ def moved_clock(directory: Path) -> Iterator[MovedClock]:
 def install() -> None:
     """Replace ``time.time_ns`` in this process with a version that adds the configured offsets."""
     real = time.time_ns
-    found = _PARTITION.search(" ".join(sys.orig_argv))
-    files = [_OWN / "all", *([_OWN / f"partition-{found[1]}"] if found else [])]
+    match = _PARTITION.search(" ".join(sys.orig_argv))
+    files = [_OWN / "all", *([_OWN / f"partition-{match[1]}"] if match else [])]
 
     def moved() -> int:
         ahead = 0

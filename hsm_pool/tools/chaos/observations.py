@@ -107,18 +107,18 @@ class Observations:
         try:
             result = operate()
         except MHSMError as error:
-            self.failed(kind, type(error).__name__)
+            self.record_failure(kind, type(error).__name__)
             raise
-        self.succeeded(kind, started, count)
+        self.record_success(kind, started, count)
         return result
 
-    def failed(self, kind: Kind, why: str) -> None:
+    def record_failure(self, kind: Kind, why: str) -> None:
         """Record a failed operation."""
         with self._lock:
             self.seconds[kind][int(self.now())].failed += 1
             self.errors[f"{kind}: {why}"] += 1
 
-    def succeeded(self, kind: Kind, started: float, count: int = 1) -> None:
+    def record_success(self, kind: Kind, started: float, count: int = 1) -> None:
         """Record an operation that has just succeeded. ``started`` is a monotonic time."""
         ended = time.monotonic()
         with self._lock:

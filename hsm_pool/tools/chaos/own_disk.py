@@ -81,7 +81,7 @@ class OwnDisk:
         _run("mount", "-o", "loop", str(image), str(self.directory))
 
 
-def missing() -> str:
+def why_unavailable() -> str:
     """Return the reason why this machine cannot create a loop-mounted disk, or "" if it can."""
     if os.geteuid() != 0:
         return "only root may mount a disk"

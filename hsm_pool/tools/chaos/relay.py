@@ -66,7 +66,7 @@ def relay(own: bytes, receiver: bytes, late_seconds: float, one_in: int) -> None
             vnet_header, frame = taken[:_VNET_HEADER_BYTES], taken[_VNET_HEADER_BYTES:]
             if not frame.startswith(own) or waiting_bytes > _WAITING_BYTES_MAX:
                 continue
-            if one_in and (other := changed(frame)) != frame:
+            if one_in and (other := corrupt(frame)) != frame:
                 with_data += 1
                 frame = frame if with_data % one_in else other
             frame = vnet_header + receiver + own + frame[2 * _ADDRESS :]
@@ -74,7 +74,7 @@ def relay(own: bytes, receiver: bytes, late_seconds: float, one_in: int) -> None
             waiting_bytes += len(frame)
 
 
-def changed(frame: bytes) -> bytes:
+def corrupt(frame: bytes) -> bytes:
     """Corrupt a frame by swapping two 16-bit words of its TCP payload. The TCP checksum remains valid.
 
     The frame is returned unchanged if it is not TCP over IPv4, or if the second half of its payload has no

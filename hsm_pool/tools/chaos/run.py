@@ -94,7 +94,7 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
             with pool_on_hosts(directory / "pool", say) as on_hosts:
                 yield on_hosts
             return
-        if {"full-disk", "power-cut"} & set(plan.named_faults()) and not own_disk.missing():
+        if {"full-disk", "power-cut"} & set(plan.named_faults()) and not own_disk.why_unavailable():
             disk = OwnDisk(directory)
             disk.create()
             directory = disk.directory
@@ -194,7 +194,7 @@ class _Run:
     def _usable_faults(self) -> list[Fault]:
         usable = []
         for name in self._plan.named_faults():
-            why = FAULTS[name].missing(self._pool)
+            why = FAULTS[name].why_unavailable(self._pool)
             if not why:
                 usable.append(FAULTS[name])
             elif self._plan.faults != (ALL,):
@@ -245,7 +245,7 @@ class _Run:
                 if is_rejection(error):
                     self._findings.add("unexpected refusal", f"{workload.name}: {error!r}")
             except NoConnection:
-                self._observations.failed("program", "the pool is down")
+                self._observations.record_failure("program", "the pool is down")
             except Exception:  # noqa: BLE001 - any worker exception must appear in the result
                 self._worker_errors.append(f"the workload {workload.name} failed:\n{traceback.format_exc()}")
                 self._stop.set()

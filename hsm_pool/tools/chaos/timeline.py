@@ -116,9 +116,9 @@ def _latency_lane(result: Result, x: Scale, top: int) -> list[str]:
         for second, seen in seconds.items():
             columns.setdefault(second // step, []).extend(seen.milliseconds)
         points = " ".join(
-            f"{x((column + 0.5) * step)},{y(percentile(sorted(found), 0.99))}"
-            for column, found in sorted(columns.items())
-            if found
+            f"{x((column + 0.5) * step)},{y(percentile(sorted(samples), 0.99))}"
+            for column, samples in sorted(columns.items())
+            if samples
         )
         drawn.append(f'<polyline class="{kind}" points="{points}"/>')
         drawn.append(f'<text class="legend {kind}" x="{_LEFT + 130 * number}" y="9">{kind}, p99</text>')

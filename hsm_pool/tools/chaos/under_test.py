@@ -99,10 +99,10 @@ class PoolUnderTest:
     def all_processes_run(self) -> bool:
         """Return whether all of the pool's processes are running."""
         try:
-            found = list(_process_ids(self.connection))
+            ids = list(_process_ids(self.connection))
         except NoConnection:
             return False
-        return all(process_id is not None and is_running(process_id) for process_id in found)
+        return all(process_id is not None and is_running(process_id) for process_id in ids)
 
     def processes(self) -> list[int]:
         return [process_id for process_id in _process_ids(self.connection) if process_id]

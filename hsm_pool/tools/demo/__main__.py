@@ -144,7 +144,7 @@ class Demo:
         self._kill(victim, "store_member")
         self._kill(victim, "partition")
         self.say(f"kill -9 of partition {victim} and its store member, under load")
-        self._await(lambda: self._healed(victim, before), "the partition to recover")
+        self._await(lambda: self._has_recovered(victim, before), "the partition to recover")
         heal_ms = round((time.monotonic() - killed_at) * 1000)
         time.sleep(self._seconds / 2)
         figures = {
@@ -197,10 +197,10 @@ class Demo:
             connection = load_connection(self._data)
         except NoConnection:
             return []
-        found = [connection.supervisor_process_id, connection.fabric_controller["process_id"]]
+        ids = [connection.supervisor_process_id, connection.fabric_controller["process_id"]]
         for entry in connection.partitions:
-            found.extend(entry.process_ids.values())
-        return [process_id for process_id in found if process_id]
+            ids.extend(entry.process_ids.values())
+        return [process_id for process_id in ids if process_id]
 
     def _kill(self, index: int, what: str) -> None:
         process_id = load_connection(self._data).partitions[index].process_ids[what]
@@ -218,7 +218,7 @@ class Demo:
         status = self._status(index)
         return status.incarnation if status else 0
 
-    def _healed(self, index: int, incarnation: int) -> bool:
+    def _has_recovered(self, index: int, incarnation: int) -> bool:
         status = self._status(index)
         return bool(status and status.incarnation > incarnation and status.fresh)
 

@@ -52,11 +52,11 @@ class Ledger:
         return [
             key_id
             for key_id, (state, public_key) in sorted(known.items())
-            if state is not KeyState.UNKNOWN and _observed(pool, key_id) != (state, public_key)
+            if state is not KeyState.UNKNOWN and _read_key(pool, key_id) != (state, public_key)
         ]
 
 
-def _observed(pool: Pool, key_id: str) -> tuple[KeyState | None, bytes]:
+def _read_key(pool: Pool, key_id: str) -> tuple[KeyState | None, bytes]:
     try:
         return KeyState.ACTIVE, pool.get_key(f"keys/{key_id}").public_key_der
     except KeySoftDeleted:

@@ -13,7 +13,7 @@ from hsm_pool.client import tokens
 from hsm_pool.client.connection import Connection
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager
 
-_SECONDS: Final = 30.0
+_TIMEOUT_SECONDS: Final = 30.0
 _API_VERSION: Final = "2026-01-01-preview"
 
 
@@ -65,7 +65,7 @@ class PoolSide:
         content = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(url, content, self._headers, method=method)  # noqa: S310
         try:
-            with self._opener.open(request, timeout=_SECONDS) as response:
+            with self._opener.open(request, timeout=_TIMEOUT_SECONDS) as response:
                 return json.loads(response.read())
         except urllib.error.HTTPError as error:
             raise NotConnected(json.loads(error.read())["error"]["message"]) from None

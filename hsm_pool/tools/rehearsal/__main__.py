@@ -55,7 +55,7 @@ class Rehearsal:
         self.seconds[name] = round(time.monotonic() - began, 3)
         self.say(f"{what} ({self.seconds[name]:.1f} s)")
 
-    def counting(self, what: str) -> Callable[[int], None]:
+    def progress_callback(self, what: str) -> Callable[[int], None]:
         """Return a callback that prints the number of keys processed, at most every two seconds."""
         last = time.monotonic()
 
@@ -69,7 +69,7 @@ class Rehearsal:
 
     def run(self) -> dict[str, Any]:
         """Fill a pool, back it up, destroy it, restore it into a new pool, and return the summary."""
-        lost, found = self._directory / "pool-a", self._directory / "pool-b"
+        lost, recovered = self._directory / "pool-a", self._directory / "pool-b"
         backup_path = str(self._directory / "backup")
         try:
             officers, domain_file = self._activate(lost)
@@ -77,9 +77,9 @@ class Rehearsal:
                 with self.step(
                     "fill", f"created {self._count} keys of each type, with versions and deletions"
                 ):
-                    keys.create(pool, self._count, self._seed, self.counting("created"))
+                    keys.create(pool, self._count, self._seed, self.progress_callback("created"))
                 with self.step("record", "recorded every version; signed and encrypted with every key"):
-                    before = keys.record(pool, self.counting("recorded"), use=True)
+                    before = keys.record(pool, self.progress_callback("recorded"), use=True)
             what = "created custom roles and role assignments at pool and key scope"
             with self.step("roles", what), Pool.connect(lost, "administrator") as administrator:
                 roles.create(administrator)
@@ -92,16 +92,16 @@ class Rehearsal:
         shutil.rmtree(lost)
         self.say("pool A is lost: its processes are stopped and its data directories are deleted")
         try:
-            self._recover(found, officers, domain_file)
+            self._recover(recovered, officers, domain_file)
             with self.step("restore", "restored the backup in pool B"):
-                mhsm("backup", "restore", "--yes", "--from", backup_path, "--data-dir", str(found))
+                mhsm("backup", "restore", "--yes", "--from", backup_path, "--data-dir", str(recovered))
             what = "compared every key, version, attribute, signature, ciphertext and role"
-            with self.step("compare", what), Pool.connect(found) as pool:
-                wrong = keys.mismatches(before, pool, self.counting("compared"))
-                with Pool.connect(found, "administrator") as administrator:
+            with self.step("compare", what), Pool.connect(recovered) as pool:
+                wrong = keys.mismatches(before, pool, self.progress_callback("compared"))
+                with Pool.connect(recovered, "administrator") as administrator:
                     wrong += roles.mismatches(roles_before, administrator)
         finally:
-            down(found)
+            down(recovered)
         for text in wrong[:20]:
             self.say(f"MISMATCH: {text}")
         parts = ("new_pool", "recover_domain", "restore")

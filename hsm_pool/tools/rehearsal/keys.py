@@ -89,7 +89,7 @@ def record(pool: Pool, progress: Callable[[int], None], *, use: bool) -> list[Re
     def process(name: str) -> Recorded:
         versions = list(pool.list_key_versions(name))
         newest = versions[-1]
-        found = Recorded(
+        recorded = Recorded(
             name.removeprefix("keys/"),
             False,
             [version.SerializeToString(deterministic=True) for version in versions],
@@ -97,10 +97,10 @@ def record(pool: Pool, progress: Callable[[int], None], *, use: bool) -> list[Re
         )
         if use and newest.attributes.enabled:
             if newest.key_type == keys_pb2.KEY_TYPE_OCT:
-                found.ciphertext = pool.encrypt(newest.name, "A256GCM", PLAINTEXT)
+                recorded.ciphertext = pool.encrypt(newest.name, "A256GCM", PLAINTEXT)
             else:
-                found.signature = pool.sign(newest.name, _algorithm(newest.key_type), DIGEST)
-        return found
+                recorded.signature = pool.sign(newest.name, _algorithm(newest.key_type), DIGEST)
+        return recorded
 
     keys = _run_parallel(process, active, progress)
     for deleted in pool.list_deleted_keys():
@@ -116,12 +116,12 @@ def mismatches(before: list[Recorded], pool: Pool, progress: Callable[[int], Non
     After a successful recovery, there are no differences.
     """
     after = record(pool, lambda _: None, use=False)
-    found = {entry.key_id: entry for entry in after}
-    uneven = {entry.key_id for entry in before} ^ set(found)
+    by_id = {entry.key_id: entry for entry in after}
+    uneven = {entry.key_id for entry in before} ^ set(by_id)
     wrong = [f"{key_id} exists in only one of the pools" for key_id in sorted(uneven)]
 
     def process(entry: Recorded) -> None:
-        now = found.get(entry.key_id)
+        now = by_id.get(entry.key_id)
         if now is None:
             return
         if (now.deleted, now.versions) != (entry.deleted, entry.versions):

@@ -47,7 +47,7 @@ BOUNDS = (
     (peer_client, "_CALL_SECONDS"),
     (etcd_client, "CALL_SECONDS"),
     (limits, "TOKEN_KEYS_FETCH_SECONDS"),
-    (tokens, "_SECONDS"),
+    (tokens, "_TIMEOUT_SECONDS"),
 )
 """Timeout for each client's first TLS handshake, which may be slow on a busy machine."""
 _TLS, _HTTP_2 = b"\x16", b"P"

@@ -65,14 +65,14 @@ class EventGrid:
         stored = StoredResources(self._documents, _build_topic, None, render=returned_fields)
         topics = self._identities.add_to(stored.type(TOPIC_TYPE))
         delete_topic = partial(self._delete_topic, topics.delete)
-        found = [replace(topics, put=partial(self._put_topic, topics.put), delete=delete_topic)]
+        types = [replace(topics, put=partial(self._put_topic, topics.put), delete=delete_topic)]
         for name in (TYPE, IN_TOPIC_TYPE):
-            found += [
+            types += [
                 ResourceType(name, self._find, self._list, self._put, self._patch, self._delete),
                 ResourceType(f"{name}/getFullUrl", post=self._full_url),
                 ResourceType(f"{name}/getDeliveryAttributes", post=self._delivery_attributes),
             ]
-        return found
+        return types
 
     def _put_topic(self, put: Handler | None, call: Call) -> Response:
         assert put
@@ -89,15 +89,15 @@ class EventGrid:
         return delete(call)
 
     def _find(self, call: Call) -> Document | None:
-        found = self._documents.get(call.id.key)
-        return found and self._render(found)
+        stored = self._documents.get(call.id.key)
+        return stored and self._render(stored)
 
     def _list(self, call: Call) -> list[Document]:
         return list(map(self._render, self._documents.below(call.id.parent.key, call.id.type)))
 
     def _require(self, target: ResourceId) -> Document:
-        if found := self._documents.get(target.key):
-            return found
+        if stored := self._documents.get(target.key):
+            return stored
         raise not_found(target)
 
     def _full_url(self, call: Call) -> Response:
@@ -144,7 +144,7 @@ class EventGrid:
         vault_id = ResourceId.parse(vault["id"])
         call.permissions.require(f"{TYPE}/write", vault_id, "LinkedAuthorizationFailed")
         self._check_quota(call)
-        if SOURCE not in stored or _validated(stored) != _validated(document):
+        if SOURCE not in stored or _handshake_fields(stored) != _handshake_fields(document):
             try:
                 protocol.validate(self._deliveries.webhooks, document)
             except WebhookError as error:
@@ -223,14 +223,14 @@ def _is_vault(source: ResourceId | None) -> bool:
 
 
 def _destination(subscription: Document) -> Document:
-    found: Document = (subscription["properties"].get("destination") or {}).get("properties") or {}
-    return found
+    properties: Document = (subscription["properties"].get("destination") or {}).get("properties") or {}
+    return properties
 
 
 def _base_url(subscription: Document) -> str:
     return subscriptions.url_of(subscription).partition("?")[0]
 
 
-def _validated(subscription: Document) -> tuple[str, str]:
+def _handshake_fields(subscription: Document) -> tuple[str, str]:
     """Return the properties that a handshake confirms."""
     return subscriptions.url_of(subscription), subscription["properties"]["eventDeliverySchema"]

@@ -81,7 +81,7 @@ class WebhookResponse:
 
 
 def _resolve(host: str) -> list[str]:
-    return [str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+    return [str(info[4][0]) for info in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
 
 
 def _is_own_address(address: Address) -> bool:
@@ -150,7 +150,7 @@ class Webhooks:
         try:
             addresses = allowed_addresses(endpoint, self._read_routes(), self._resolve)
             with _connect(endpoint, addresses, deadline) as connection:
-                connection.settimeout(_remaining(deadline))
+                connection.settimeout(_seconds_left(deadline))
                 connection.sendall("\r\n".join(lines).encode() + body)
                 return _receive(connection, deadline)
         except TimeoutError:
@@ -168,11 +168,11 @@ def _connect(endpoint: Endpoint, addresses: list[Address], deadline: float) -> s
     for address in addresses:
         try:
             with socket.socket(_family(address)) as connection:
-                connection.settimeout(_remaining(deadline))
+                connection.settimeout(_seconds_left(deadline))
                 connection.connect((str(address), endpoint.port))
                 if endpoint.scheme == "http":
                     return connection.dup()
-                connection.settimeout(_remaining(deadline))
+                connection.settimeout(_seconds_left(deadline))
                 return _tls_context().wrap_socket(connection, server_hostname=endpoint.host)
         except ssl.SSLError:
             raise
@@ -185,7 +185,7 @@ def _receive(connection: socket.socket, deadline: float) -> WebhookResponse:
     response, unread = WebhookResponse(), limits.WEBHOOK_RESPONSE_BYTES_MAX
     parser = httptools.HttpResponseParser(response)
     while unread and not (response.is_complete and response.status >= HTTPStatus.OK):
-        connection.settimeout(_remaining(deadline))
+        connection.settimeout(_seconds_left(deadline))
         if not (data := connection.recv(unread)):
             break
         parser.feed_data(data)
@@ -195,7 +195,7 @@ def _receive(connection: socket.socket, deadline: float) -> WebhookResponse:
     return response
 
 
-def _remaining(deadline: float) -> float:
+def _seconds_left(deadline: float) -> float:
     if (seconds := deadline - time.monotonic()) <= 0:
         raise TimeoutError
     return seconds

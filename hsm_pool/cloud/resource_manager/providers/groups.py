@@ -117,8 +117,8 @@ class Groups:
 
 
 def _resources(call: Call) -> list[Document]:
-    found = call.engine.resources(call.to(call.id.parent))
-    return [{name: resource[name] for name in _SUMMARY if name in resource} for resource in found]
+    resources = call.engine.resources(call.to(call.id.parent))
+    return [{name: resource[name] for name in _SUMMARY if name in resource} for resource in resources]
 
 
 def _implicit_groups(call: Call) -> dict[str, Group]:

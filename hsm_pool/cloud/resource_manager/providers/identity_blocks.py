@@ -67,7 +67,7 @@ class IdentityBlocks:
         write = partial(self._write, kind, allow_missing)
         return replace(
             kind,
-            find=lambda call: (found := find(call)) and self._current(found),
+            find=lambda call: (resource := find(call)) and self._current(resource),
             list=lambda call: map(self._current, list_all(call)),
             get=(lambda call: self._current_response(get(call))) if get else None,
             put=partial(write, kind.put),
@@ -75,8 +75,8 @@ class IdentityBlocks:
         )
 
     def _find_system(self, call: Call) -> Document | None:
-        found = self._documents.get(call.id.key)
-        return found and {name: value for name, value in found.items() if name != ATTACHED}
+        stored = self._documents.get(call.id.key)
+        return stored and {name: value for name, value in stored.items() if name != ATTACHED}
 
     def _write(self, kind: ResourceType, allow_missing: bool, handle: Handler, call: Call) -> Response:
         body = call.request.json()
@@ -129,8 +129,8 @@ class IdentityBlocks:
         return block
 
     def _ids_of(self, identity: ResourceId, allow_missing: bool) -> Document:
-        if found := self._documents.get(identity.key):
-            return {name: found["properties"][name] for name in ("principalId", "clientId")}
+        if stored := self._documents.get(identity.key):
+            return {name: stored["properties"][name] for name in ("principalId", "clientId")}
         if allow_missing:
             return {}
         message = f"The user-assigned identity '{identity}' was not found."

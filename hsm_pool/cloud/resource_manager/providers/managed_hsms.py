@@ -111,8 +111,8 @@ class ManagedHsms:
 
     def _list(self, call: Call) -> list[Document]:
         group, routes = call.id.group.lower(), self._read_routes()
-        found = [item for item in self._running(self._store.read()) if group in ("", item.group.lower())]
-        return [self._document(call, item, routes) for item in found]
+        hsms = [item for item in self._running(self._store.read()) if group in ("", item.group.lower())]
+        return [self._document(call, item, routes) for item in hsms]
 
     def _find_document(self, call: Call) -> Document | None:
         hsm = self._find(self._store.read(), call.id)
@@ -137,7 +137,7 @@ class ManagedHsms:
         name, resources = call.body(_NAME_CHECK).string("name"), self._store.read()
         if not is_hsm_name(name):
             reason, message = "AccountNameInvalid", f"The name must have {HSM_NAME_RULE}."
-        elif _named([*self._running(resources), *self._deleted(resources)], name):
+        elif _find_by_name([*self._running(resources), *self._deleted(resources)], name):
             reason, message = "AlreadyExists", f"The name '{name}' is already in use."
         else:
             return Response(200, {"nameAvailable": True})
@@ -166,22 +166,22 @@ class ManagedHsms:
                 400, "InvalidResourceName", f"The name of a Managed HSM must have {HSM_NAME_RULE}."
             )
         with self._store.transaction() as resources:
-            existing = _named(self._running(resources), name)
+            existing = _find_by_name(self._running(resources), name)
             if existing and existing.group.lower() != call.id.group.lower():
                 message = f"The name '{name}' is already in use in the resource group '{existing.group}'."
                 raise ApiError(409, "Conflict", message)
             if existing:
                 hsm = documents.apply_update(existing, body, merge=mode == "recover")
             elif mode == "recover":
-                hsm = self._recovered(resources, call, body)
+                hsm = self._recover_hsm(resources, call, body)
             else:
-                hsm = self._created(resources, call, body)
+                hsm = self._new_hsm(resources, call, body)
             self._save(resources, hsm)
         return self._response(call, hsm)
 
-    def _created(self, resources: Resources, call: Call, body: JsonFields) -> ManagedHsm:
+    def _new_hsm(self, resources: Resources, call: Call, body: JsonFields) -> ManagedHsm:
         name = call.id.name
-        if _named(self._deleted(resources), name):
+        if _find_by_name(self._deleted(resources), name):
             message = f"A deleted Managed HSM is named '{name}'. Recover it, or purge it and try again."
             raise ApiError(409, "Conflict", message)
         hsm = documents.new_hsm(name, _group_name(resources, call), body, int(self._now()))
@@ -195,7 +195,7 @@ class ManagedHsms:
             del resources.hsms[purged]
         return hsm
 
-    def _recovered(self, resources: Resources, call: Call, body: JsonFields) -> ManagedHsm:
+    def _recover_hsm(self, resources: Resources, call: Call, body: JsonFields) -> ManagedHsm:
         hsm = self._require_deleted(resources, call.id.name)
         if hsm.wanted(self._now()) == "purged":
             raise ApiError(409, "Conflict", f"The Managed HSM '{hsm.name}' is being purged.")
@@ -285,7 +285,7 @@ class ManagedHsms:
         return [item for item in deleted if _route(item, routes).status != "purged"]
 
     def _find(self, resources: Resources, target: ResourceId) -> ManagedHsm | None:
-        hsm = _named(self._running(resources), target.name)
+        hsm = _find_by_name(self._running(resources), target.name)
         return hsm if hsm and hsm.group.lower() == target.group.lower() else None
 
     def _require(self, resources: Resources, target: ResourceId) -> ManagedHsm:
@@ -295,7 +295,7 @@ class ManagedHsms:
         return hsm
 
     def _require_deleted(self, resources: Resources, name: str) -> ManagedHsm:
-        hsm = _named(self._deleted(resources), name)
+        hsm = _find_by_name(self._deleted(resources), name)
         if hsm is None:
             raise ApiError(404, "ResourceNotFound", f"No deleted Managed HSM is named '{name}'.")
         return hsm
@@ -316,7 +316,7 @@ class ManagedHsms:
         return Response(200, document, POLL_SOON if provisioning else {})
 
 
-def _named(hsms: Sequence[ManagedHsm], name: str) -> ManagedHsm | None:
+def _find_by_name(hsms: Sequence[ManagedHsm], name: str) -> ManagedHsm | None:
     return next((item for item in hsms if item.name.lower() == name.lower()), None)
 
 

@@ -88,10 +88,10 @@ class PrivateEndpoints:
 def _connection_of(body: JsonFields) -> tuple[str, JsonFields]:
     """Return an endpoint's only connection, and the name of the list that holds it."""
     properties = body.nested("properties")
-    found = [(kind, one) for kind in (_AUTOMATIC, _MANUAL) for one in properties.objects(kind)]
-    if len(found) != 1:
+    connections = [(kind, one) for kind in (_AUTOMATIC, _MANUAL) for one in properties.objects(kind)]
+    if len(connections) != 1:
         raise properties.field_error(f"and {_MANUAL} must have exactly one connection in total", _AUTOMATIC)
-    return found[0]
+    return connections[0]
 
 
 def _vault_of(endpoint: Document) -> ResourceId | None:

@@ -136,5 +136,5 @@ def _find_or_default(kind: ResourceType, call: Call) -> Document | None:
 def _record(call: Call, body: JsonFields, stored: Document | None) -> Document:
     properties = {**body.nested("properties").value, "provisioningState": "Succeeded"}
     if call.id.type.lower() == subnets.NETWORK_TYPE.lower():
-        properties["subnets"] = subnets.of_network(call.id, body.nested("properties"), stored)
+        properties["subnets"] = subnets.for_network(call.id, body.nested("properties"), stored)
     return {**body.value, "properties": properties}

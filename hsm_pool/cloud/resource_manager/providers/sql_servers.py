@@ -74,15 +74,15 @@ class SqlServers:
         database["properties"]["status"] = "Inaccessible" if state and state.is_revoked else "Online"
         return database
 
-    def _stored(self, server: ResourceId) -> Document:
-        if found := self._documents.get(server.key):
-            return found
+    def _require_server(self, server: ResourceId) -> Document:
+        if stored := self._documents.get(server.key):
+            return stored
         raise not_found(server, "ParentResourceNotFound")
 
     def _protector_url(self, server: ResourceId) -> str:
         """Return the protector's identifier, or "". One without a version does not change in a rotation."""
         state = self._resources.state(server, _ENCRYPTION)
-        chosen = self._stored(server).get(PRIVATE, {}).get("keyId") or ""
+        chosen = self._require_server(server).get(PRIVATE, {}).get("keyId") or ""
         return state.url if state and chosen and KeyUrl.parse(chosen).version else chosen
 
     def _list_keys(self, call: Call) -> list[Document]:
@@ -108,11 +108,11 @@ class SqlServers:
             self._resources.revalidate(server, _ENCRYPTION)
         else:
             choice = KeyChoice(
-                url, _principal(self._stored(server)), follows_latest=not KeyUrl.parse(url).version
+                url, _principal(self._require_server(server)), follows_latest=not KeyUrl.parse(url).version
             )
             self._resources.root_keys.validate(_SERVICE, choice)
         with self._documents.transaction():
-            self._stored(server)
+            self._require_server(server)
             self._documents.put(call.id.key, _KEYS, key)
         return Response(200, key)
 
@@ -125,7 +125,7 @@ class SqlServers:
         server = call.id.parent
         key, rotates = (
             _key(server, self._protector_url(server)),
-            self._stored(server).get(PRIVATE, {}).get(_ROTATES),
+            self._require_server(server).get(PRIVATE, {}).get(_ROTATES),
         )
         properties = key["properties"] | {"serverKeyName": key["name"], _ROTATES: bool(rotates)}
         target = server.child("encryptionProtector", "current")

@@ -86,10 +86,10 @@ class StorageAccounts:
 
     def account(self, name: str) -> Account | None:
         """Return the account that a host name starts with, or None. This sends no request."""
-        for found in self._documents.find(_alias(name)):
-            private = found[PRIVATE]
+        for stored in self._documents.find(_alias(name)):
+            private = stored[PRIVATE]
             keys = tuple(private["keys"].values())
-            return Account(ResourceId.parse(found["id"]), private["instance_id"], keys, found["properties"])
+            return Account(ResourceId.parse(stored["id"]), private["instance_id"], keys, stored["properties"])
         return None
 
     def key_error(self, account: Account) -> str | None:

@@ -19,7 +19,7 @@ NETWORK_TYPE: Final = "Microsoft.Network/virtualNetworks"
 TYPE: Final = f"{NETWORK_TYPE}/subnets"
 
 
-def of_network(network: ResourceId, properties: JsonFields, stored: Document | None) -> list[Document]:
+def for_network(network: ResourceId, properties: JsonFields, stored: Document | None) -> list[Document]:
     """Return the subnets of a network that is being written. A request without the field keeps them."""
     if properties.value.get("subnets") is None:
         return _subnets(stored)

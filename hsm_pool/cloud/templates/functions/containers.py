@@ -61,8 +61,8 @@ def _contains(budget: Budget, container: Any, item: Any) -> bool:
 def _index_of(container: Any, item: Any, *, last: bool) -> int:
     if isinstance(container, list):
         wanted = identity(item)
-        found = [index for index, one in enumerate(container) if identity(one) == wanted]
-        return found[-1 if last else 0] if found else -1
+        indexes = [index for index, one in enumerate(container) if identity(one) == wanted]
+        return indexes[-1 if last else 0] if indexes else -1
     if not isinstance(item, str):
         raise ArgumentError(f"argument 2 must be of type string, got {kind(item)}")
     if not item:
@@ -119,10 +119,10 @@ def _range(budget: Budget, start: int, count: int) -> list[int]:
 
 
 def _distinct(items: Iterable[Any]) -> list[Any]:
-    found: dict[Any, Any] = {}
+    distinct: dict[Any, Any] = {}
     for item in items:
-        found.setdefault(identity(item), item)
-    return list(found.values())
+        distinct.setdefault(identity(item), item)
+    return list(distinct.values())
 
 
 def _union(*values: Any) -> Any:

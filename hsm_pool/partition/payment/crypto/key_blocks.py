@@ -157,22 +157,22 @@ def _parse_header(block: str) -> tuple[Algorithm, Attributes, int]:
         return algorithm, attributes, offset
     optional = []
     for _ in range(count):
-        found = _OPTIONAL_BLOCK.match(block, offset)
-        end = offset + int(found[2] or found[3], 16) if found else 0
-        if not found or not found.end() <= end <= length or not _PRINTABLE.fullmatch(block, offset, end):
+        match = _OPTIONAL_BLOCK.match(block, offset)
+        end = offset + int(match[2] or match[3], 16) if match else 0
+        if not match or not match.end() <= end <= length or not _PRINTABLE.fullmatch(block, offset, end):
             raise Rejected(Code.KEY_BLOCK_FORMAT)
-        if found[1] != "PB":
-            optional.append((found[1], block[found.end() : end]))
+        if match[1] != "PB":
+            optional.append((match[1], block[match.end() : end]))
         offset = end
     return algorithm, attributes._replace(optional_blocks=tuple(optional)), offset
 
 
 @lru_cache(maxsize=256)
 def _parse_fixed_header(header: str) -> tuple[Algorithm, Attributes, int, int]:
-    found = _HEADER.fullmatch(header)
-    if not found or not _PRINTABLE.fullmatch(header):
+    match = _HEADER.fullmatch(header)
+    if not match or not _PRINTABLE.fullmatch(header):
         raise Rejected(Code.KEY_BLOCK_FORMAT)
-    usage, algorithm, mode, version, exportability, count = found.groups()
+    usage, algorithm, mode, version, exportability, count = match.groups()
     if algorithm not in list(Algorithm):
         raise Rejected(Code.ALGORITHM)
     return Algorithm(algorithm), Attributes(usage, mode, version, exportability), int(header[1:5]), int(count)

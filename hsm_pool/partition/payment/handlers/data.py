@@ -128,7 +128,7 @@ def _mac(session: Session, use: Use) -> str:
         if len(data) < size:
             raise Rejected(Code.DATA_LENGTH)
         # All three algorithms chain as CBC does, so a MAC continues by adding the state to the next block.
-        data = xor(state_key.decrypt(session.decoded("iv")), data[:size]) + data[size:]
+        data = xor(state_key.decrypt(session.hex_bytes("iv")), data[:size]) + data[size:]
     if not is_last:
         return to_hex(state_key.encrypt(macs.cbc_mac(macs.halves(key)[0] if algorithm == "3" else key, data)))
     mac = {"1": macs.cbc_mac, "3": macs.retail_mac, "6": CipherKey.cmac}[algorithm](key, data)

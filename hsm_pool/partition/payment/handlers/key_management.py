@@ -42,7 +42,7 @@ def generate(session: Session) -> str:
     if keys.ZMK in key.kinds or (keys.TMK in key.kinds and key.key_type != _TERMINAL_KEY_TYPE):
         session.require_activity("generate", key)
     exported = _export(session, key, wrapping) if wrapping else ""
-    return lmk.encrypt_key(key) + exported + session.created(key)
+    return lmk.encrypt_key(key) + exported + session.record_new_key(key)
 
 
 def generate_terminal_key(session: Session) -> str:
@@ -54,7 +54,7 @@ def generate_terminal_key(session: Session) -> str:
         raise Rejected(Code.KEY_SCHEME)
     key = Key(Algorithm.TDES, keys.generate(Algorithm.TDES, _LENGTHS[scheme]), None, _TERMINAL_KEY_TYPE)
     exported = _export(session, key, wrapping)
-    session.created(key)
+    session.record_new_key(key)
     return exported + lmk.encrypt_key(key)
 
 
@@ -83,7 +83,7 @@ def form(session: Session) -> str:
         key.material = with_odd_parity(key.material)
     _check_new(key, values["scheme"])
     session.require_activity("form", key)
-    return lmk.encrypt_key(key) + session.created(key)
+    return lmk.encrypt_key(key) + session.record_new_key(key)
 
 
 def import_key(session: Session) -> str:
@@ -102,13 +102,13 @@ def import_key(session: Session) -> str:
         _check_legacy_scheme(session, scheme, wrapping)
         encrypted = bytes.fromhex(wrapped)
         material = variants.decrypt(wrapping, encrypted) if scheme in "UT" else wrapping.decrypt(encrypted)
-        key = _typed(values, Algorithm.TDES, material)
+        key = _build_key(values, Algorithm.TDES, material)
     _check_new(key, values["scheme"])
     session.require_activity("import", key)
     _check_wrapping(wrapping, key)
     if (scheme != "R" or key.attributes is None) and key.material != with_odd_parity(key.material):
         key.material, session.result = with_odd_parity(key.material), Code.NOT_VERIFIED
-    return lmk.encrypt_key(key) + session.created(key)
+    return lmk.encrypt_key(key) + session.record_new_key(key)
 
 
 def export_key(session: Session) -> str:
@@ -173,7 +173,7 @@ def _attributes_for_type(key: Key, attributes: Attributes) -> Attributes:
     return attributes
 
 
-def _typed(values: Values, algorithm: Algorithm, material: bytes) -> Key:
+def _build_key(values: Values, algorithm: Algorithm, material: bytes) -> Key:
     """Build a key from raw material, with the usage restrictions that the request specifies.
 
     If the request asks for a key block (key scheme S), the restrictions are TR-31 attributes. For any other
@@ -192,7 +192,7 @@ def _new_key(values: Values) -> Key:
         if values["algorithm"] not in keys.SIZES:
             raise Rejected(Code.KEY_LENGTH if values["algorithm"] in ("D1", "T1") else Code.ALGORITHM)
         size = keys.SIZES[values["algorithm"]]
-    return _typed(values, size[0], keys.generate(*size))
+    return _build_key(values, size[0], keys.generate(*size))
 
 
 def _check_new(key: Key, scheme: str) -> None:
@@ -214,7 +214,7 @@ def _from_key_block(values: Values, key: Key) -> Key:
     if any(name.isdigit() for name, _ in attributes.optional_blocks):
         raise Rejected(Code.OPTIONAL_BLOCK)  # it might restrict the key, and could not be enforced
     if values["scheme"] != "S":
-        typed = _typed(values, key.algorithm, key.material)
+        typed = _build_key(values, key.algorithm, key.material)
         _attributes_for_type(typed, attributes)
         return typed
     usage = values.get("usage", attributes.usage)

@@ -139,7 +139,9 @@ def _account(session: Session, block_format: Format = Format.ISO_0) -> str:
 
 def _decrypt_block(session: Session, key: CipherKey) -> str:
     block_format = _FORMATS[session.values["format"]]
-    pin = pin_blocks.decrypt(key, block_format, session.decoded("pin_block"), _account(session, block_format))
+    pin = pin_blocks.decrypt(
+        key, block_format, session.hex_bytes("pin_block"), _account(session, block_format)
+    )
     if len(pin) > int(session.values.get("maximum_pin_length", PIN_DIGITS_MAX)):
         raise Rejected(Code.PIN_LENGTH)
     return pin

@@ -69,7 +69,7 @@ class Session:
     def raw(self, name: str) -> bytes:
         return self.values[name].encode("latin-1")
 
-    def decoded(self, name: str) -> bytes:
+    def hex_bytes(self, name: str) -> bytes:
         return bytes.fromhex(self.values[name])
 
     def ksn(self, name: str) -> bytes:
@@ -158,7 +158,7 @@ class Session:
             self.check_values.append(check_value)
         return key
 
-    def created(self, key: Key) -> str:
+    def record_new_key(self, key: Key) -> str:
         """Add a newly created key's check value to the command's audit record, and return that value."""
         self.check_values.append(key.check_value())
         return self.check_values[-1]

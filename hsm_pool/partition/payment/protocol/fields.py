@@ -109,8 +109,8 @@ def pattern(name: str, notation: str, expression: str, meaning: str = "") -> Fie
     compiled = re.compile(expression, re.DOTALL)
 
     def find_end(message: str, offset: int, _: Values) -> int:
-        found = compiled.match(message, offset)
-        return found.end() if found else -1
+        match = compiled.match(message, offset)
+        return match.end() if match else -1
 
     return Field(name, notation, meaning, find_end, compiled)
 
@@ -199,10 +199,10 @@ def key(name: str, meaning: str = "") -> Field:
     """Define a message field that holds an encrypted key. The value's first letter identifies its format."""
 
     def find_end(message: str, offset: int, _: Values) -> int:
-        if found := _KEY_BLOCK.match(message, offset):
-            return offset + 1 + int(found[1]) if int(found[1]) >= 16 else -1
-        if found := _FIXED_KEY.match(message, offset):
-            return found.end()
+        if match := _KEY_BLOCK.match(message, offset):
+            return offset + 1 + int(match[1]) if int(match[1]) >= 16 else -1
+        if match := _FIXED_KEY.match(message, offset):
+            return match.end()
         if _SINGLE_LENGTH_KEY.match(message, offset):
             raise Rejected(Code.KEY_LENGTH)
         if message.startswith("K", offset):  # an index into the device's user storage

@@ -42,10 +42,10 @@ def differences(pool: PoolUnderTest, expected: Mapping[str, Expected], prefix: s
         expected: The expected state, by key ID.
         prefix: The common prefix of the key IDs to compare.
     """
-    found = [
+    problems = [
         pool.retry_while_unavailable(partial(_at, pool, index, expected, prefix)) for index in PARTITIONS
     ]
-    return list(chain.from_iterable(found))
+    return list(chain.from_iterable(problems))
 
 
 def _at(pool: PoolUnderTest, index: int, expected: Mapping[str, Expected], prefix: str) -> list[str]:
@@ -54,7 +54,7 @@ def _at(pool: PoolUnderTest, index: int, expected: Mapping[str, Expected], prefi
         for deleted in client.list_deleted_keys():
             seen[deleted.key.name.split("/")[1]] = replace(as_expected(deleted.key), deleted=True)
         mine = {key_id for key_id in seen if key_id.startswith(f"{prefix}-")}
-        found = [
+        problems = [
             f"partition {index}, {key_id}: acknowledged {expected.get(key_id)}, found {seen.get(key_id)}"
             for key_id in sorted(expected.keys() | mine)
             if expected.get(key_id) != seen.get(key_id)
@@ -64,5 +64,5 @@ def _at(pool: PoolUnderTest, index: int, expected: Mapping[str, Expected], prefi
                 digest = hashlib.sha256(key_id.encode()).digest()
                 signature = client.sign(f"keys/{key_id}", "ES256", digest)
                 if not is_signature(key.public_key_der, digest, signature):
-                    found.append(f"partition {index}, {key_id}: signs with another key")
-    return found
+                    problems.append(f"partition {index}, {key_id}: signs with another key")
+    return problems

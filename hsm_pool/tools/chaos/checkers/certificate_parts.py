@@ -23,19 +23,19 @@ def mismatches(certificate_der: bytes, public_key_der: bytes, secret_pem: bytes)
         secret_pem: The value of the secret with the same name and version. The key must be exportable.
     """
     certificate = x509.load_der_x509_certificate(certificate_der)
-    expected, found = _der(certificate.public_key()), []
+    expected, problems = _der(certificate.public_key()), []
     if public_key_der != expected:
-        found.append("the key is not the certificate's key")
+        problems.append("the key is not the certificate's key")
     try:
         chain = x509.load_pem_x509_certificates(secret_pem)
         private_key = load_pem_private_key(secret_pem, None)
     except ValueError:
-        return [*found, "the secret does not contain a certificate and a private key"]
+        return [*problems, "the secret does not contain a certificate and a private key"]
     if certificate not in chain:
-        found.append("the secret contains another certificate")
+        problems.append("the secret contains another certificate")
     if _der(private_key.public_key()) != expected:
-        found.append("the secret contains another private key")
-    return found
+        problems.append("the secret contains another private key")
+    return problems
 
 
 def _der(key: PublicKeyTypes) -> bytes:

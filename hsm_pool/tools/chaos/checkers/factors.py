@@ -68,19 +68,19 @@ class Factors:
 
         The result's keys give the modulus's name and the byte order, such as "name (divides n, big endian)".
         """
-        found: Counter[str] = Counter()
+        counts: Counter[str] = Counter()
         if not self._products:
-            return found
+            return counts
         for start, end in _regions(data):
             region = data[start:end]
             for size in self._products:
                 if len(region) >= size:
                     for order in ORDERS:
-                        found += self._scan(region, size, order)
-        return found
+                        counts += self._scan(region, size, order)
+        return counts
 
     def _scan(self, data: bytes, size: int, order: Literal["little", "big"]) -> Counter[str]:
-        found: Counter[str] = Counter()
+        counts: Counter[str] = Counter()
         first, last = data[: len(data) - size + 1], data[size - 1 :]
         lowest, highest = (first, last) if order == "little" else (last, first)
         both = int.from_bytes(lowest.translate(_ODD)) & int.from_bytes(highest.translate(_HIGH))
@@ -92,11 +92,11 @@ class Factors:
                 number = int.from_bytes(window, order)
                 self.divisions += 1
                 if self._products[size] % number == 0:
-                    found.update(
+                    counts.update(
                         f"{name} ({form(order)})" for name, n in self.moduli.items() if n % number == 0
                     )
             position = marks.find(1, position + 1)
-        return found
+        return counts
 
 
 def _regions(data: bytes) -> Iterator[tuple[int, int]]:

@@ -176,7 +176,7 @@ def _candidates(operations: Sequence[Operation], done: int, twins: Sequence[int]
     from the end of the list, so the operation that returned earliest is placed last.
     """
     earliest_return = math.inf
-    found = []
+    candidates = []
     # Start at the first operation that did not take effect: the lowest bit that is not set.
     for i in range((done ^ (done + 1)).bit_length() - 1, len(operations)):
         operation = operations[i]
@@ -188,11 +188,11 @@ def _candidates(operations: Sequence[Operation], done: int, twins: Sequence[int]
             earliest_return = min(earliest_return, operation.returned_at)
         elif twins[i] >= 0 and not done >> twins[i] & 1:
             continue
-        found.append(i)
+        candidates.append(i)
     # All candidates are still eligible: the list is in invocation order, so a later entry cannot have
     # returned before an earlier one was invoked.
-    returns = {i: operations[i].returned_at for i in found}
-    return sorted(found, key=lambda i: (returns[i] is None, returns[i]), reverse=True)
+    returns = {i: operations[i].returned_at for i in candidates}
+    return sorted(candidates, key=lambda i: (returns[i] is None, returns[i]), reverse=True)
 
 
 def _twins(operations: Sequence[Operation]) -> list[int]:

@@ -125,12 +125,12 @@ class Scanner:
 
         Return the counts keyed by the secret's name and the encoding that was found, as "name (encoding)".
         """
-        found = Counter(f"{needle.secret} ({needle.encoding})" for needle, _ in self._occurrences(data))
-        return found + self.factors.scan(data)
+        counts = Counter(f"{needle.secret} ({needle.encoding})" for needle, _ in self._occurrences(data))
+        return counts + self.factors.scan(data)
 
     def _occurrences(self, data: bytes) -> set[tuple[Needle, int]]:
         padded = data + bytes(-len(data) % 8)
-        found: set[tuple[Needle, int]] = set()
+        hits: set[tuple[Needle, int]] = set()
         for first in range(0, len(padded), _BLOCK_BYTES):
             block = padded[first : first + _BLOCK_BYTES]
             # Most of a process's memory and of etcd's files was never written.
@@ -142,9 +142,9 @@ class Scanner:
                     for needle, offset in self._words[word]:
                         start = _run_start(padded, first + position, needle, offset)
                         if start is not None:
-                            found.add((needle, start))
+                            hits.add((needle, start))
                     position = block.find(pattern, position + 1)
-        return found
+        return hits
 
     def scan_file(self, path: Path) -> Counter[str]:
         """Scan a file's bytes."""

@@ -166,12 +166,12 @@ class Certificates(VaultWorkload):
     def _compare_parts(self, client: Pool, certificate: Certificate) -> list[str]:
         key = client.get_key(certificate.name.replace("/certificates/", "/keys/"))
         secret = client.get_secret(certificate.name.replace("/certificates/", "/secrets/")).value
-        found = mismatches(certificate.certificate_der, key.public_key_der, secret)
-        if not found and len(self._private_keys) < _CANARIES_MAX:
+        problems = mismatches(certificate.certificate_der, key.public_key_der, secret)
+        if not problems and len(self._private_keys) < _CANARIES_MAX:
             private_key = load_pem_private_key(secret, None)
             assert isinstance(private_key, ec.EllipticCurvePrivateKey)
             self._private_keys.add(private_key.private_numbers().private_value.to_bytes(32, "big"))
-        return found
+        return problems
 
     def cleanup_calls(self, name: str) -> Sequence[Callable[[], object]]:
         client = self.client
@@ -193,10 +193,10 @@ class Certificates(VaultWorkload):
             return None
 
         def verify(client: Pool) -> list[str]:
-            found = client.get_certificate(path)
-            if found.certificate_der != created.certificate.certificate_der:
-                return [f"{found.name} is not the certificate that was acknowledged"]
-            return self._compare_parts(client, found)
+            certificate = client.get_certificate(path)
+            if certificate.certificate_der != created.certificate.certificate_der:
+                return [f"{certificate.name} is not the certificate that was acknowledged"]
+            return self._compare_parts(client, certificate)
 
         return verify
 

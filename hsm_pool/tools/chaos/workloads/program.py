@@ -12,7 +12,7 @@ from typing import Final
 from hsm_pool.client import azure_environment
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
-_SECONDS: Final = 300.0
+_TIMEOUT_SECONDS: Final = 300.0
 _LINES: Final = 40
 """Number of output lines included in a finding."""
 
@@ -52,16 +52,16 @@ class Program(Workload):
             process_group=0,
         ) as running:
             try:
-                output, _ = running.communicate(timeout=_SECONDS)
+                output, _ = running.communicate(timeout=_TIMEOUT_SECONDS)
             except subprocess.TimeoutExpired:
                 os.killpg(running.pid, signal.SIGKILL)
-                output = f"the program did not exit within {_SECONDS:.0f} s"
+                output = f"the program did not exit within {_TIMEOUT_SECONDS:.0f} s"
         self._runs += 1
         if running.returncode == 0:
-            self.context.observations.succeeded("program", started)
+            self.context.observations.record_success("program", started)
             return
         end = "\n".join(output.strip().splitlines()[-_LINES:])
-        self.context.observations.failed("program", f"exit code {running.returncode}")
+        self.context.observations.record_failure("program", f"exit code {running.returncode}")
         self.context.findings.add("failed program", f"exit code {running.returncode}\n{end}")
 
     def report(self) -> dict[str, object]:

@@ -16,7 +16,7 @@ from hsm_pool.client.connection import RestConnection
 from hsm_pool.tools.chaos.checkers.signatures import is_signature
 from hsm_pool.tools.chaos.workloads.workload import RESOLVE_SECONDS, Workload, WorkloadContext
 
-_SECONDS: Final = 10.0
+_TIMEOUT_SECONDS: Final = 10.0
 _RETRY_SECONDS: Final = 0.1
 _RENEWAL_SECONDS: Final = 300.0
 """How long before expiry a token is renewed, matching Azure's SDKs."""
@@ -66,7 +66,7 @@ class _Caller:
         parts = urllib.parse.urlsplit(url)
         assert parts.hostname
         return http.client.HTTPSConnection(
-            parts.hostname, parts.port, timeout=_SECONDS, context=self._context
+            parts.hostname, parts.port, timeout=_TIMEOUT_SECONDS, context=self._context
         )
 
     def _bearer(self) -> str:
@@ -144,12 +144,12 @@ class Rest(Workload):
                     if not is_signature(self._public_key, digest, signature):
                         self.context.findings.add("wrong answer", "a signature over REST does not verify")
         except _NoResponse as error:
-            self.context.observations.failed("rest", str(error))
+            self.context.observations.record_failure("rest", str(error))
             return
         if status == _HTTP_OK:
-            self.context.observations.succeeded("rest", started)
+            self.context.observations.record_success("rest", started)
         else:
-            self.context.observations.failed("rest", f"HTTP {status}")
+            self.context.observations.record_failure("rest", f"HTTP {status}")
             self.context.findings.add("unexpected refusal", f"HTTP {status} over REST")
 
     def finish(self) -> None:

@@ -250,15 +250,15 @@ class Writes(Workload):
             return client.get_deleted_key(name).key if expected.deleted else client.get_key(name)
 
         try:
-            found = replace(
+            actual = replace(
                 as_expected(self.context.observations.observe("read", read)), deleted=expected.deleted
             )
         except (KeyNotFound, KeySoftDeleted, DeletedKeyNotFound) as error:
             self.context.findings.add("stale operation", f"{key_id} should be {expected}: {error!r}")
             return
-        if found != expected:
+        if actual != expected:
             self.context.findings.add(
-                "stale operation", f"{key_id} should be {expected}, but was read as {found}"
+                "stale operation", f"{key_id} should be {expected}, but was read as {actual}"
             )
 
     def _get_missing_key(self, rng: random.Random) -> None:

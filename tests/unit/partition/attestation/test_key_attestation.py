@@ -163,7 +163,7 @@ def test_each_blob_is_a_nested_token_under_the_two_roots(pool: TestPool, node: N
 
 def changed_claims(node: Node, **changes: Any) -> bytes:
     """Return modified claims signed with this node's keys."""
-    claims = dataclasses.replace(KeyClaims.of(create_version(), Part.PRIVATE, POOL, 1), **changes)
+    claims = dataclasses.replace(KeyClaims.from_version(create_version(), Part.PRIVATE, POOL, 1), **changes)
     return node.attester.certify_key(claims.encode())
 
 
@@ -236,7 +236,7 @@ def test_inconsistent_attestations_are_rejected(pool: TestPool, other_pool: Test
 
 def signed_by(pool: TestPool, inner: Signer, outer: Signer) -> KeyAttestation:
     """Return an attestation of an oct key whose certificates match the given signers."""
-    claims = KeyClaims.of(create_version(**OCT), Part.PRIVATE, POOL, 1).encode()
+    claims = KeyClaims.from_version(create_version(**OCT), Part.PRIVATE, POOL, 1).encode()
     chain = (inner.certificate, pool.anchors.platform_root, outer.certificate, pool.anchors.owner_root)
     pem = b"".join(entry.public_bytes(serialization.Encoding.PEM) for entry in chain)
     return KeyAttestation(pem, outer.token(inner.token(claims)), b"")
@@ -259,7 +259,7 @@ def test_both_roots_must_have_certified(pool: TestPool, node: Node) -> None:
     ):
         with pytest.raises(EvidenceRefused):
             verify(signed_by(pool, inner, outer), pool.anchors, datetime.now(UTC))
-    claims = KeyClaims.of(create_version(**OCT), Part.PRIVATE, POOL, 1).encode()
+    claims = KeyClaims.from_version(create_version(**OCT), Part.PRIVATE, POOL, 1).encode()
     for token in (node.owner.token(claims), node.platform.token(claims)):
         with pytest.raises(EvidenceRefused):
             verify(
@@ -281,7 +281,7 @@ def test_evidence_and_key_attestations_are_not_interchangeable(pool: TestPool, n
             pool.anchors,
             datetime.now(UTC),
         )
-    claims = KeyClaims.of(create_version(), Part.PRIVATE, POOL, 1).encode()
+    claims = KeyClaims.from_version(create_version(), Part.PRIVATE, POOL, 1).encode()
     mixed = evidence_pb2.Evidence(
         platform_token=node.platform.token(claims), owner_token=node.owner.token(claims)
     )
@@ -316,7 +316,7 @@ def test_certificate_outside_its_validity_is_rejected(pool: TestPool, node: Node
     ],
 )
 def test_malformed_claims_are_rejected(label: int, value: Any) -> None:
-    claims = cbor2.loads(KeyClaims.of(create_version(), Part.PRIVATE, POOL, 1).encode())
+    claims = cbor2.loads(KeyClaims.from_version(create_version(), Part.PRIVATE, POOL, 1).encode())
     with pytest.raises(ValueError, match=r"."):
         KeyClaims.decode(cbor2.dumps({**claims, label: value}, canonical=True))
 

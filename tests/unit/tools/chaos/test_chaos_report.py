@@ -22,12 +22,12 @@ def result(monkeypatch: pytest.MonkeyPatch) -> Result:
     seen = Observations()
     for tenth in range(200):
         now = 100 + tenth / 10
-        seen.succeeded("cryptography", now - 0.002)
+        seen.record_success("cryptography", now - 0.002)
         if not 80 <= tenth < 120:
-            seen.succeeded("write", now - 0.02)
+            seen.record_success("write", now - 0.02)
     seen.load_ended = 19.9
     now = 150.0
-    seen.succeeded("write", now)
+    seen.record_success("write", now)
     fault = FaultRecord("kill-two-stores", "store member 0 <and> 1", 8.0, 8.0, 12.0)
     samples = [Sample(1.0, 3), Sample(9.0, 1), Sample(13.0, 3)]
     return Result(Plan(seed=1), Verdict.VALID, [], seen.count(), [fault], seen, samples, {})

@@ -151,14 +151,14 @@ def test_a_pause_is_not_an_outage_but_a_wait_after_it_is(monkeypatch: pytest.Mon
     now = 0.0
     monkeypatch.setattr(time, "monotonic", lambda: now)
     seen = Observations()
-    seen.succeeded("write", now)
+    seen.record_success("write", now)
     seen.pause()
     now = 19.0
-    seen.succeeded("write", now)
+    seen.record_success("write", now)
     now = 20.0
     seen.resume()
     now = 22.0
-    seen.succeeded("write", now)
+    seen.record_success("write", now)
     assert seen.longest_gap_ms("write") == 2000
     assert seen.availability("write") == {21: False, 22: True}
 

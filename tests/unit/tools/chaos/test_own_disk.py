@@ -17,7 +17,7 @@ from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
 @pytest.fixture
 def disk(tmp_path: Path) -> Iterator[OwnDisk]:
-    if lacking := own_disk.missing():
+    if lacking := own_disk.why_unavailable():
         pytest.skip(lacking)
     disk = OwnDisk(tmp_path)
     disk.create()
