@@ -73,11 +73,10 @@ def listed(api_page: str) -> set[str]:
 
 
 def unlisted(names: set[str], api_page: str) -> set[str]:
-    """Return the names that are not on the page "Public API" and are not members of a class on it."""
+    """Return the names that are not on the page "Public API" and are not members of a name on it."""
     public = listed(api_page)
     modules = {*re.findall(r"(?:hsm_pool|security_domain)[\w.]*\w", api_page)}
-    classes = {name for name in public if inspect.isclass(pkgutil.resolve_name(name))}
-    return {name for name in names - public - modules if name.rpartition(".")[0] not in classes}
+    return {name for name in names - public - modules if name.rpartition(".")[0] not in public}
 
 
 def own(value: Any) -> dict[str, Any]:

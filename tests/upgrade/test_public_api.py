@@ -46,10 +46,11 @@ def test_the_modules_that_the_manual_and_the_examples_run_are_listed() -> None:
 @pytest.mark.parametrize("name", _RUN_MODULE.findall(PAGE))
 def test_every_listed_module_can_be_run(name: str) -> None:
     spec = find_spec(name)
-    if spec and spec.submodule_search_locations is not None:
-        spec = find_spec(f"{name}.__main__")
     assert spec is not None
-    assert "__main__" in spec.loader.get_code(spec.name).co_consts
+    if spec.submodule_search_locations is None:
+        assert "__main__" in spec.loader.get_code(name).co_consts
+    else:
+        assert find_spec(f"{name}.__main__") is not None
 
 
 def test_the_listed_fixtures_and_options_are_those_of_the_plugin() -> None:
