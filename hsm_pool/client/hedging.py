@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from hsm_pool.client.latency import LatencyEstimate
-
 INITIAL_DELAY_SECONDS = 0.5
 """The hedging delay before any latency is measured; it allows for connection setup."""
 DELAY_SECONDS_MIN = 0.05
@@ -25,6 +23,27 @@ _MARGIN = 2.0
 """The hedging delay is this multiple of the estimated latency. The margin is needed because a partition
 rejects a call that would be queued for half of its timeout.
 """
+
+
+@dataclass(slots=True)
+class LatencyEstimate:
+    """Smoothed mean and mean deviation of measured durations, as in TCP (RFC 6298). Not thread-safe."""
+
+    mean: float = 0.0
+    deviation: float = 0.0
+
+    @property
+    def late_seconds(self) -> float:
+        """The latency above which an operation counts as unusually slow: the mean plus four deviations."""
+        return self.mean + 4 * self.deviation
+
+    def add_sample(self, seconds: float) -> None:
+        """Add a sample. For an operation that timed out, pass the time waited."""
+        if not self.mean:
+            self.mean, self.deviation = seconds, seconds / 2
+            return
+        self.deviation += (abs(seconds - self.mean) - self.deviation) / 4
+        self.mean += (seconds - self.mean) / 8
 
 
 @dataclass(slots=True)

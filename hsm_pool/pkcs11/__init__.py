@@ -2,5 +2,5 @@
 
 This package is a client of the pool. Start with ``server`` (request handling), then ``application`` (sessions
 and handles), ``user`` (objects) and ``operations`` (cryptography). ``calls`` and ``encoding`` implement the
-wire protocol.
+wire protocol. The ``*_calls`` modules have one handler for each function: ``sign_init`` handles C_SignInit.
 """

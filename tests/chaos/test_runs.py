@@ -16,7 +16,6 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.tools.chaos import Plan, Verdict, hosts, own_disk, run
-from hsm_pool.tools.chaos.missing import missing_programs
 from tests.selection import default_cases
 
 pytestmark = [pytest.mark.chaos, pytest.mark.pool, pytest.mark.timeout(3600)]
@@ -125,7 +124,7 @@ HOSTS = Plan(
 @pytest.mark.parametrize("name", default_cases(PLANS, "short", others=pytest.mark.soak))
 def test_the_pool_keeps_its_promises(name: str, soak: bool, seed: int, tmp_path: Path) -> None:
     plan = PLANS[name]
-    if name == "power" and (lacking := own_disk.why_unavailable() or missing_programs("strace")):
+    if name == "power" and (lacking := own_disk.why_unavailable() or own_disk.missing_programs("strace")):
         pytest.skip(lacking)
     if soak:
         plan = dataclasses.replace(plan, seconds=10 * plan.seconds, seed=seed)

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import fcntl
 import os
+import shutil
 import struct
 import subprocess
 import time
 from pathlib import Path
 from typing import Final
-
-from hsm_pool.tools.chaos.missing import missing_programs
 
 SIZE_BYTES: Final = 16 * 1024**3
 """Size of the image. It is sparse, so it uses only as much space as the pool writes."""
@@ -86,6 +85,12 @@ def why_unavailable() -> str:
     if os.geteuid() != 0:
         return "only root may mount a disk"
     return missing_programs("mkfs.ext4", "mount", "umount")
+
+
+def missing_programs(*names: str) -> str:
+    """Return a message naming the programs that are not installed, or "" if all are."""
+    gone = [name for name in names if shutil.which(name) is None]
+    return f"{' and '.join(gone)} {'is' if len(gone) == 1 else 'are'} not installed" if gone else ""
 
 
 def own_disk_of(directory: Path) -> OwnDisk | None:
