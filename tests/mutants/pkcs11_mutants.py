@@ -11,8 +11,8 @@ MUTANTS = (
         "an object handle of one token is valid on another token",
         "G2",
         "hsm_pool/pkcs11/application.py",
-        "        if found is None or slot != session.token.slot:\n",
-        "        if found is None:\n",
+        "        if item is None or slot != session.token.slot:\n",
+        "        if item is None:\n",
         (f"{_PROGRAMS}::test_keys_of_vaults_and_of_the_managed_hsm_stay_apart",),
     ),
     Mutant(

@@ -194,7 +194,7 @@ class _Run:
     def _usable_faults(self) -> list[Fault]:
         usable = []
         for name in self._plan.named_faults():
-            why = FAULTS[name].why_unavailable(self._pool)
+            why = FAULTS[name].missing(self._pool)
             if not why:
                 usable.append(FAULTS[name])
             elif self._plan.faults != (ALL,):

@@ -123,7 +123,7 @@ def test_managed_identity_needs_the_secret(secret):
 def test_tokens_expire_and_are_not_interchangeable():
     access = PRINCIPALS.access_token(NAMED, VAULT).value
     assert PRINCIPALS.caller(access).name == "alice"
-    assert PRINCIPALS.of_federated_token(access) is None
+    assert PRINCIPALS.by_federated_token(access) is None
     assert PRINCIPALS.caller(ALICE["federated_token"]) is None
     later = Principals(POOL_ID, KEY, b"k" * 32, "", now=lambda: time.time() + 3601, directory=EMPTY)
     assert later.caller(access) is None
