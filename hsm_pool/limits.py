@@ -265,6 +265,14 @@ MUTATIONS_RUNNING_MAX: Final = 24
 MUTATIONS_WAITING_MAX: Final = 24
 """Maximum number of queued mutations."""
 
+BATCH_WRITES_MAX: Final = 32
+"""Maximum number of writes in one BatchWrite call. That many of the largest secrets fit in one request."""
+
+BATCH_WRITES_RUNNING_MAX: Final = 80
+"""Maximum number of writes from batches that a partition runs at once: one full transaction that is being
+committed, and the next one.
+"""
+
 CONTROL_RUNNING_MAX: Final = 8
 """Maximum number of concurrent health, status, evidence and ceremony requests."""
 

@@ -11,10 +11,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
+from itertools import chain, groupby, islice
 from pathlib import Path
 from typing import Any, Final, Protocol, get_args
 
-from hsm_pool.client import calls, development_client, principal_names, testing_calls
+from hsm_pool import limits
+from hsm_pool.client import batch_calls, calls, development_client, principal_names, testing_calls
+from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.request_bounds import ITEMS_MAX
@@ -41,7 +45,7 @@ from mhsm.roles.v1 import roles_pb2
 from mhsm.vaults.v1 import vaults_pb2
 
 _WRITERS: Final = 6
-"""Concurrent writes, which share transactions. A partition queues at most eight RSA key generations."""
+"""Concurrent calls, which share transactions. A partition queues at most eight RSA key generations."""
 _FULL_ACCESS: Final = ("keys/all", "secrets/all", "certificates/all")
 _NOUNS: Final[Mapping[str, Any]] = {"secrets": "secret", "keys": "key", "certificates": "certificate"}
 
@@ -250,23 +254,47 @@ def _check_objects(seed: Seed, contents: _Contents) -> None:
 def _objects(
     pool: Pool, seed: Seed, contents: _Contents, progress: Callable[[int, int], None]
 ) -> list[Change]:
-    def converge(item: Object) -> Change:
-        collection = objects.collection_of(item)
-        found = contents.get((item.entry.vault, collection, item.entry.name.lower()))
-        with _located(item.entry.where):
-            action = objects.converge(
-                pool, item, found.stored if found else None, deleted=bool(found and found.deleted)
-            )
-        return Change(_NOUNS[collection], objects.resource_name(item), action)
-
-    changes = []
+    changes: list[Change] = []
     writers = ThreadPoolExecutor(_WRITERS, "seed")
     try:
-        for change in writers.map(converge, seed.objects):
+        converged = writers.map(partial(_converge, pool, contents), _batches(seed.objects))
+        for change in chain.from_iterable(converged):
             changes.append(change)
             progress(len(changes), len(seed.objects))
     finally:
         writers.shutdown(cancel_futures=True)
+    return changes
+
+
+def _batches(items: Iterable[Object]) -> Iterator[list[Object]]:
+    """Split the objects, in order, into groups that are written together."""
+    for batchable, group in groupby(items, objects.is_batchable):
+        while batch := list(islice(group, limits.BATCH_WRITES_MAX if batchable else 1)):
+            yield batch
+
+
+def _converge(pool: Pool, contents: _Contents, items: list[Object]) -> list[Change]:
+    changes = []
+    writes: list[Call[Any]] = []
+    locations: list[str] = []
+    for item in items:
+        collection = objects.collection_of(item)
+        found = contents.get((item.entry.vault, collection, item.entry.name.lower()))
+        with _located(item.entry.where):
+            action = objects.converge(
+                pool,
+                item,
+                found.stored if found else None,
+                writes.append,
+                deleted=bool(found and found.deleted),
+            )
+        if len(writes) > len(locations):
+            locations.append(item.entry.where)
+        changes.append(Change(_NOUNS[collection], objects.resource_name(item), action))
+    results = batch_calls.write_all(pool, writes)
+    for where in locations:
+        with _located(where):
+            next(results)
     return changes
 
 

@@ -5,13 +5,15 @@ from __future__ import annotations
 import hmac
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 
-from hsm_pool.client import calls
+from hsm_pool.client import calls, secret_calls
+from hsm_pool.client.calls import Call
 from hsm_pool.client.fields import KeyFields
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.key_kinds import KeyOperation, KeyType
@@ -23,6 +25,7 @@ from mhsm.secrets.v1 import secrets_pb2
 
 Stored = secrets_pb2.Secret | keys_pb2.Key | certificates_pb2.Certificate
 """The newest version of an object, as a listing returns it."""
+Send = Callable[[Call[Any]], object]
 
 
 def collection_of(item: Object) -> str:
@@ -36,16 +39,23 @@ def resource_name(item: Object) -> str:
     return f"{parent}{collection_of(item)}/{item.entry.name}"
 
 
-def converge(pool: Pool, item: Object, stored: Stored | None, *, deleted: bool) -> Action:
+def is_batchable(item: Object) -> bool:
+    """Return whether an object's new version is quick to create, and no other request must follow it."""
+    if isinstance(item, Key):
+        return item.key_type is not KeyType.RSA and item.rotation is None
+    return isinstance(item, Secret)
+
+
+def converge(pool: Pool, item: Object, stored: Stored | None, batch: Send, *, deleted: bool) -> Action:
     """Create or update a secret, key or certificate so that it matches its seed entry, ``item``.
 
     ``stored`` is the object that the pool holds now, or None. If the object is soft-deleted, it is recovered
-    first. Return "created", "updated" or "unchanged".
+    first. The call that creates a version of a batchable object is not sent, but passed to ``batch``.
     """
-    name = resource_name(item)
+    name, send = resource_name(item), batch if is_batchable(item) else pool.call
     steps: dict[type, tuple[Callable[[str], object], Callable[[Pool, str, Any, Any], bool]]] = {
-        Secret: (pool.recover_deleted_secret, _secret),
-        Key: (pool.recover_deleted_key, _key),
+        Secret: (pool.recover_deleted_secret, partial(_secret, send)),
+        Key: (pool.recover_deleted_key, partial(_key, send)),
         Certificate: (pool.recover_deleted_certificate, _certificate),
     }
     recover, write = steps[type(item)]
@@ -67,7 +77,7 @@ def _same_state(entry: Entry, stored: Stored) -> bool:
     return entry.enabled == stored.attributes.enabled and entry.tags == dict(stored.tags)
 
 
-def _secret(pool: Pool, name: str, wanted: Secret, stored: secrets_pb2.Secret | None) -> bool:
+def _secret(send: Send, pool: Pool, name: str, wanted: Secret, stored: secrets_pb2.Secret | None) -> bool:
     entry = wanted.entry
     if (
         stored is not None
@@ -78,7 +88,7 @@ def _secret(pool: Pool, name: str, wanted: Secret, stored: secrets_pb2.Secret | 
         and (not entry.enabled or pool.get_secret(name).value == wanted.value.encode())
     ):
         return False
-    pool.set_secret(
+    call = secret_calls.set_secret(
         name,
         wanted.value,
         content_type=wanted.content_type,
@@ -87,10 +97,11 @@ def _secret(pool: Pool, name: str, wanted: Secret, stored: secrets_pb2.Secret | 
         expires=entry.expires,
         tags=entry.tags,
     )
+    send(call)
     return True
 
 
-def _key(pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key | None) -> bool:
+def _key(send: Send, pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key | None) -> bool:
     entry = wanted.entry
     attributes = calls.attributes(enabled=entry.enabled, not_before=entry.not_before, expires=entry.expires)
     fields: KeyFields = {
@@ -101,7 +112,7 @@ def _key(pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key | None) -> boo
     written = True
     if stored is None or not _same_material(pool, name, wanted, stored):
         if not wanted.material:
-            pool.create_key(
+            call = calls.create_key(
                 entry.name,
                 vault=entry.vault,
                 key_type=wanted.key_type,
@@ -110,9 +121,10 @@ def _key(pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key | None) -> boo
                 **fields,
             )
         elif wanted.key_type is KeyType.OCT:
-            pool.import_key(entry.name, vault=entry.vault, key_bytes=wanted.material, **fields)
+            call = calls.import_key(entry.name, vault=entry.vault, key_bytes=wanted.material, **fields)
         else:
-            pool.import_key(entry.name, vault=entry.vault, pkcs8_der=wanted.material, **fields)
+            call = calls.import_key(entry.name, vault=entry.vault, pkcs8_der=wanted.material, **fields)
+        send(call)
     elif (
         _same_state(entry, stored)
         # A rotation policy sets the expiry of the versions that have none.

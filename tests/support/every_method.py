@@ -11,6 +11,7 @@ from grpc_status import rpc_status
 from hsm_pool.partition.services.pipeline.operations import Kind
 from mhsm.audit.v1 import audit_pb2
 from mhsm.backup.v1 import backup_pb2
+from mhsm.batch.v1 import batch_pb2
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.compat.v1 import compat_pb2
 from mhsm.crypto.v1 import crypto_pb2
@@ -35,6 +36,7 @@ SERVICES: dict[str, tuple[set[str], set[Kind]]] = {
     "mhsm.vaults.v1.VaultService": ({"client"}, {Kind.CLIENT}),
     "mhsm.secrets.v1.SecretService": ({"client"}, {Kind.CLIENT}),
     "mhsm.certificates.v1.CertificateService": ({"client"}, {Kind.CLIENT}),
+    "mhsm.batch.v1.BatchService": ({"client"}, {Kind.CLIENT}),
     "mhsm.compat.v1.CompatService": ({"client"}, {Kind.CLIENT}),
     "mhsm.audit.v1.AuditService": ({"client"}, {Kind.CLIENT}),
     "mhsm.testing.v1.TestingService": ({"client"}, {Kind.CLIENT}),
@@ -51,6 +53,7 @@ SERVICES: dict[str, tuple[set[str], set[Kind]]] = {
 FILES = (
     audit_pb2,
     backup_pb2,
+    batch_pb2,
     certificates_pb2,
     compat_pb2,
     crypto_pb2,

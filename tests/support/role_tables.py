@@ -146,6 +146,7 @@ audit.v1.AuditService GetCheckpoint securitydomain/upload/read pool
 audit.v1.AuditService GetInclusionProof securitydomain/upload/read pool
 audit.v1.AuditService GetConsistencyProof securitydomain/upload/read pool
 audit.v1.AuditService ExportRecords securitydomain/upload/read pool
+batch.v1.BatchService BatchWrite keys/create key
 compat.v1.CompatService ListFindings securitydomain/upload/read pool
 compat.v1.CompatService ClearFindings settings/write/action pool
 vaults.v1.VaultService CreateVault settings/write/action pool

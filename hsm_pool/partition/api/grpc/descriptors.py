@@ -10,6 +10,7 @@ from grpc_health.v1 import health_pb2
 
 from mhsm.audit.v1 import audit_pb2
 from mhsm.backup.v1 import backup_pb2
+from mhsm.batch.v1 import batch_pb2
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.compat.v1 import compat_pb2
 from mhsm.crypto.v1 import crypto_pb2
@@ -25,6 +26,7 @@ from mhsm.vaults.v1 import vaults_pb2
 _SERVED: Final = (
     audit_pb2,
     backup_pb2,
+    batch_pb2,
     certificates_pb2,
     compat_pb2,
     crypto_pb2,

@@ -24,6 +24,7 @@ from hsm_pool.partition.api.grpc import reflection
 from hsm_pool.partition.api.grpc.audit_service import AuditService
 from hsm_pool.partition.api.grpc.backlog import Backlog
 from hsm_pool.partition.api.grpc.backup_service import BackupService
+from hsm_pool.partition.api.grpc.batch_service import BatchService
 from hsm_pool.partition.api.grpc.call_streams import CallStreams
 from hsm_pool.partition.api.grpc.certificate_service import CertificateService
 from hsm_pool.partition.api.grpc.compat_service import CompatService
@@ -62,6 +63,7 @@ from hsm_pool.partition.services.registry import Services
 from hsm_pool.partition.tokens.trusted_issuers import token_verifier
 from mhsm.audit.v1 import audit_pb2_grpc
 from mhsm.backup.v1 import backup_pb2_grpc
+from mhsm.batch.v1 import batch_pb2_grpc
 from mhsm.certificates.v1 import certificates_pb2_grpc
 from mhsm.compat.v1 import compat_pb2_grpc
 from mhsm.crypto.v1 import crypto_pb2_grpc
@@ -152,6 +154,11 @@ class PlaneServers:
         health = HealthService(services.pool_status, self.health_watchers)
         crypto = CryptoService(services.crypto, services.secure_wraps, services.translate)
         self._call_streams = CallStreams(services, crypto, observer)
+        keys = KeyService(
+            services.objects, services.keys, services.key_creation, services.key_releases, services.backups
+        )
+        secrets = SecretService(services.secrets, services.objects, services.backups)
+        self._batches = BatchService(services, keys, secrets, observer)
 
         def interceptor(
             identify: Callable[[grpc.ServicerContext], Caller],
@@ -174,9 +181,6 @@ class PlaneServers:
 
         def client_plane(server: grpc.Server) -> None:
             index, backups = settings.index, services.backups
-            keys = KeyService(
-                services.objects, services.keys, services.key_creation, services.key_releases, backups
-            )
             ceremony = SecurityDomainService(index, services.security_domain)
             keys_pb2_grpc.add_KeyServiceServicer_to_server(_servicer(keys), server)
             backup_pb2_grpc.add_BackupServiceServicer_to_server(
@@ -191,9 +195,8 @@ class PlaneServers:
             vaults_pb2_grpc.add_VaultServiceServicer_to_server(
                 _servicer(VaultService(services.vaults)), server
             )
-            secrets_pb2_grpc.add_SecretServiceServicer_to_server(
-                _servicer(SecretService(services.secrets, services.objects, backups)), server
-            )
+            secrets_pb2_grpc.add_SecretServiceServicer_to_server(_servicer(secrets), server)
+            batch_pb2_grpc.add_BatchServiceServicer_to_server(_servicer(self._batches), server)
             certificates_pb2_grpc.add_CertificateServiceServicer_to_server(
                 _servicer(CertificateService(services.certificates, services.objects, backups)), server
             )
@@ -279,6 +282,7 @@ class PlaneServers:
         stopped = [server.stop(_STOP_SECONDS) for server in self._servers]
         for event in stopped:
             event.wait(2 * _STOP_SECONDS)
+        self._batches.close()
         for watch in self._watches:
             watch.close()
         self._rate_limiter.close()

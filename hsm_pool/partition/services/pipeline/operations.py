@@ -50,8 +50,8 @@ class Rule:
     """Azure's operationName where Azure documents one, else the method's own name."""
     load: Load = Load.OPERATION
     actions: tuple[Action, ...] = ()
-    """The data action that the method requires. A streaming method lists several, and each of its messages
-    requires one of them.
+    """The data action that the method requires. A stream or a batch of writes lists several, and each of its
+    operations requires one of them.
     """
     scoped: bool = False
     """Whether the request names a scope, such as a key. If so, the service checks the caller's roles at that
@@ -324,6 +324,17 @@ _ROWS: tuple[Rule, ...] = (
         _change("SetIssuer", _V.ISSUERS_WRITE, "CertificateIssuerSet", scoped=True),
         _change("UpdateIssuer", _V.ISSUERS_WRITE, "CertificateIssuerUpdate", scoped=True),
         _change("DeleteIssuer", _V.ISSUERS_DELETE, "CertificateIssuerDelete", scoped=True),
+    ),
+    *_of(
+        # Each write of a batch is also authorized and audited under its own method.
+        "mhsm.batch.v1.BatchService",
+        Rule(
+            "BatchWrite",
+            "BatchWrite",
+            Load.MUTATION,
+            (_V.SECRETS_SET, _A.KEYS_CREATE, _A.KEYS_IMPORT),
+            scoped=True,
+        ),
     ),
     *_of(
         "mhsm.testing.v1.TestingService",

@@ -17,7 +17,7 @@ from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.pipeline import operations
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.call import Call, wall_time_ms
-from hsm_pool.partition.services.pipeline.operations import CEREMONY_SERVICE
+from hsm_pool.partition.services.pipeline.operations import CEREMONY_SERVICE, Load
 from hsm_pool.partition.services.pipeline.testing_guard import require_testing_pool
 
 
@@ -51,7 +51,7 @@ class RoleCheck:
             raise
         except (AvailabilityError, NotActivated, PoolLocked):
             # A stream may still open: each of its messages is authorized separately when it arrives.
-            if len(call.rule.actions) == 1:
+            if len(call.rule.actions) == 1 or call.rule.load is Load.MUTATION:
                 raise
         if call.rule.testing:
             require_testing_pool(self._partition)

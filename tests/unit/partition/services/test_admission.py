@@ -300,7 +300,7 @@ MUTATIONS = {
     ),
     *("UpdateCertificateOperation", "DeleteCertificateOperation", "SetContacts", "DeleteContacts"),
     *("UpdateCertificatePolicy", "SetIssuer", "UpdateIssuer", "DeleteIssuer"),
-    *("RestoreSecret", "RestoreKeyFromPart", "RotateKey", "UpdateKeyRotationPolicy"),
+    *("BatchWrite", "RestoreSecret", "RestoreKeyFromPart", "RotateKey", "UpdateKeyRotationPolicy"),
 }
 
 
