@@ -19,6 +19,7 @@ from click.testing import CliRunner, Result
 from hsm_pool.cli.audit.audit_commands import _show
 from hsm_pool.cli.common import plain_table
 from hsm_pool.cli.common.files import refuse_existing, write_new
+from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.keys.key_output import show_keys
 from hsm_pool.cli.main import mhsm
@@ -40,7 +41,7 @@ def test_a_name_is_never_truncated(
     monkeypatch.setattr(plain_table.sys.stdout, "isatty", lambda: True)
     name = f"keys/{'long-name-' * 6}/versions/{'0' * 32}"
     key = keys_pb2.Key(name=name, key_type=keys_pb2.KEY_TYPE_OCT, size_bits=256)
-    show_keys([key], {"as_json": False})
+    show_keys([key], CommonOptions(Path()))
     captured = capsys.readouterr()
     assert captured.out.splitlines()[1].split()[0] == name
     assert all(len(line) <= max(columns, len(name)) for line in captured.out.splitlines())
