@@ -8,7 +8,6 @@ import click
 
 from hsm_pool.cli.common.lazy import Deferred
 from hsm_pool.cli.common.platforms import PlatformGroup
-from hsm_pool.common import deferred_methods
 
 _COMMANDS = {
     "setup": Deferred("hsm_pool.cli.pool.setup_command:setup", "Install etcd, which a pool needs."),
@@ -110,7 +109,6 @@ def mhsm() -> None:
 
 def main() -> None:
     """Run the mhsm command line. This is the entry point of the installed ``mhsm`` program."""
-    deferred_methods.install()  # for the whole run, because commands import their modules on demand
     try:
         from hsm_pool.cli.common import runner  # slow to import, so Ctrl-C may arrive here
     except KeyboardInterrupt:

@@ -12,7 +12,7 @@ other machines cannot reach that endpoint directly.
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports, light_structlog  # noqa: F401
+from hsm_pool.common import fast_imports
 
 # isort: split
 

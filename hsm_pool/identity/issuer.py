@@ -15,7 +15,7 @@ Blob Storage. If it is started with ``--cloud``, the same port also serves the A
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports, light_structlog  # noqa: F401
+from hsm_pool.common import fast_imports
 
 # isort: split
 

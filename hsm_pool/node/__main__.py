@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports, light_structlog  # noqa: F401
+from hsm_pool.common import fast_imports
 
 # isort: split
 

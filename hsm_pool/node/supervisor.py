@@ -7,7 +7,7 @@ own supervisor and one node.
 
 from __future__ import annotations
 
-from hsm_pool.common import fast_imports, light_structlog  # noqa: F401
+from hsm_pool.common import fast_imports
 
 # isort: split
 

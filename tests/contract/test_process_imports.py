@@ -7,14 +7,14 @@ import sys
 
 import pytest
 
-_NO_SERVER_NEEDS = {"azure", "fsspec", "greenlet", "jinja2", "opentelemetry", "rich", "tuf", "yaml"}
+_NO_SERVER_NEEDS = {"azure", "fsspec", "jinja2", "opentelemetry", "tuf", "yaml"}
 _UNWANTED = {
     "hsm_pool.partition.__main__": {"click", "hsm_pool.partition.api.payment.server"},
-    "hsm_pool.partition.ceremony.child": {"asyncio", "grpc", "ssl", "structlog"},
-    "fabric_controller.controller": {"cryptography", "structlog"},
+    "hsm_pool.partition.ceremony.child": {"asyncio", "grpc", "rich", "ssl", "structlog"},
+    "fabric_controller.controller": {"cryptography", "rich", "structlog"},
     "hsm_pool.node.__main__": {"cryptography"},
-    "hsm_pool.node.supervisor": {"asyncio", "grpc"},
-    "hsm_pool.identity.issuer": {"asyncio", "google.protobuf", "grpc", "importlib.abc"},
+    "hsm_pool.node.supervisor": {"grpc"},
+    "hsm_pool.identity.issuer": {"google.protobuf", "grpc", "importlib.abc"},
     "hsm_pool.cloud.gateway": {"cryptography", "google.protobuf", "grpc", "importlib.abc"},
 }
 
