@@ -15,7 +15,7 @@ from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
-from hsm_pool.node.supervision import agent, forked_start
+from hsm_pool.node.supervision import agent
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.partition.sandbox import confinement, hardening, system_calls
 
@@ -25,22 +25,18 @@ fast_imports.finish_imports()
 def main() -> int:
     """Serve until SIGTERM."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--settings", type=Path, required=True, action="append")
-    parser.add_argument(
-        forked_start.OPTION, action="append", help="For the supervisor: fork an agent for each --settings."
-    )
+    parser.add_argument("--settings", type=Path, required=True)
     parser.add_argument(
         "--partition-user", type=int, help="User id of the partition (requires --store-user)."
     )
     parser.add_argument("--store-user", type=int, help="User id of the store member (etcd).")
     arguments = parser.parse_args()
-    settings_file = arguments.settings[forked_start.fork_children(arguments.fork) if arguments.fork else -1]
     users = None
     if arguments.partition_user is not None and arguments.store_user is not None:
         users = NodeUsers(os.getuid(), arguments.partition_user, arguments.store_user)
     logs.configure()
     hardening.harden_process()
-    settings = store_member.with_binary(settings_module.load(NodeSettings, settings_file))
+    settings = store_member.with_binary(settings_module.load(NodeSettings, arguments.settings))
     hardening.filter_system_calls(system_calls.NODE_AGENT)
     partition = settings_module.load(PartitionSettings, Path(settings.partition_settings_file))
     held = confinement.confine_agent(settings, partition)

@@ -20,7 +20,6 @@ import signal
 import sys
 import time
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -47,7 +46,7 @@ from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.node.provisioning import ports, server_certificates
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings
 from hsm_pool.node.provisioning.machines import Machines, remote_entry
-from hsm_pool.node.supervision import forked_start, ownership
+from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision import users as users_module
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
 from hsm_pool.node.supervision.local_cloud import LocalCloud
@@ -164,7 +163,7 @@ class Supervisor:
         self._agents = [
             Child(
                 f"node-agent-{index}",
-                self._agent_command([index]),
+                self._agent_command(index),
                 self._node(index) / "logs",
                 _BACKOFF_SECONDS,
                 pipe_output=True,
@@ -195,14 +194,8 @@ class Supervisor:
         self._signals = SignalPipe()
         self._selector = selectors.DefaultSelector()
 
-    def _agent_command(self, indexes: list[int]) -> list[str]:
-        """Return the command line that starts the node agents with the given node indexes.
-
-        If there are several indexes, the command starts a launcher process that forks one agent for each.
-        """
-        command = [sys.executable, "-m", "hsm_pool.node"]
-        for index in indexes:
-            command += ["--settings", str(self._node(index) / "node.json")]
+    def _agent_command(self, index: int) -> list[str]:
+        command = [sys.executable, "-m", "hsm_pool.node", "--settings", str(self._node(index) / "node.json")]
         if users := self._users:
             command += ["--partition-user", str(users.partition), "--store-user", str(users.store_member)]
         return command
@@ -254,16 +247,16 @@ class Supervisor:
         return self._directory / "nodes" / str(index)
 
     def start(self) -> None:
-        """Start all child processes except the fabric controller.
+        """Start all child processes, except the fabric controller and node agents that must wait.
 
         While they are starting, test whether the controller's sandbox works on this machine.
         """
-        together = self._agents if len(self._agents) > 1 else []
+        if self._partitions[0].store.member_peer_urls:
+            stores = (self._node(index) / "store" for index in self._indexes)
+            self._start_order = StartOrder(zip(stores, self._agents, strict=True))
         for child in self._children():
-            if child not in together:
+            if child.due():
                 self._start(child)
-        if together:
-            self._fork_agents()
         self._controller, self._not_sandboxed = self._create_controller()
 
     def delay_controller(self) -> None:
@@ -281,17 +274,6 @@ class Supervisor:
 
         controller.start_at = time.monotonic() + _CONTROLLER_DELAY_SECONDS_MAX
         signal.signal(signal.SIGUSR1, make_due)  # the signal also wakes the loop
-
-    def _fork_agents(self) -> None:
-        forked_start.start_together(self._agents, self._agent_command(self._indexes))
-        for agent in self._agents:
-            self._follow(agent)
-        has_members = self._partitions[0].store.member_peer_urls
-        self._start_order = StartOrder(
-            (self._node(index) / "store" if has_members else None, partial(forked_start.release, agent))
-            for index, agent in zip(self._indexes, self._agents, strict=True)
-        )
-        self._start_order.poll()
 
     def run(self) -> None:
         """Start the controller and supervise all children until SIGTERM; then stop them."""
@@ -387,8 +369,6 @@ class Supervisor:
             data = os.read(descriptor, _LINE_BYTES_MAX)
         except BlockingIOError:
             return False
-        except ConnectionResetError:  # a forked agent exited before it read its release
-            data = b""
         if not data:
             self._selector.unregister(descriptor)
             return False

@@ -12,7 +12,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
-from typing import IO, Protocol
 
 import structlog
 
@@ -86,26 +85,6 @@ def with_parent_death_signal(command: Sequence[str], run_as: RunAs | None = None
     return ["setpriv", "--pdeathsig", "KILL", *(run_as.options() if run_as else ()), "--", *command]
 
 
-class Process(Protocol):
-    """The part of ``subprocess.Popen`` that supervision uses."""
-
-    pid: int
-    stdout: IO[bytes] | None
-    returncode: int | None
-
-    def poll(self) -> int | None:
-        """Return the exit code, or None if the process is running."""
-
-    def wait(self, timeout: float | None = None) -> int:
-        """Return the exit code, or raise ``subprocess.TimeoutExpired``."""
-
-    def terminate(self) -> None:
-        """Send SIGTERM."""
-
-    def kill(self) -> None:
-        """Send SIGKILL."""
-
-
 @dataclass(slots=True)
 class Child:
     """A child process that is restarted when it exits. Not thread-safe; driven by one loop.
@@ -130,14 +109,14 @@ class Child:
     run_as: RunAs | None = None
     rest_socket: int | None = None
     descriptors: tuple[int, ...] = ()
-    process: Process | None = None
+    process: subprocess.Popen[bytes] | None = None
     started_at: float = 0.0
     failures: int = 0
     """The number of consecutive exits that came soon after a start."""
     exit_code: int | None = None
     """The last exit code; negative if the process was killed by a signal."""
     start_at: float | None = field(default_factory=time.monotonic)
-    """The monotonic time of the next start; None while the process is running."""
+    """The monotonic time of the next start; None while the process is running or no start is scheduled."""
 
     @property
     def process_id(self) -> int | None:
@@ -153,12 +132,8 @@ class Child:
             _log.warning("cannot start process", name=self.name, reason=error.strerror, file=error.filename)
             self._schedule_restart()
 
-    def adopt(self, process: Process) -> None:
-        """Begin supervising a process that was just started by something other than :meth:`start`."""
-        self.process, self.started_at, self.start_at = process, time.monotonic(), None
-
     def _start(self) -> None:
-        output = self.open_log()
+        output = self._open_log()
         environment = minimal_environment()
         inherited: tuple[int, ...] = ()
         if self.rest_socket is not None:
@@ -229,7 +204,7 @@ class Child:
         self.kill()
         self.process = None
 
-    def open_log(self) -> int | None:
+    def _open_log(self) -> int | None:
         """Rotate the process's log files, open a new log file and return its file descriptor.
 
         Return None if the process has no log directory.

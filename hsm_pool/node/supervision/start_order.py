@@ -2,7 +2,7 @@
 
 A new etcd member first asks its peers whether it was already bootstrapped, and does not respond to them until
 that check is done. Members that start at the same time therefore block each other, for one second per peer.
-To avoid this delay, each agent waits until the previous node's member has created its write-ahead log, which
+To avoid this delay, each agent starts after the previous node's member has created its write-ahead log, which
 shows that it has finished the check.
 """
 
@@ -10,11 +10,12 @@ from __future__ import annotations
 
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
 from hsm_pool.node.etcd import store_member
+from hsm_pool.node.supervision.processes import Child
 
 _POLL_SECONDS: Final = 0.01
 _WAIT_SECONDS_MAX: Final = 2.0
@@ -24,32 +25,32 @@ Waiting longer would take more time than starting in order saves.
 
 
 class StartOrder:
-    """Lets the node agents, which wait after they are forked, continue their startup one at a time.
+    """Postpones the first start of each node agent until its turn has come.
 
-    The supervisor's loop must call :meth:`poll`. Not thread-safe.
+    The supervisor's loop must call :meth:`poll`, and start the agents that are due. Not thread-safe.
 
     Args:
-        nodes: One pair for each node. The first item is the data directory of the node's etcd member, or None
-            if it has no member. The second is a function that lets the node's agent continue.
+        nodes: For each node, the data directory of its etcd member and its agent, which has not started yet.
     """
 
-    def __init__(self, nodes: Iterable[tuple[Path | None, Callable[[], None]]] = ()) -> None:
+    def __init__(self, nodes: Iterable[tuple[Path, Child]] = ()) -> None:
         self._waiting = deque(nodes)
         self._previous: Path | None = None
         self._deadline = 0.0
+        for _, agent in self._waiting:
+            agent.start_at = None
+        self.poll()
 
     def poll(self) -> None:
-        """Let each waiting node agent continue its startup once its turn has come.
-
-        The agents start in order, so that their etcd members do not block each other while bootstrapping.
-        """
+        """Schedule the start of each agent whose turn has come."""
         while self._waiting:
-            directory, release = self._waiting[0]
-            if _is_new(directory) and _is_new(self._previous) and time.monotonic() < self._deadline:
+            directory, agent = self._waiting[0]
+            now = time.monotonic()
+            if _is_new(directory) and _is_new(self._previous) and now < self._deadline:
                 return
             self._waiting.popleft()
-            release()
-            self._previous, self._deadline = directory, time.monotonic() + _WAIT_SECONDS_MAX
+            agent.start_at = now
+            self._previous, self._deadline = directory, now + _WAIT_SECONDS_MAX
 
     def wait_seconds(self, longest_seconds: float) -> float:
         """Return how long the supervisor may wait before it calls :meth:`poll` again."""

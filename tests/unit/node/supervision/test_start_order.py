@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
 from pathlib import Path
 
 import pytest
 
 from hsm_pool.node.supervision import start_order
+from hsm_pool.node.supervision.processes import Child
 from hsm_pool.node.supervision.start_order import StartOrder
 
 
@@ -17,12 +17,13 @@ def members(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
     return [tmp_path / str(index) for index in range(3)]
 
 
-def ordered(members: list[Path] | list[None]) -> tuple[StartOrder, list[int]]:
-    """Return an order after its first poll, and the list to which it adds each released node."""
-    released: list[int] = []
-    order = StartOrder((member, partial(released.append, index)) for index, member in enumerate(members))
-    order.poll()
-    return order, released
+def ordered(members: list[Path]) -> tuple[StartOrder, list[Child]]:
+    agents = [Child("agent", (), None, (1.0, 1.0)) for _ in members]
+    return StartOrder(zip(members, agents, strict=True)), agents
+
+
+def due(agents: list[Child]) -> list[int]:
+    return [index for index, agent in enumerate(agents) if agent.due()]
 
 
 def create_log(member: Path) -> None:
@@ -30,27 +31,23 @@ def create_log(member: Path) -> None:
 
 
 def test_a_new_member_waits_for_the_log_of_the_previous_one(members: list[Path]) -> None:
-    order, released = ordered(members)
+    order, agents = ordered(members)
     for index in (0, 1):
         order.poll()
-        assert released == list(range(index + 1))
+        assert due(agents) == list(range(index + 1))
         assert order.wait_seconds(5.0) < 5.0
         create_log(members[index])
         order.poll()
-    assert released == [0, 1, 2]
+    assert due(agents) == [0, 1, 2]
     assert order.wait_seconds(5.0) == 5.0
 
 
 def test_existing_members_do_not_wait_for_one_that_lost_its_disk(members: list[Path]) -> None:
     for member in members[1:]:
         create_log(member)
-    assert ordered(members)[1] == [0, 1, 2]
-
-
-def test_nodes_with_an_external_store_do_not_wait() -> None:
-    assert ordered([None] * 3)[1] == [0, 1, 2]
+    assert due(ordered(members)[1]) == [0, 1, 2]
 
 
 def test_the_wait_is_limited(members: list[Path], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(start_order, "_WAIT_SECONDS_MAX", 0.0)
-    assert ordered(members)[1] == [0, 1, 2]
+    assert due(ordered(members)[1]) == [0, 1, 2]
