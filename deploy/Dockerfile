@@ -11,7 +11,10 @@ ENV PATH=/opt/mhsm/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/
 COPY requirements/run.txt /src/requirements/run.txt
 RUN pip install --no-cache-dir --only-binary :all: --require-hashes --requirement /src/requirements/run.txt
 COPY . /src
-RUN pip install --no-cache-dir --no-deps --no-build-isolation /src \
+# The controller has symbolic links to these two modules, which Git on Windows checks out as text files.
+RUN cd /src/hsm_pool/partition/sandbox \
+    && cp --remove-destination landlock.py system_calls.py /src/fabric_controller/ \
+    && pip install --no-cache-dir --no-deps --no-build-isolation /src \
     && rm -rf /src
 # A directory below the optional volume, because a new pool is created under another name and then renamed.
 ENV MHSM_DATA_DIR=/data/pool

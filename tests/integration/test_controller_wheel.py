@@ -67,8 +67,9 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., subprocess.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet"]
     source = directory / "source"
-    for name in ("fabric_controller", "proto/gen/mhsm"):
-        shutil.copytree(ROOT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("fabric_controller", "hsm_pool/partition/sandbox", "proto/gen/mhsm"):
+        ignored = shutil.ignore_patterns("__pycache__")
+        shutil.copytree(ROOT / name, source / name, symlinks=True, ignore=ignored)
     build = [*pip, "wheel", "--no-deps", "--no-index", "--no-build-isolation", "--wheel-dir", str(directory)]
     subprocess.run([*build, str(source / "fabric_controller")], check=True)
     (wheel,) = directory.glob("*.whl")
@@ -93,6 +94,13 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., subprocess.
         )
 
     return run
+
+
+def test_the_wheel_contains_the_linked_sandbox_modules(
+    alone: Callable[..., subprocess.CompletedProcess[str]],
+) -> None:
+    result = alone("python", "-c", "import fabric_controller.hardening")
+    assert result.returncode == 0, result.stderr
 
 
 def test_g5_the_controller_environment_has_no_key_handling_modules(

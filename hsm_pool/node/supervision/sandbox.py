@@ -82,7 +82,10 @@ def _options(data_directory: Path) -> list[str]:
     readable += filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     for package in _PACKAGES:
         spec = importlib.util.find_spec(package)
-        readable += (spec and spec.submodule_search_locations) or ()
+        for location in (spec and spec.submodule_search_locations) or ():
+            # In a source checkout, the controller's Landlock and seccomp modules are links.
+            links = filter(Path.is_symlink, Path(location).glob("*.py"))
+            readable += [location, *(str(link.resolve()) for link in links)]
     for path in readable:
         options += ["--ro-bind-try", path, path]
     return [*options, "--bind", str(data_directory), str(data_directory)]

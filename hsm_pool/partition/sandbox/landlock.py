@@ -11,9 +11,8 @@ with one exception: version 1 never allows moving or linking a file into another
 A rule applies to the file or directory that is at its path now, not to a later replacement. Prefer rules for
 directories that contain no secrets, so that files replaced inside them stay accessible.
 
-Identical copies of this file are in hsm_pool.partition.sandbox and in fabric_controller. Neither can import
-the other's copy: the controller must not import hsm_pool, and a partition must not run the controller's code,
-which its attested code hash does not cover.
+fabric_controller has a symbolic link to this file, which becomes a copy in the wheels. Do not import hsm_pool
+here, because the controller must not. The original is in this package, so that attestation measures it.
 """
 
 from __future__ import annotations

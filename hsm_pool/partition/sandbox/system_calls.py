@@ -9,9 +9,8 @@ A node agent and a partition may still start programs. Child processes inherit f
 also applies to the etcd member, the partition and the partition's child process for key ceremonies. The
 partition and the ceremony process each add a filter of their own.
 
-Identical copies of this file are in hsm_pool.partition.sandbox and in fabric_controller. Neither can import
-the other's copy: the controller must not import hsm_pool, and a partition must not run the controller's code,
-which its attested code hash does not cover.
+fabric_controller has a symbolic link to this file, which becomes a copy in the wheels. Do not import hsm_pool
+here, because the controller must not. The original is in this package, so that attestation measures it.
 """
 
 from __future__ import annotations

@@ -1,9 +1,12 @@
-"""The controller's bubblewrap sandbox does not start its command after the supervisor has died."""
+"""The controller's bubblewrap sandbox: what it can read, and when its command does not start."""
 
 import json
 import os
 import subprocess
+from pathlib import Path
 
+import fabric_controller
+from hsm_pool.node.supervision import sandbox
 from hsm_pool.node.supervision.sandbox import wrap_in_sandbox
 from tests.support.kernel import needs_bubblewrap
 
@@ -15,6 +18,16 @@ def test_the_command_runs_and_its_process_id_is_reported(tmp_path):
     completed = subprocess.run(command, capture_output=True, check=True, timeout=60)
     assert json.loads(completed.stdout)["child-pid"] > 1
     assert (tmp_path / "ran").exists()
+
+
+def test_linked_modules_are_readable_but_the_rest_of_their_package_is_not(tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONPATH", raising=False)  # it would expose the whole checkout
+    package = Path(fabric_controller.__file__).parent
+    paths = [package / "landlock.py", package / "system_calls.py", package.parent / "hsm_pool" / "limits.py"]
+    script = 'for path; do test -r "$path" && echo yes || echo no; done'
+    command = ["bwrap", *sandbox._options(tmp_path), "--", "sh", "-c", script, "sh", *paths]
+    completed = subprocess.run(command, capture_output=True, text=True, check=True, timeout=60)
+    assert completed.stdout.split() == ["yes", "yes", "no"]
 
 
 def test_the_command_does_not_run_if_the_caller_is_gone_before_the_sandbox_is_ready(tmp_path):

@@ -328,7 +328,7 @@ def test_landlock_is_refused_while_another_thread_runs() -> None:
 
 
 @pytest.mark.parametrize("module", ["landlock.py", "system_calls.py"])
-def test_duplicated_modules_are_identical(module: str) -> None:
+def test_the_controller_uses_the_same_sandbox_code(module: str) -> None:
     ours = (ROOT / "hsm_pool" / "partition" / "sandbox" / module).read_bytes()
     assert (ROOT / "fabric_controller" / module).read_bytes() == ours
 

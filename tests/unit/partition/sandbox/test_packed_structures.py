@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 import ctypes
-from types import ModuleType
 
-import pytest
-
-import fabric_controller.landlock
-import hsm_pool.partition.sandbox.landlock
+from hsm_pool.partition.sandbox import landlock
 
 
-@pytest.mark.parametrize("module", [fabric_controller.landlock, hsm_pool.partition.sandbox.landlock])
-def test_packed_structures_declare_their_layout(module: ModuleType) -> None:
-    kinds = [kind for kind in vars(module).values() if isinstance(kind, type(ctypes.Structure))]
+def test_packed_structures_declare_their_layout() -> None:
+    kinds = [kind for kind in vars(landlock).values() if isinstance(kind, type(ctypes.Structure))]
     packed = [kind for kind in kinds if hasattr(kind, "_pack_")]
     assert [ctypes.sizeof(kind) for kind in packed] == [12]
     assert [getattr(kind, "_layout_", None) for kind in packed] == ["ms"]
