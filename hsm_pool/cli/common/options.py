@@ -24,8 +24,6 @@ from hsm_pool.client.connection import default_data_directory
 from hsm_pool.limits import PARTITIONS, TOKEN_BYTES_MAX
 
 if TYPE_CHECKING:
-    from _typeshed import DataclassInstance
-
     from hsm_pool.client.pool import Pool
 
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
@@ -66,7 +64,7 @@ def combine(*decorators: Decorator) -> Decorator:
     return decorate
 
 
-def collect(parameter: str, group: type[DataclassInstance]) -> Decorator:
+def collect(parameter: str, group: type[Any]) -> Decorator:
     """Return a decorator that passes the options named like the fields of ``group`` as one ``parameter``.
 
     A field keeps its default if the command has no such option.
