@@ -201,7 +201,6 @@ def history(settings: FabricSettings, *, as_json: bool) -> None:
 
 
 def main() -> None:
-    """Entry point of ``mhsm-fabric``."""
     # Otherwise gRPC's C core prints peer-supplied text (certificates, addresses) to standard error.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     try:

@@ -207,7 +207,6 @@ def open_client(settings: FabricSettings) -> EnclaveClient:
 
 
 def try_open_journal(settings: FabricSettings) -> Journal | JournalDamaged:
-    """Open the journal. If it is damaged, return the JournalDamaged error instead of raising it."""
     from fabric_controller.journal import Journal, JournalDamaged
 
     try:
@@ -227,7 +226,6 @@ def open_journal(settings: FabricSettings) -> Journal:
 
 
 def fail_on_damaged_journal(settings: FabricSettings, error: JournalDamaged) -> NoReturn:
-    """Report a damaged journal and exit."""
     fail(f"{settings.data_directory}: {error}", error.hint)
 
 

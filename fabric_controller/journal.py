@@ -121,7 +121,6 @@ class Journal:
         self.refresh()
 
     def close(self) -> None:
-        """Close the file."""
         os.close(self._descriptor)
 
     def refresh(self) -> Work:

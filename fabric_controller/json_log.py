@@ -14,7 +14,6 @@ class JsonLog:
         self._stream = stream
 
     def info(self, event: str, **fields: object) -> None:
-        """Log a normal event."""
         self._write("info", event, fields)
 
     def warning(self, event: str, **fields: object) -> None:

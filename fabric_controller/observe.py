@@ -112,17 +112,14 @@ class PoolSnapshot:
     partitions: tuple[PartitionView, ...]
 
     def view(self, index: int) -> PartitionView:
-        """Return the view of the partition with this index."""
         return next(view for view in self.partitions if view.index == index)
 
     @property
     def serving_count(self) -> int:
-        """The number of partitions that are serving."""
         return sum(view.serving for view in self.partitions)
 
     @property
     def responding_count(self) -> int:
-        """The number of partitions that responded in the last polling round."""
         return sum(view.responding for view in self.partitions)
 
     @property
@@ -146,7 +143,6 @@ class Change:
 
 
 def initial_snapshot(indexes: Iterable[int]) -> PoolSnapshot:
-    """Return the initial view of the pool, before any polling."""
     return PoolSnapshot(tuple(PartitionView(index) for index in sorted(indexes)))
 
 

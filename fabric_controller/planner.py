@@ -284,7 +284,6 @@ def _has_succeeded(verb: Verb, partition: int, work: Work) -> bool:
 
 
 def others_serving(snapshot: PoolSnapshot, index: int) -> int:
-    """Return the number of serving partitions other than this one."""
     return sum(view.serving for view in snapshot.partitions if view.index != index)
 
 

@@ -35,7 +35,6 @@ def partitions_of(goal: Goal | None) -> tuple[int, ...]:
 
 
 def goal_name(goal: Goal | None) -> str | None:
-    """Return the mhsm-fabric command that requests this maintenance: restart, patch or replace."""
     match goal:
         case Replacement():
             return "replace"

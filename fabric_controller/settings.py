@@ -66,7 +66,6 @@ class FabricSettings:
 
     @property
     def indexes(self) -> tuple[int, ...]:
-        """The indexes of the pool's partitions."""
         return tuple(partition.index for partition in self.partitions)
 
 

@@ -43,8 +43,6 @@ REFUSED = "PERMISSION_DENIED"
 
 
 class Verb(StrEnum):
-    """The maintenance commands that the controller can send to a partition."""
-
     DRAIN = "DRAIN"
     RESUME = "RESUME"
     RELINQUISH = "RELINQUISH"
@@ -56,8 +54,6 @@ class Verb(StrEnum):
 
 
 class Issuer(StrEnum):
-    """Who issued a command: an operator, or the controller itself."""
-
     OPERATOR = "operator"
     CONTROLLER = "controller"
 
@@ -136,7 +132,6 @@ class InvalidEntry(ValueError):
 
 
 def goal_entry(goal: Goal) -> dict[str, Any]:
-    """Return the journal entry that records a new goal."""
     if isinstance(goal, Replacement):
         return {
             "kind": "goal",

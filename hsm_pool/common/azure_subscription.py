@@ -23,5 +23,4 @@ def subscription(tenant_id: str) -> dict[str, Any]:
 
 
 def tenant(tenant_id: str) -> dict[str, Any]:
-    """Return the Resource Manager JSON object for the tenant."""
     return {"id": f"/tenants/{tenant_id}", "tenantId": tenant_id}

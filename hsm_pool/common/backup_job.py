@@ -15,8 +15,6 @@ Status = Literal["InProgress", "Succeeded", "Failed"]
 
 @dataclass(frozen=True, slots=True)
 class BackupJob:
-    """The current status of a backup or restore job."""
-
     job_id: str
     status: Status
     started_at: int

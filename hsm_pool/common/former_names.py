@@ -290,7 +290,6 @@ class _FormerNames:
 
 
 def install() -> None:
-    """Install the import hook that resolves the former names."""
     if not any(isinstance(finder, _FormerNames) for finder in sys.meta_path):
         # Insert first, or the default finder would load a moved package's modules a second time.
         sys.meta_path.insert(0, _FormerNames())

@@ -18,8 +18,6 @@ _PORT_MAX: Final = 65_535
 
 
 class Endpoint(NamedTuple):
-    """The host name and port of an external key manager."""
-
     host: str
     """In lower case."""
     port: int

@@ -143,7 +143,6 @@ class RequestHandler(BaseHTTPRequestHandler):
         self.respond(status, f"{status.phrase}\n".encode(), [("Content-Type", "text/plain"), *headers])
 
     def respond(self, status: int, body: bytes, headers: Iterable[tuple[str, str]]) -> None:
-        """Send a response."""
         self.send_response(status)
         for name, value in headers:
             self.send_header(name, value)

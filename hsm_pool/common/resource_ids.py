@@ -62,7 +62,6 @@ class ResourceId:
 
     @property
     def url_path(self) -> str:
-        """The id with percent-encoding."""
         return quote(str(self))
 
     @cached_property

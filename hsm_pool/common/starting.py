@@ -18,7 +18,6 @@ _MARKER: Final = "starting"
 
 @contextmanager
 def marked(directory: Path) -> Iterator[None]:
-    """Keep the "pool is starting" marker in a data directory while the ``with`` block runs."""
     marker = directory / _MARKER
     with suppress(OSError):  # a full disk is reported by the start itself
         marker.unlink(missing_ok=True)
@@ -31,5 +30,4 @@ def marked(directory: Path) -> Iterator[None]:
 
 
 def is_marked(directory: Path) -> bool:
-    """Return whether a command is still starting the pool in a data directory."""
     return os.path.exists(directory / _MARKER)  # noqa: PTH110 - never raises

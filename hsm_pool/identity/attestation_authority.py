@@ -33,7 +33,6 @@ class AttestationAuthority:
         self._key = key
 
     def key_set(self) -> dict[str, Any]:
-        """Return the public key set."""
         return {"keys": [self._key.as_dict(private=False)]}
 
     def token(self, request: dict[str, Any]) -> dict[str, Any]:

@@ -45,11 +45,9 @@ class _Job:
 
     @property
     def in_progress(self) -> bool:
-        """Whether the job is still running, that is, it has not finished and has not timed out."""
         return self.ended_at is None and time.monotonic() < self.begun + JOB_SECONDS_MAX
 
     def status(self) -> BackupJob:
-        """Return the job's status as reported to clients."""
         started = int(self.started_at)
         ended_at = self.ended_at  # read once: the job's thread may set it meanwhile
         if ended_at is None and time.monotonic() >= self.begun + JOB_SECONDS_MAX:

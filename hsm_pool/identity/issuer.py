@@ -116,7 +116,6 @@ class Issuer:
         self._key = key or new_key()
 
     def key_set(self) -> dict[str, Any]:
-        """Return the public key set."""
         return {"keys": [self._key.as_dict(private=False)]}
 
     def token(self, name: str, groups: list[str], resource: str = "") -> dict[str, Any]:

@@ -21,12 +21,10 @@ _KEY_BYTES_MAX: Final = 4096
 
 
 def new_key() -> ECKey:
-    """Generate a new private key for signing tokens."""
     return ECKey.generate_key("P-256", {"kid": uuid.uuid4().hex, "use": "sig", "alg": "ES256"})
 
 
 def load_or_create_key(file: Path) -> ECKey:
-    """Return the key in a file, creating the file if it does not exist."""
     if not file.is_file():
         write_atomically(file, json.dumps(new_key().as_dict(private=True)).encode())
     return ECKey.import_key(json.loads(read_own_file(file, _KEY_BYTES_MAX)))

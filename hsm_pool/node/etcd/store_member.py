@@ -1,9 +1,12 @@
-"""Builds the command line of an etcd member for etcd 3.4 and later."""
+"""The command line and process settings of an etcd member, for etcd 3.4 and later."""
 
 from __future__ import annotations
 
+import ctypes
 import socket
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -41,6 +44,8 @@ _FEATURE_GATES_SINCE = (3, 6, 0)
 _CORRUPTION_CHECK_INTERVAL = "30s"
 _LISTENING_SECONDS = 0.2
 """How long another member's port may take to accept a connection."""
+TIMER_SLACK_NANOSECONDS = 1_000_000
+_PR_SET_TIMERSLACK = 29
 
 
 def with_binary(settings: NodeSettings) -> NodeSettings:
@@ -190,3 +195,22 @@ def _listened_on(url: str) -> str:
     """
     scheme, _, endpoint = url.partition("://")
     return f"{scheme}://{listened_on(endpoint)}"
+
+
+@contextmanager
+def timer_slack() -> Iterator[None]:
+    """Let the kernel delay the timers of processes that this thread starts within the block, by up to 1 ms.
+
+    This saves CPU time. While etcd is active, the Go runtime's monitor thread wakes up every 20 microseconds,
+    which causes half of an idle member's context switches. etcd's own timers are 100 ms or longer.
+    """
+    _set_timer_slack(TIMER_SLACK_NANOSECONDS)
+    try:
+        yield
+    finally:
+        _set_timer_slack(0)  # restores the thread's default
+
+
+def _set_timer_slack(nanoseconds: int) -> None:
+    # A failure is ignored: without the slack, the member only uses more CPU time.
+    ctypes.CDLL(None).prctl(_PR_SET_TIMERSLACK, *map(ctypes.c_ulong, (nanoseconds, 0, 0, 0)))

@@ -46,7 +46,6 @@ class Renewal:
 
 
 def client_names(directory: Path) -> list[str]:
-    """Return the names of the clients that have a certificate in the pool's data directory."""
     return sorted(
         file.stem
         for file in (directory / "clients").glob("*.crt")

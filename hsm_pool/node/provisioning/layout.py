@@ -123,8 +123,6 @@ class ExternalIssuer:
 
 @dataclass(frozen=True, slots=True)
 class NewPool:
-    """The options for creating a pool."""
-
     attended: bool
     recoverable_days: int
     etcd_binary: str

@@ -22,8 +22,6 @@ _DIGITS_AND_DOTS: Final = re.compile(r"[0-9.]+")
 
 
 class Ports(NamedTuple):
-    """The ports that one node's processes listen on."""
-
     client: int
     peer: int
     enclave: int
@@ -68,7 +66,6 @@ class Machines:
 
     @property
     def issuer_port(self) -> int:
-        """The port on which the token issuer listens on the first machine."""
         return self.first_port + 8
 
     def names(self, index: int) -> tuple[str, ...]:

@@ -83,12 +83,10 @@ class Authority:
 
     @property
     def certificate_pem(self) -> bytes:
-        """The CA's certificate."""
         return self._certificate.public_bytes(serialization.Encoding.PEM)
 
     @property
     def key_pem(self) -> bytes:
-        """The CA's private key."""
         return private_key_pem(self._key)
 
     def renew(self, certificate: x509.Certificate, validity: timedelta) -> x509.Certificate:

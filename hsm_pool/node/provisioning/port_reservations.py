@@ -56,7 +56,6 @@ class Reservations:
 
     @property
     def ports(self) -> set[int]:
-        """All reserved ports."""
         return {port for entry in self.entries for port in entry.ports}
 
     def reserve(self, directory: Path, ports: Iterable[int], building: Path | None = None) -> None:

@@ -42,7 +42,6 @@ class TakenPort:
 
     @property
     def port(self) -> int:
-        """The port number of the endpoint."""
         return int(self.endpoint.rpartition(":")[2])
 
 

@@ -19,7 +19,7 @@ import structlog
 
 from hsm_pool.common.settings import REST_SOCKET, NodeSettings
 from hsm_pool.errors import FirmwareRefused
-from hsm_pool.node.etcd import store_member, timer_slack
+from hsm_pool.node.etcd import store_member
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision import partition_admission as admission
@@ -190,7 +190,6 @@ def _kill_if_hung(settings: NodeSettings, partition: Child, version: int) -> Non
 
 
 def _log_exit(child: Child, version: int | None) -> None:
-    """Log a child's exit code and, for a partition, its firmware version."""
     firmware = {} if version is None else {"firmware_version": version}
     _log.warning("exited", name=child.name, exit_code=child.exit_code, **firmware)
 
@@ -231,7 +230,7 @@ def _start_store(settings: NodeSettings, member: Child, disk: StoreDisk, users: 
     # A member that lost its data stays down until the partition is replaced.
     if disk.may_start():
         member.command = store_member.command(settings.store_member, joining=disk.joining)
-        with timer_slack.for_new_processes():
+        with store_member.timer_slack():
             member.start()
 
 

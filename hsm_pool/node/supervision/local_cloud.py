@@ -176,7 +176,6 @@ class LocalCloud:
         routes.write(directory / routes.FILE, self._routes)
 
     def run_gateway_as(self, user_id: int) -> None:
-        """Make the gateway process run as the Unix user ``user_id``."""
         self._gateway.run_as = RunAs(user_id)
 
     def children(self) -> list[Child]:

@@ -49,7 +49,6 @@ class LogFollower:
                 self._files.pop(inode)[1].close()
 
     def close(self) -> None:
-        """Close the log files that are being followed."""
         while self._files:
             self._files.popitem()[1][1].close()
 

@@ -31,12 +31,10 @@ class NodeUsers:
 
     @property
     def partition_runs_as(self) -> RunAs:
-        """The Unix user and capabilities that the partition process runs with."""
         return RunAs(self.partition)
 
     @property
     def member_runs_as(self) -> RunAs:
-        """The Unix user and capabilities that the etcd member runs with."""
         return RunAs(self.store_member)
 
 

@@ -120,7 +120,6 @@ class Child:
 
     @property
     def process_id(self) -> int | None:
-        """The process id, or None if the process is not running."""
         return self.process.pid if self.process else None
 
     def start(self) -> None:
@@ -167,7 +166,6 @@ class Child:
         self.start_at = now + min(last, first * 2 ** min(_DOUBLINGS_MAX, max(0, self.failures - 1)))
 
     def due(self) -> bool:
-        """Return whether the process is scheduled to start or restart, and that time has come."""
         return self.start_at is not None and time.monotonic() >= self.start_at
 
     def settle(self) -> bool:
@@ -274,7 +272,6 @@ class SignalPipe:
         self.stopping = True
 
     def drain(self) -> None:
-        """Discard the pending signal notifications."""
         try:
             while os.read(self.reader, 512):
                 pass

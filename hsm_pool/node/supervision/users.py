@@ -45,17 +45,14 @@ class Users:
 
     @classmethod
     def beginning_at(cls, first: int) -> Users:
-        """Return consecutive user ids starting at ``first``."""
         return cls(*range(first, first + 6))
 
     @property
     def node(self) -> NodeUsers:
-        """The user ids of a node's processes."""
         return NodeUsers(self.node_agent, self.partition, self.store_member)
 
     @property
     def agent_runs_as(self) -> RunAs:
-        """The Unix user and capabilities that a node agent runs with."""
         return RunAs(self.node_agent, ownership.CAPABILITIES)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
-from hsm_pool.node.etcd import timer_slack
+from hsm_pool.node.etcd import store_member
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.supervision import agent
 from hsm_pool.node.supervision.processes import Child
@@ -35,5 +35,5 @@ def test_only_the_member_has_the_timer_slack(tmp_path: Path) -> None:
 
     agent._start_store(settings, member, StoreDisk(settings, 0), None)
     other.start()
-    assert slack_of(member) == timer_slack.SLACK_NANOSECONDS
-    assert slack_of(other) != timer_slack.SLACK_NANOSECONDS
+    assert slack_of(member) == store_member.TIMER_SLACK_NANOSECONDS
+    assert slack_of(other) != store_member.TIMER_SLACK_NANOSECONDS
