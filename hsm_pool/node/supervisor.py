@@ -15,6 +15,7 @@ import argparse
 import fcntl
 import json
 import os
+import re
 import selectors
 import signal
 import sys
@@ -152,6 +153,7 @@ class Supervisor:
         key_source = stored_source(directory)
         # Before _separate, whose mounts can also hide the issuer's CA file.
         fetcher_command = KeyCache(directory).prepare(key_source) if key_source else None
+        trusting = _pass_on_trusted_cas(directory / "trusted-cas.crt") if issuer_settings.is_file() else []
         self._users, self._not_separated = self._separate()
         users = self._users
         if self._cloud and users:
@@ -188,7 +190,7 @@ class Supervisor:
                 command += ["--cloud", "--testing"] if self._partitions[0].testing else ["--cloud"]
             runs_as = RunAs(users.token_issuer) if users else None
             logs = directory / "token-issuer"
-            self._issuer = [Child("token-issuer", command, logs, _BACKOFF_SECONDS, run_as=runs_as)]
+            self._issuer = [Child("token-issuer", trusting + command, logs, _BACKOFF_SECONDS, run_as=runs_as)]
         self._key_fetcher = [self._create_key_fetcher(fetcher_command)] if fetcher_command else []
         self._buffers: dict[int, bytes] = {}
         self._signals = SignalPipe()
@@ -535,6 +537,19 @@ class Supervisor:
             "supervisor": {"process_id": os.getpid()},
             "users": {"separated": self._users is not None, "reason": self._not_separated},
         }
+
+
+def _pass_on_trusted_cas(copy: Path) -> list[str]:
+    """Return a command prefix that sets SSL_CERT_FILE to a copy of its file, which any user can read."""
+    source = Path(os.environ.get("SSL_CERT_FILE", ""))
+    if not (os.access(source, os.R_OK) and source.is_file()):
+        return []
+    # A PEM file can also contain a private key.
+    certificates = re.findall(
+        rb"-----BEGIN CERTIFICATE-----[^-]*+-----END CERTIFICATE-----", source.read_bytes()
+    )
+    write_atomically(copy, b"\n".join([*certificates, b""]), 0o644)
+    return ["env", f"SSL_CERT_FILE={copy}"]
 
 
 def _lock(directory: Path) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import signal
+import ssl
+import subprocess
 
 import pytest
 
@@ -21,8 +23,20 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 SECRETS = "https://shop-vault.vault.azure.net/secrets"
 
 
-def test_deliveries_survive_a_kill_are_shown_and_end_with_a_reset(make_pool):
+def test_deliveries_survive_a_kill_are_shown_and_end_with_a_reset(make_pool, tmp_path, monkeypatch):
+    request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=hook -addext subjectAltName=IP:127.0.0.1"
+    files = "-keyout hook.key -out hook.crt"
+    subprocess.run(
+        ["openssl", *request.split(), *files.split()], cwd=tmp_path, capture_output=True, check=True
+    )
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(tmp_path / "hook.crt", tmp_path / "hook.key")
+    certificate = (tmp_path / "hook.crt").read_text()
+    (tmp_path / "hook.pem").write_text((tmp_path / "hook.key").read_text() + certificate)
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "hook.pem"))
     pool = make_pool(attended=False, options=("--activate", "--testing", "--webhook-host", "127.0.0.1"))
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "hook.crt"))
+    assert (pool.directory / "trusted-cas.crt").read_text() == certificate
     owner = GatewayClient(pool.directory)
     table = routes.read(pool.directory / routes.FILE)
     assert (table.webhook_hosts, table.loopback_webhooks) == (("127.0.0.1",), False)
@@ -44,7 +58,7 @@ def test_deliveries_survive_a_kill_are_shown_and_end_with_a_reset(make_pool):
         put(topic, source=source, topicType="Microsoft.KeyVault.vaults")
         put(f"{topic}/eventSubscriptions/rotation", **webhook.properties("?code=hidden"))
 
-    with Webhook() as webhook, served.in_thread(Clients(pool.directory)) as link:
+    with Webhook(tls) as webhook, served.in_thread(Clients(pool.directory)) as link:
         console = served.Visitor(link)
         subscribe(webhook)
         webhook.status = 503

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import queue
+import ssl
 import threading
 from dataclasses import dataclass
 from email.message import Message
@@ -29,9 +30,11 @@ class Delivery:
 class Webhook(ThreadingHTTPServer):
     """Responds to deliveries with ``status``, once ``released`` is set."""
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.url = f"http://127.0.0.1:{self.server_port}/hook"
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_port}/hook"
         self.status, self.handshake_status, self.agrees, self.handshakes = 200, 200, True, 0
         self.location = ""
         self.deliveries: queue.Queue[Delivery] = queue.Queue()
