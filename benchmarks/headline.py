@@ -1,7 +1,7 @@
 """What a user notices first: start time, idle cost, and the cost of a signature and of a new key.
 
 Vault is measured too if it is installed, in development mode and as a Raft cluster. The servers alternate in
-each round and share the idle period. docs/benchmarks.md describes the method.
+each round and share the idle period. docs/development/benchmarks.md describes the method.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from benchmarks.throughput import ClientProcesses, Task
 from hsm_pool.client import tokens
 
 CONNECTIONS = {"ES256": (1, 16, 64), "PS256": (1, 16), "A256GCM": (1, 16, 64)}
-"""More than 35 RSA signatures of one caller at once are refused (docs/limits.md)."""
+"""More than 35 RSA signatures of one caller at once are refused (docs/reference/limits.md)."""
 _READERS = (1, 16, 64)
 _CONNECTIONS_ELSEWHERE = 16
 _CALLER = "development"

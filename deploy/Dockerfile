@@ -1,5 +1,5 @@
 # docker build --file deploy/Dockerfile --tag mhsm-pool-simulator .
-# See docs/container.md. scripts/check-container builds and tests the image with Podman.
+# See docs/guides/operating/container.md. scripts/check-container builds and tests the image with Podman.
 FROM debian:bookworm-slim
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates etcd-server libseccomp2 openssl python3-venv tini \

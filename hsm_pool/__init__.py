@@ -10,7 +10,7 @@ node/       Provisioning, the supervisor and the node agent. Never sees the pool
 identity/   The development token issuer and attestation authority, and backup transfer to storage.
 cloud/      A local stand-in for Azure: a proxy for its host names, sign-in and Resource Manager.
 pkcs11/     The PKCS #11 server.
-client/     The Python clients (docs/python.md), and the files through which programs find a pool.
+client/     The Python clients (docs/reference/python.md), and the files through which programs find a pool.
 partition/  The code that runs inside the HSM boundary.
 common/     The code that partitions share with other packages.
 ==========  ==========================================================================================

@@ -1,4 +1,4 @@
-# Runs one tier of the tests (docs/testing.md) as root on Debian 12. The other workflows call it.
+# Runs one tier of the tests (docs/development/testing.md) as root on Debian 12. The other workflows call it.
 name: suite
 on:
   workflow_call:

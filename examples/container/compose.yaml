@@ -1,4 +1,4 @@
-# An application beside the simulator (docs/container.md). In this directory:
+# An application beside the simulator (docs/guides/operating/container.md). In this directory:
 #   export MHSM_CLIENT_SECRET=$(openssl rand -hex 16)
 #   docker compose run --rm app
 services:

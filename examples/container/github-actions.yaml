@@ -1,4 +1,4 @@
-# Tests against the simulator in a service container (docs/container.md). Copy this file to
+# Tests against the simulator in a service container (docs/guides/operating/container.md). Copy this file to
 # .github/workflows/, and set the repository variable MHSM_IMAGE to the image in your registry.
 # The credentials are for a private image in GitHub's registry; grant this repository read access to the package.
 # For another registry, replace them. For a public image, remove them.

@@ -11,7 +11,7 @@
       token-issuer/      token-issuer.json issuer.* resources.json  (development profile)
       issuer-keys/       keys.json  (copy of a remote token issuer's keys)
       principals/        NAME  (the ID of each named principal, for the web console)
-      cloud.json  gateway/  hsms/<name>/  cloud-clients/  (the local cloud: docs/run.md)
+      cloud.json  gateway/  hsms/<name>/  cloud-clients/  (the local cloud: docs/guides/azure/run.md)
 
 If a pool runs on three machines, each machine has its own data directory, in which ``nodes/`` holds only that
 machine's node. Clients of such a pool use a separate directory, named "operator", which holds no node.

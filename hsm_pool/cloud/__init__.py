@@ -1,4 +1,4 @@
-"""The local cloud: lets programs use the pool under Azure's production host names (docs/run.md).
+"""The local cloud: lets programs use the pool under Azure's production host names (docs/guides/azure/run.md).
 
 It runs outside the partitions and has no access to their keys. :mod:`hsm_pool.node.supervision.local_cloud`
 starts its processes.

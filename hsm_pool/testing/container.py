@@ -148,7 +148,7 @@ class MhsmContainer(DockerContainer):
         """Environment variables that route an unmodified program to this container.
 
         They also make ``DefaultAzureCredential`` sign in as the development client. On macOS and Windows,
-        .NET and Go programs ignore the variables for CA certificates; see docs/container.md.
+        .NET and Go programs ignore the variables for CA certificates; see docs/guides/operating/container.md.
         """
         tenant_id, client_id, secret = self._credentials()
         bundles = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")

@@ -20,7 +20,7 @@ from tests.support.process_memory import Unreadable
 from tests.support.running_pool import ROOT
 
 _HITS_SHOWN = 20
-NOT_COVERED = "docs/threat-model.md#what-the-proof-of-blindness-covers"
+NOT_COVERED = "docs/concepts/threat-model.md#what-the-proof-of-blindness-covers"
 
 
 class _Progress:

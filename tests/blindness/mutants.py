@@ -1,7 +1,7 @@
 """Five mutants in which the controller is not blind; each must be caught by the check that it names.
 
 A sixth shows what the proof cannot detect: a partition that leaks a key through a number that the contract
-allows. Attestation evidence and signed firmware protect against that (docs/threat-model.md); the proof does
+allows. Attestation evidence and signed firmware protect against that (threat-model.md); the proof does
 not.
 """
 

@@ -65,7 +65,7 @@ def output_of(encoding: str, *arguments: str) -> bytes:
 
 @pytest.mark.parametrize(("system", "encoding"), [("Linux", "utf-8"), ("Windows", "cp1252")])
 def test_help_shows_a_page_with_diagrams(system: str, encoding: str) -> None:
-    page = (ROOT / "docs/architecture.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/concepts/architecture.md").read_text(encoding="utf-8")
     assert not page.isascii()
     program = (
         "import sys; from hsm_pool.cli.main import main; sys.argv[1:] = ['help', 'architecture']; main()"

@@ -1,6 +1,6 @@
 """End-to-end CLI tests: every transcript in golden/ is replayed and must produce the same output.
 
-They cover docs/ceremonies.md on real pools, with every documented exit code (G4, G8).
+They cover docs/guides/operating/ceremonies.md on real pools, with every documented exit code (G4, G8).
 """
 
 from __future__ import annotations
@@ -121,14 +121,14 @@ def section(page: str, title: str) -> str:
 
 
 def documented_codes() -> dict[int, str]:
-    table = section("commands.md", "Exit codes")
+    table = section("reference/commands.md", "Exit codes")
     return {
         int(code): meaning for code, meaning in re.findall(r"^\| (\d+) \| ([^|]+?) \|", table, re.MULTILINE)
     }
 
 
 def test_documented_exit_codes_match_the_code() -> None:
-    """docs/commands.md, the help of mhsm and the constants of the commands name the same codes."""
+    """docs/reference/commands.md, the help of mhsm and the constants of the commands name the same codes."""
     names = ("FAILED", "USAGE", "LOCKED", "QUORUM", "UNREACHABLE", "VERIFICATION", "UNKNOWN", "INTERRUPTED")
     constants = {0, exit_codes.NO_VERDICT} | {getattr(exit_codes, name) for name in names}
     assert set(documented_codes()) == constants
@@ -201,8 +201,8 @@ def test_every_suggested_command_exists() -> None:
 
 
 def test_the_columns_of_the_status_are_documented() -> None:
-    """docs/status.md describes each column by the name that `mhsm status` prints, and its JSON field."""
-    table = section("status.md", "Columns")
+    """status.md describes each column by the name that `mhsm status` prints, and its JSON field."""
+    table = section("reference/status.md", "Columns")
     documented = {
         (name.strip(), fields.strip(" `"))
         for name, fields in re.findall(r"^\| ([^|`(]+?) \| (`[^|]+`) \|", table, re.MULTILINE)

@@ -1,4 +1,4 @@
-"""docs/algorithms.md, the CLI and the gRPC contract agree with the algorithm table in the code."""
+"""docs/reference/algorithms.md, the CLI and the gRPC contract agree with the algorithm table in the code."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def rows() -> list[str]:
 
 
 def test_the_documented_algorithm_table_matches_the_code() -> None:
-    page = (ROOT / "docs/algorithms.md").read_text()
+    page = (ROOT / "docs/reference/algorithms.md").read_text()
     found = re.search("<!-- algorithms -->\n(.*?)<!-- /algorithms -->", page, re.DOTALL)
     assert found
     assert found[1].splitlines()[2:] == rows(), "the page should say:\n" + "\n".join(rows())

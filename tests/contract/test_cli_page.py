@@ -1,4 +1,4 @@
-"""docs/cli.md matches the commands of mhsm."""
+"""docs/reference/cli.md matches the commands of mhsm."""
 
 from __future__ import annotations
 
@@ -11,5 +11,5 @@ def test_the_cli_reference_is_up_to_date() -> None:
     script = runpy.run_path(str(ROOT / "scripts" / "generate-cli-reference"))
     page = script["TARGET"].read_text(encoding="utf-8")
     assert page.splitlines() == script["render"]().splitlines(), (
-        "docs/cli.md is out of date: run .venv/bin/python scripts/generate-cli-reference"
+        "docs/reference/cli.md is out of date: run .venv/bin/python scripts/generate-cli-reference"
     )

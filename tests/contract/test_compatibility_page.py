@@ -1,4 +1,4 @@
-"""docs/compatibility.md describes the current rules."""
+"""docs/guides/testing/compatibility.md describes the current rules."""
 
 from __future__ import annotations
 

@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool.cli.tools import help_command
 from tests.support.running_pool import ROOT
 
 PAGES = sorted(
     path
-    for directory in ("", "docs", "deploy", "hsm_pool", "security_domain", "benchmarks", "proto")
-    for path in (Path(ROOT) / directory).glob("*.md")
+    for directory in ("", "docs/**/", "deploy/", "examples/", "hsm_pool/**/", "security_domain/", "proto/")
+    for path in ROOT.glob(f"{directory}*.md")
 )
 _FENCED = re.compile(r"^```.*?^```", re.DOTALL | re.MULTILINE)
 _LINK = re.compile(r"\]\(([^)\s]+)\)")
@@ -27,6 +28,11 @@ def headings(page: Path) -> set[str]:
 
 def test_documentation_pages_are_found() -> None:
     assert {"README.md", "pools.md", "architecture.md"} <= {page.name for page in PAGES}
+
+
+def test_every_page_of_the_manual_has_its_own_help_topic() -> None:
+    """A topic is a file name without its directory, so two pages must not have the same name."""
+    assert sorted(help_command.pages().values()) == sorted(ROOT.glob("docs/**/*.md"))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))

@@ -1,4 +1,4 @@
-"""docs/growth.md promises no more key versions than fit into the store's cap."""
+"""docs/concepts/growth.md promises no more key versions than fit into the store's cap."""
 
 from __future__ import annotations
 
@@ -43,5 +43,5 @@ def test_documented_version_capacity_matches_real_record_sizes(
     keys = limits.KEYS_BYTES_MAX // key_bytes(most)
     assert (
         f"| {kind} | {version_bytes:,} | {versions} | {keys:,} |"
-        in (ROOT / "docs/growth.md").read_text().splitlines()
+        in (ROOT / "docs/concepts/growth.md").read_text().splitlines()
     )

@@ -1,4 +1,4 @@
-"""The errors, timeouts and limits in docs/python.md match the code."""
+"""The errors, timeouts and limits in docs/reference/python.md match the code."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from hsm_pool.client.errors import ClientError
 from hsm_pool.client.retry import retriable
 from tests.support.running_pool import ROOT
 
-PAGE = (ROOT / "docs/python.md").read_text()
+PAGE = (ROOT / "docs/reference/python.md").read_text()
 TEXT = " ".join(PAGE.split())
 FAMILIES = (errors.RequestError, errors.StateError, errors.AvailabilityError, errors.AccessError)
 KINDS = {

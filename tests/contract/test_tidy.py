@@ -78,7 +78,7 @@ def test_no_file_contains_a_private_key() -> None:
 
 
 def test_the_store_client_avoids_unreliable_etcd_features() -> None:
-    """No lease, no progress notification, no automatic compaction (docs/store.md)."""
+    """No lease, no progress notification, no automatic compaction (docs/development/store.md)."""
     source = "".join(path.read_text() for path in (ROOT / "hsm_pool" / "partition" / "store").glob("*.py"))
     for word in ("LeaseGrant", "LeaseKeepAlive", "progress_notify", "auto-compaction"):
         assert word not in source

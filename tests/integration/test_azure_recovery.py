@@ -158,7 +158,7 @@ def test_a_share_rotation_creates_a_new_azure_file(
 def test_the_cli_unlocks_with_a_restore_blob_from_one_workstation(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
-    """The CLI flow of docs/ceremonies.md: download --azure-output, init-recovery, restore-blob, upload."""
+    """The CLI flow of ceremonies.md: download --azure-output, init-recovery, restore-blob, upload."""
     pool = make_pool(attended=True)
     at = ("--data-dir", str(pool.directory))
     certificates: list[str] = []

@@ -435,7 +435,7 @@ def interrupt_a_restore(location: Path, at: tuple[str, str]) -> None:
 def test_the_backup_commands(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
-    """The commands of docs/backup.md and their exit codes, on a pool that was never restored."""
+    """The commands of backup.md and their exit codes, on a pool that was never restored."""
     new = make_pool(attended=True)
     new.activate(officers, 2)
     with new.client() as user:

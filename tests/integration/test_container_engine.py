@@ -1,4 +1,4 @@
-"""The container image on Podman: the commands of docs/container.md, both Compose files and MhsmContainer."""
+"""The container image on Podman: the commands of container.md, both Compose files and MhsmContainer."""
 
 from __future__ import annotations
 

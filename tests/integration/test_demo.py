@@ -30,7 +30,9 @@ def test_the_demo_succeeds_and_its_output_matches_the_docs() -> None:
     assert summary["acknowledged_writes_lost"] == 0
     assert summary["operations_acknowledged"] > 10
     shown = re.search(
-        r"<!-- demo -->\n```\n(.*?)\n```", (ROOT / "docs/first-ceremony.md").read_text(), re.DOTALL
+        r"<!-- demo -->\n```\n(.*?)\n```",
+        (ROOT / "docs/getting-started/first-ceremony.md").read_text(),
+        re.DOTALL,
     )
     assert shown
     *documented_progress, documented_last = shown[1].splitlines()

@@ -62,7 +62,7 @@ def pasted(installed: InstalledPackage, typed: bytes, directory: Path) -> tuple[
 @pytest.mark.full
 def test_the_commands_of_the_tutorial_can_be_pasted(installed: InstalledPackage) -> None:
     """All are pasted into a terminal at once, so none may consume the next line as its input."""
-    section = (ROOT / "docs/first-ceremony.md").read_text()
+    section = (ROOT / "docs/getting-started/first-ceremony.md").read_text()
     block = re.search(r"```sh\n(.*?)```", section, re.DOTALL)
     assert block
     typed = block[1].encode()

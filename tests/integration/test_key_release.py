@@ -256,7 +256,7 @@ def test_the_asyncio_client_releases_a_key_and_the_release_is_audited(pool: Runn
 
 
 def test_the_cli_creates_a_release_policy_and_releases_a_key(pool: RunningPool, tmp_path: Path) -> None:
-    """The flow in docs/key-release.md and its errors (G8: no partial output)."""
+    """The flow in docs/guides/keys/key-release.md and its errors (G8: no partial output)."""
     data = ("--data-dir", str(pool.directory), "--json")
     (tmp_path / "environment.pub").write_bytes(
         ENVIRONMENT.public_key().public_bytes(
@@ -389,7 +389,7 @@ def test_a_secure_unwrap_requires_a_token_that_meets_the_policy(pool: RunningPoo
 
 
 def test_the_secure_wrap_commands_work_and_are_audited(pool: RunningPool, tmp_path: Path) -> None:
-    """The flow in docs/key-release.md; the name, version and algorithm are audited (G7)."""
+    """The flow in docs/guides/keys/key-release.md; the name, version and algorithm are audited (G7)."""
     data = ("--data-dir", str(pool.directory), "--json")
     (tmp_path / "policy.json").write_bytes(policy(pool))
     (tmp_path / "environment.jwt").write_text(attestation(pool))

@@ -134,7 +134,7 @@ def test_an_import_also_needs_permission_on_the_exchange_key(pool: RunningPool, 
 
 
 def test_the_commands_from_exchange_key_to_imported_key(pool: RunningPool, tmp_path: Path) -> None:
-    """What docs/key-release.md shows."""
+    """What docs/guides/keys/key-release.md shows."""
     data = ("--data-dir", str(pool.directory), "--json")
     created = mhsm(
         "key", "create", "cli-kek", "--type", "RSA", "--size", "2048", "--operation", "import", *data

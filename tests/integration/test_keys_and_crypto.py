@@ -74,7 +74,7 @@ BEGIN = {KeyOperation.ENCRYPT, KeyOperation.SIGN, KeyOperation.WRAP_KEY}
 
 
 UNPROTECTED = {Scheme.AES_CBC, Scheme.AES_CBC_PADDED, Scheme.RSA_PKCS1V15_ENCRYPTION}
-"""Their ciphertexts are not protected from changes (docs/algorithms.md)."""
+"""Their ciphertexts are not protected from changes (docs/reference/algorithms.md)."""
 
 
 def nothing_or_other(decrypt: Callable[[], bytes], original: bytes) -> bool:
@@ -681,9 +681,9 @@ def test_results_name_the_key_version_that_produced_them(pool: RunningPool) -> N
 
 
 def test_the_code_of_the_python_page_runs(pool: RunningPool, tmp_path: Path) -> None:
-    """The code blocks of docs/python.md and of the tutorial run in order as one program."""
-    page = (ROOT / "docs/python.md").read_text()
-    (from_tutorial,) = blocks((ROOT / "docs/first-ceremony.md").read_text())
+    """The code blocks of docs/reference/python.md and of the tutorial run in order as one program."""
+    page = (ROOT / "docs/reference/python.md").read_text()
+    (from_tutorial,) = blocks((ROOT / "docs/getting-started/first-ceremony.md").read_text())
     assert len(blocks(page)) == page.count("```python") > 8
     program = "\n\n".join([*blocks(page), from_tutorial]).replace("/path/to/data-dir", str(pool.directory))
     (tmp_path / "program.py").write_text(program)

@@ -1,4 +1,4 @@
-"""A pool moves from one machine to three, as docs/machines.md says (G1, G4)."""
+"""A pool moves from one machine to three, as docs/guides/operating/machines.md says (G1, G4)."""
 
 from __future__ import annotations
 

@@ -138,7 +138,7 @@ def test_labels_have_fixed_values_and_contain_no_names(pool: RunningPool) -> Non
 
 
 def test_every_metric_of_the_dashboard_exists(pool: RunningPool) -> None:
-    """Also, every mhsm metric is documented in docs/monitoring.md."""
+    """Also, every mhsm metric is documented in docs/reference/monitoring.md."""
     dashboard = json.loads((ROOT / "deploy/grafana-dashboard.json").read_text())
     expressions = [target["expr"] for panel in dashboard["panels"] for target in panel["targets"]]
     assert len(expressions) >= 10
@@ -150,7 +150,7 @@ def test_every_metric_of_the_dashboard_exists(pool: RunningPool) -> None:
         named = set(re.findall(r"\b(?:rpc_server|mhsm|process)_[a-z_]+", expression))
         assert named, expression
         assert named <= exposed, expression
-    page = (ROOT / "docs/monitoring.md").read_text()
+    page = (ROOT / "docs/reference/monitoring.md").read_text()
     own = {name for name in exposed if name.startswith("mhsm_")}
     for name in {re.sub(r"_(total|sum|count)$", "", name) for name in own}:
         assert name in page, name

@@ -31,7 +31,9 @@ def project(tmp_path: Path) -> Path:
     directory = tmp_path / "project"
     shutil.copytree(ROOT / "examples/pytest", directory, ignore=shutil.ignore_patterns(".*", "__pycache__"))
     shutil.copy(ROOT / "tests/support/plugin_suite.py", directory / "tests/test_fixtures.py")
-    documented = re.findall(r"```python\n(.*?)```", (ROOT / "docs/pytest.md").read_text(), re.DOTALL)
+    documented = re.findall(
+        r"```python\n(.*?)```", (ROOT / "docs/guides/testing/pytest.md").read_text(), re.DOTALL
+    )
     (directory / "tests/test_documented.py").write_text("\n".join([_IMPORTS, *documented]))
     (directory / "seed.yaml").write_text("vaults: {shared: {secrets: {zip: 007}}}")
     with (directory / "pytest.ini").open("a") as ini:

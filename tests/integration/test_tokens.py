@@ -236,7 +236,7 @@ def test_the_cli_issues_and_uses_a_token(pool: RunningPool, tmp_path: Path) -> N
 
 
 def test_a_group_s_guid_is_shown_where_its_role_is_suggested(pool: RunningPool, tmp_path: Path) -> None:
-    """Tokens do not carry group names, so the example in docs/roles.md assigns the role to the GUID."""
+    """Tokens do not carry group names, so the example in roles.md assigns the role to the GUID."""
     at, file = ("--data-dir", str(pool.directory)), tmp_path / "token"
     shown = mhsm("token", "--as", "dora", "--group", "cli-signers", "--output", str(file), *at)
     found = re.search("group cli-signers ([0-9a-f-]{36})", shown.stdout)

@@ -20,12 +20,17 @@ def test_the_first_python_example_creates_a_valid_signature(pool: RunningPool) -
 verifier = CryptographyClient(key, credential)
 print(verifier.verify(SignatureAlgorithm.es256, bytes(32), signed.signature).is_valid)
 """
-    assert run_python(documented_program("clients.md", "## Python") + verify, environment(pool)) == "True\n"
+    assert (
+        run_python(documented_program("reference/clients.md", "## Python") + verify, environment(pool))
+        == "True\n"
+    )
 
 
 def test_data_stays_readable_after_its_protecting_key_is_rotated(pool: RunningPool) -> None:
     """The old version of the protecting key ends up disabled, and the data is still readable."""
-    printed = run_python(documented_program("key-hierarchy.md", "# A key hierarchy"), environment(pool))
+    printed = run_python(
+        documented_program("guides/keys/key-hierarchy.md", "# A key hierarchy"), environment(pool)
+    )
     assert printed == "the rows of customers\nthe rows of orders\n"
     with pool.client() as user:
         assert [one.attributes.enabled for one in user.list_key_versions("keys/protector")].count(False) == 1

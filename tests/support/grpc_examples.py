@@ -1,4 +1,4 @@
-"""Builds and runs the programs in examples/grpc with the commands of docs/grpc.md."""
+"""Builds and runs the programs in examples/grpc with the commands of docs/guides/protocols/grpc.md."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ CALLS_PER_STEP = 100
 
 def documented(heading: str) -> list[str]:
     """Return the shell blocks of one section of the page."""
-    section = (ROOT / "docs" / "grpc.md").read_text().split(f"# {heading}\n")[1].split("\n##")[0]
+    section = (ROOT / "docs/guides/protocols/grpc.md").read_text().split(f"# {heading}\n")[1].split("\n##")[0]
     return re.findall(r"^```sh\n(.*?)^```", section, re.DOTALL | re.MULTILINE)
 
 

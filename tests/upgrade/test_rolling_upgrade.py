@@ -1,4 +1,4 @@
-"""A running pool of a release is upgraded partition by partition, while it serves (docs/upgrading.md)."""
+"""A running pool of a release is upgraded partition by partition, while it serves (upgrading.md)."""
 
 from __future__ import annotations
 

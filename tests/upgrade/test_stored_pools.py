@@ -464,7 +464,7 @@ def test_python_examples_from_the_released_docs_still_run(
     """All code of the release's docs/python.md: with its client on attended pools, otherwise with ours."""
     kind: PoolKind = request.node.callspec.params["created"]
     released = program_of(kind.release)
-    page = (released.tree / "docs" / "python.md").read_text()
+    page = next(released.tree.glob("docs/**/python.md")).read_text()
     blocks = re.findall(r"^```python\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
     assert len(blocks) > 8
     written = stored.directory / "page.py"

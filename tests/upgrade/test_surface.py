@@ -46,8 +46,8 @@ print(json.dumps(found))
 @pytest.fixture(scope="module")
 def surfaces(released: Program) -> tuple[dict[str, Any], dict[str, Any]]:
     """The public API of the release, and the same names in the current tree."""
-    page = (released.tree / "docs" / "python.md").read_text()
-    other_pages = "\n".join(file.read_text() for file in sorted(released.tree.glob("docs/*.md")))
+    page = next(released.tree.glob("docs/**/python.md")).read_text()
+    other_pages = "\n".join(file.read_text() for file in sorted(released.tree.glob("docs/**/*.md")))
     given = {"scripts": released.scripts, "page": page, "other_pages": other_pages}
     old = json.loads(released.python(SURFACE, given=json.dumps(given)))
     names = list(old["python"])

@@ -1,4 +1,4 @@
-"""The directories of a three-machine pool are upgraded with the commands of docs/machines.md."""
+"""The directories of a three-machine pool are upgraded with the commands of machines.md."""
 
 from __future__ import annotations
 

@@ -80,7 +80,7 @@ def _digest(algorithm: Algorithm, message: bytes) -> bytes:
 
 
 def _is_supported(n: int, e: int, d: int, p: int, q: int) -> bool:
-    """Apply the import rules of docs/algorithms.md; NIST changes the exponent in some invalid cases."""
+    """Apply the import rules of algorithms.md; NIST changes the exponent in some invalid cases."""
     return n.bit_length() in RSA_SIZES_BITS and 65_537 <= e < 2**32 and e * d % math.lcm(p - 1, q - 1) == 1
 
 

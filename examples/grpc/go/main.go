@@ -1,4 +1,4 @@
-// Use a pool with grpc-go; see docs/grpc.md. There is no retry code: the channel retries.
+// Use a pool with grpc-go; see docs/guides/protocols/grpc.md. There is no retry code: the channel retries.
 // grpc-go 1.33 does so only with GRPC_GO_RETRY=on in the environment.
 //
 //	client DATA_DIR sign KEY FILE   create KEY, sign FILE, write KEY.der and KEY.sig

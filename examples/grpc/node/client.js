@@ -1,4 +1,4 @@
-// Use a pool with @grpc/grpc-js; see docs/grpc.md. There is no retry code: the channel retries.
+// Use a pool with @grpc/grpc-js; see docs/guides/protocols/grpc.md. There is no retry code: the channel retries.
 //
 //   client.js DATA_DIR sign KEY FILE   create KEY, sign FILE, write KEY.der and KEY.sig
 //   client.js DATA_DIR load            create keys and sign until standard input closes

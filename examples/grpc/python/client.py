@@ -1,4 +1,4 @@
-"""Use a pool with plain grpcio; see docs/grpc.md. There is no retry code: the channel retries.
+"""Use a pool with plain grpcio; see grpc.md. There is no retry code: the channel retries.
 
 client.py DATA_DIR sign KEY FILE   create KEY, sign FILE, write KEY.der and KEY.sig
 client.py DATA_DIR load            create keys and sign until standard input closes

@@ -11,7 +11,7 @@ import click
 from hsm_pool.cli.common.exit_codes import USAGE, fail
 from hsm_pool.cli.common.terminal import echo
 
-_PAGES = "share/doc/mhsm-pool-simulator/*.md"
+_PAGES = "share/doc/mhsm-pool-simulator/"
 _CHECKOUT = Path(__file__).resolve().parents[3]
 _FORMER = {"operations": "pools"}
 """Topics from earlier versions, mapped to the pages that replaced them."""
@@ -23,10 +23,11 @@ def pages() -> dict[str, Path]:
     The pages come from the source checkout if mhsm runs from one, and otherwise from the installed package.
     """
     if (_CHECKOUT / "pyproject.toml").is_file():
-        return {path.stem: path for path in sorted((_CHECKOUT / "docs").glob("*.md"))}
-    files = metadata.files("mhsm-pool-simulator") or []
-    found = {file.stem: Path(str(file.locate())) for file in files if file.match(_PAGES)}
-    return dict(sorted(found.items()))
+        paths = list((_CHECKOUT / "docs").rglob("*.md"))
+    else:
+        files = metadata.files("mhsm-pool-simulator") or []
+        paths = [Path(str(file.locate())) for file in files if _PAGES in file.as_posix()]
+    return dict(sorted((path.stem, path) for path in paths if path.suffix == ".md"))
 
 
 @click.command("help")

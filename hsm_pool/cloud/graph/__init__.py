@@ -1,4 +1,4 @@
-"""Simulates Microsoft Graph: the tenant's applications, service principals and groups (docs/identities.md).
+"""Simulates Microsoft Graph: the tenant's applications, service principals and groups (identities.md).
 
 ==========================  =========================================================================
 api                         Routes and authorization.

@@ -2,7 +2,7 @@
 
 Namespaces belong to threads. The main thread of ``mhsm run`` moves into the new network namespace and starts
 the program there, while the relay's thread stays outside. A socket stays in the namespace in which it was
-created, so the relay accepts connections inside and opens connections outside (docs/isolation.md).
+created, so the relay accepts connections inside and opens connections outside (isolation.md).
 
 ==================  =================================================================================
 network             Sets up the isolated network, and opens the ports of pools that start later.

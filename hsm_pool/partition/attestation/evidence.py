@@ -7,7 +7,7 @@ In the terms of RFC 9334 (remote attestation), this module is the attester, and
 :mod:`hsm_pool.partition.attestation.verifier` is the verifier. As in Managed HSM, both certificate chains
 must verify: the platform root proves that the partition is an HSM, and the owner root proves that it belongs
 to this pool. There is no real hardware, so the partition computes the digest of its own code. See
-docs/threat-model.md for the consequences.
+docs/concepts/threat-model.md for the consequences.
 """
 
 from __future__ import annotations

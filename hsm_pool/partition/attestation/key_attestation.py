@@ -6,7 +6,7 @@ string, because only the HSM vendor can produce Azure's format.
 Each blob is a nested CBOR Web Token (RFC 8392). The partition signs the claims with its platform key, and
 then signs the result with a key that the pool owner's CA certified. The first signature proves that an HSM
 holds the key, and the second proves that this HSM belongs to the pool. The platform is simulated; see
-docs/threat-model.md for the consequences.
+docs/concepts/threat-model.md for the consequences.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The pool relies on only two properties of etcd: a committed transaction stays committed, and a single watch
 delivers every revision in order. Its correctness never depends on etcd's leases, progress notifications or
-the freshness of reads (see docs/store.md).
+the freshness of reads (see docs/development/store.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Event Grid for vaults: subscriptions, and the delivery of their events to webhooks (docs/events.md).
+"""Event Grid for vaults: subscriptions, and the delivery of their events to webhooks (events.md).
 
 ================  ===================================================================================
 routes            The resource types: event subscriptions and system topics.

@@ -1,7 +1,7 @@
 """The lifecycle of keys, secrets and certificates: versions, updates, rotation, soft delete and purge.
 
 Sources: Azure Key Vault REST API (keys) and Managed HSM soft delete; the rules are
-tabulated in docs/keys.md.
+tabulated in docs/guides/keys/keys.md.
 """
 
 from __future__ import annotations

@@ -360,7 +360,9 @@ _MAC_NOTES: Final = (
     "once (`mode` 0)."
 )
 _GW_MAC: Final = sized("mac", "16H; 8H for a half", lambda values: 16 if values["mode"] in "14" else 8)
-_AUTHORIZED: Final = "officers must first [authorize the activity](payment.md#the-authorized-state)"
+_AUTHORIZED: Final = (
+    "officers must first [authorize the activity](../guides/protocols/payment.md#the-authorized-state)"
+)
 
 _COMMANDS: Final = (
     Command("NC", "Diagnostics", (LMK,), (hexadecimal("lmk_check_value", 16), characters("firmware", 9))),

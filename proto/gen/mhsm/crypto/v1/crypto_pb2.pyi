@@ -3,7 +3,7 @@
 isort:skip_file
 Cryptographic operations with the pool's keys. Every unary call except SecureWrapKey and SecureUnwrapKey
 takes a batch: up to 256 items for EC and oct keys, up to 32 for RSA keys. A batch succeeds or fails as a
-whole. docs/algorithms.md lists the algorithms.
+whole. docs/reference/algorithms.md lists the algorithms.
 """
 
 from collections import abc as _abc
@@ -697,7 +697,7 @@ class SecureUnwrapKeyResponse(_message.Message):
     """The version that unwrapped."""
     value: _builtins.str
     """JWS as in ReleaseKeyResponse, containing the request and the key encrypted to the environment.
-    docs/key-release.md describes the payload and how to decrypt it.
+    docs/guides/keys/key-release.md describes the payload and how to decrypt it.
     """
     def __init__(
         self,

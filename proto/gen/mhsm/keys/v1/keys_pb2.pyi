@@ -1472,7 +1472,7 @@ class ReleaseKeyResponse(_message.Message):
     VALUE_FIELD_NUMBER: _builtins.int
     value: _builtins.str
     """JWS (RFC 7515, compact) signed with the partition's owner-certified key, with its certificate chain
-    (x5c). docs/key-release.md describes the payload and how to decrypt it.
+    (x5c). docs/guides/keys/key-release.md describes the payload and how to decrypt it.
     """
     def __init__(
         self,
