@@ -25,6 +25,7 @@ EXAMPLES = [
     pytest.param(("bicep",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep")]),
     pytest.param(("terraform",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
     pytest.param(("terraform-identity",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
+    pytest.param(("terraform-encryption",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
 ]
 """Each group shares one pool."""
 
