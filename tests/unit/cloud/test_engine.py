@@ -50,7 +50,7 @@ def test_a_recorded_resource_is_created_read_listed_and_deleted(cloud):
 
 
 def test_a_recorded_null_field_is_not_returned(cloud):
-    """azurerm sends such a definition for a logic app, and crashes if the null is returned."""
+    """For a logic app, azurerm sends such a definition, and crashes if the null is returned."""
     definition = {"parameters": None, "actions": {}, "steps": [None, {"id": None, "retries": 0}]}
     written = cloud.call("PUT", SITE, {**PLACED, "properties": {"definition": definition}})
     for response in (written, cloud.call("GET", SITE)):
