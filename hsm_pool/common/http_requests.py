@@ -156,6 +156,9 @@ class RequestHandler(BaseHTTPRequestHandler):
     def setup(self) -> None:
         """Set up the connection so that reading a request is subject to a time limit."""
         super().setup()
+        if self.connection.family != socket.AF_UNIX:
+            # Otherwise a response waits about 40 ms for the delayed ACK of the previous write.
+            self.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.rfile.close()
         self._reader = _TimedReader(self.connection, self.request_seconds)
         self.rfile = io.BufferedReader(self._reader)

@@ -76,7 +76,6 @@ class BlobServer(ThreadingTCPServer):
 class _Handler(RequestHandler):
     server: BlobServer
     keep_alive = True
-    disable_nagle_algorithm = True
     request_seconds = limits.BLOB_REQUEST_SECONDS
 
     def _relay(self) -> None:

@@ -41,6 +41,17 @@ def exchange(data: bytes) -> bytes:
         return client.makefile("rb").read()
 
 
+def test_small_writes_are_not_delayed() -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()) as client,
+        listener.accept()[0] as server,
+    ):
+        client.shutdown(socket.SHUT_WR)
+        Echo(server, ("127.0.0.1", 1), None)
+        assert server.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+
+
 @pytest.mark.parametrize(
     ("data", "echoed"),
     [
