@@ -841,8 +841,10 @@ DEPLOYMENT_DEPTH_MAX: Final = 10
 DEPLOYMENT_RESOURCES_MAX: Final = 4_000
 """Maximum number of resources in a deployment and all its nested deployments."""
 
-DEPLOYMENT_REQUESTS_MAX: Final = 4
-"""Maximum number of resources that a deployment and its nested deployments write at once."""
+DEPLOYMENT_REQUESTS_MAX: Final = RSA_KEYS_RUNNING_MAX + RSA_KEYS_WAITING_MAX
+"""Maximum number of resources that a deployment and its nested deployments write at once. The writes share
+transactions. With more, a template of RSA keys would overflow their queue, and could run out of retries.
+"""
 
 DEPLOYMENT_ATTEMPTS_MAX: Final = 10
 """How often a deployment sends a request while the pool throttles it or is unavailable."""
