@@ -54,8 +54,7 @@ class HasConnection(Protocol):
     """An object, such as a client or a test fixture, whose ``connection`` property identifies a pool."""
 
     @property
-    def connection(self) -> Connection:
-        """The contents of the pool's connection file."""
+    def connection(self) -> Connection: ...
 
 
 Target = str | os.PathLike[str] | Connection | HasConnection

@@ -59,7 +59,6 @@ class Client:
         self._read: dict[str, Document] = {}
 
     def close(self) -> None:
-        """Close the connections to the pool."""
         self._connections.close()
 
     def is_recorded(self, target: ResourceId) -> bool:
@@ -75,7 +74,6 @@ class Client:
         self._call.engine.check(self._call.to(target, "PUT"))
 
     def get(self, target: ResourceId, api_version: str) -> Document:
-        """Return a resource's current state."""
         return self._send(self._call.to(target, api_version=api_version)).result()
 
     def put(self, target: ResourceId, api_version: str, body: Document) -> tuple[int, Document]:
@@ -167,7 +165,6 @@ class Client:
             self.warn("ResourceOnlyRecorded", target, f"{target.type} is recorded, but has no effect.")
 
     def warn(self, code: str, target: ResourceId, message: str) -> None:
-        """Add a warning about a resource."""
         warning = {"level": "Warning", "code": code, "target": str(target), "message": message}
         self.warnings[code, target.key] = warning
 

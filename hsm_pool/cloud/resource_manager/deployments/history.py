@@ -140,7 +140,6 @@ class History:
                 self._documents.put(record.id.key, TYPE, record.entry())
 
     def running(self, target: ResourceId) -> Record | None:
-        """Return a deployment if it is running."""
         record = self._running.get(target.key)
         return record if record and not record.run.was_reset() else None
 

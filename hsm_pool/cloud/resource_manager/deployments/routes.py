@@ -45,7 +45,6 @@ class Deployments:
         self._slots = threading.BoundedSemaphore(limits.DEPLOYMENTS_RUNNING_MAX)
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the deployment type, its actions and its operations."""
         child = partial(ResourceType, needs_parent=False)
         return [
             ResourceType(TYPE, self._find, self._list, self._put, delete=self._delete, get=self._get),

@@ -124,7 +124,6 @@ class Runner:
         return self._record.document()
 
     def what_if(self) -> Document:
-        """Return the predicted changes."""
         with _rejecting(), closing(self._client):
             settings = part(self._properties, "whatIfSettings", {}, "")
             ids_only = part(settings, "resultFormat", "", "whatIfSettings").lower() == "resourceidonly"
