@@ -81,6 +81,8 @@ class StockClient(ExitStack):
             try:
                 responses = list(call(iter([request]), timeout=60))
                 status = getattr(responses[0], "error", None) if described.server_streaming else None
+                if method == "BatchWrite":
+                    status = next((result.error for result in responses[0].results), None)
             except grpc.RpcError as error:
                 status = rpc_status.from_call(error)
                 assert status, error
