@@ -71,7 +71,6 @@ class KeySearch:
         self._thread = threading.Thread(target=self._run, name="key-search", daemon=True)
 
     def start(self) -> None:
-        """Start the thread."""
         self._thread.start()
 
     def join(self) -> None:

@@ -37,8 +37,6 @@ from hsm_pool.partition.store.state_file import StateDirectory
 
 
 class PeerKeyFetcher(Protocol):
-    """The interface of a callable that asks the other partitions for the pool's keys."""
-
     def __call__(self, attester: Attester, verifier: Verifier, epoch: int = 0) -> PoolKeys | None:
         """Return the keys from the first peer that provides them, or None if no peer does.
 
@@ -103,7 +101,6 @@ class Partition:
         )
 
     def start(self) -> None:
-        """Start the audit trail, the lifecycle thread and the search for the pool's keys."""
         self.audit.start()
         self.lifecycle.start()
         self.key_search.start()

@@ -65,7 +65,6 @@ class PeerBroadcast:
         return responses, missing
 
     def close(self) -> None:
-        """Close the channels."""
         with self._lock:
             self._closed = True
         for channel in self._channels.values():

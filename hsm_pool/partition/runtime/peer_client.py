@@ -103,6 +103,5 @@ class PeerCosigning:
             raise from_rpc(error) from None
 
     def close(self) -> None:
-        """Close the channels."""
         for channel in self._channels.values():
             channel.close()

@@ -109,7 +109,6 @@ class TableDigest:
             self._changed.add(index)
 
     def root(self) -> bytes:
-        """Return the digest over all records."""
         for index in self._changed:
             self._digests[index] = _bucket_digest(self._buckets[index])
         self._changed.clear()

@@ -112,8 +112,6 @@ class Revision:
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """The status that an etcd member reports."""
-
     size_bytes: int
     """The size of the database file."""
     in_use_bytes: int
@@ -161,7 +159,6 @@ class EtcdClient:
 
     @property
     def endpoint_count(self) -> int:
-        """The number of configured etcd endpoints."""
         return len(self._endpoints)
 
     @property

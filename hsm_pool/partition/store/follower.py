@@ -70,7 +70,6 @@ class Follower:
             thread.start()
 
     def close(self) -> None:
-        """End the threads."""
         self._signal_stop()
         for thread in self._threads:
             if thread is not threading.current_thread():

@@ -120,7 +120,6 @@ class SealedRecords:
         return rest
 
     def decrypted_names(self) -> list[RecordName]:
-        """Return the names of the records that have been decrypted."""
         return [name for name, opaque_id in self._opaque_ids.copy().items() if self._entries.get(opaque_id)]
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:

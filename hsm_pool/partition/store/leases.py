@@ -40,7 +40,6 @@ _RENEWAL_WAIT_SECONDS = 2 * limits.RENEWAL_SECONDS
 
 
 def system_time_ms() -> int:
-    """Return the system's wall-clock time in Unix milliseconds."""
     return time.time_ns() // 1_000_000
 
 
@@ -129,12 +128,10 @@ class Leases:
 
     @property
     def state(self) -> State:
-        """The records of the latest snapshot."""
         return self._snapshot.state
 
     @property
     def keys(self) -> PoolKeys:
-        """The keyring of the latest snapshot."""
         return self._snapshot.keys
 
     def wait_until(self, predicate: Callable[[], bool], timeout_seconds: float) -> bool:

@@ -88,7 +88,6 @@ class PoolKeys:
 
     @property
     def pool_id(self) -> str:
-        """The id of the pool that the keys belong to."""
         return self._pool_id
 
     @property

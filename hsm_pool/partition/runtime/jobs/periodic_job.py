@@ -32,7 +32,6 @@ class PeriodicJob(ABC):
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
 
     def start(self) -> None:
-        """Start the job's thread."""
         self._thread.start()
 
     def close(self) -> None:
