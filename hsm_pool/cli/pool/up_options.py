@@ -259,7 +259,7 @@ options: Final = combine(
     click.option(
         "--external-key-manager",
         metavar="HOST:PORT",
-        help="The only external key manager that the pool may be connected to (mhsm help clients), or none.",
+        help="The only external key manager that the pool may connect to (mhsm help external-keys), or none.",
     ),
     click.option(
         "--port",
