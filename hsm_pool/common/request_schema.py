@@ -13,6 +13,8 @@ Source: the request models of Azure Key Vault (data plane and management) and Mi
 
 from __future__ import annotations
 
+import dataclasses
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -21,6 +23,25 @@ from hsm_pool.errors import InvalidField
 
 _NAME_LENGTH_MAX: Final = 64
 """The maximum length of a caller's field name in an error message."""
+
+
+@dataclass(frozen=True, slots=True)
+class Field:
+    """Declares a field of a JSON request, for the request's :class:`Schema` and for the OpenAPI document."""
+
+    type: type
+    """str, int, bool or dict."""
+    description: str = ""
+    fields: Fields = dataclasses.field(default_factory=dict)
+    """The fields of an object. If there are none, the object's content is not inspected."""
+    repeated: bool = False
+    """Whether the value is an array of ``type``."""
+    required: bool = False
+    length_max: int = 0
+    """The maximum number of characters in a string, or of entries in an object; 0 for no fixed limit."""
+
+
+Fields = Mapping[str, Field]
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +72,14 @@ class Schema:
         self.values_max = values_max
         fields: dict[str, Schema | Unsupported | None] = {**dict.fromkeys(plain), **nested}
         self.by_lower_name = {name.lower(): (name, rule) for name, rule in fields.items()}
+
+
+def schema_of(
+    fields: Fields, values_max: int = limits.REST_BODY_VALUES_MAX, **more: Schema | Unsupported
+) -> Schema:
+    """Return the schema of declared fields. ``more`` adds or replaces rules."""
+    nested = {name: schema_of(field.fields) for name, field in fields.items() if field.fields} | more
+    return Schema(*(name for name in fields if name not in nested), values_max=values_max, **nested)
 
 
 _UNKNOWN: Final = Schema()

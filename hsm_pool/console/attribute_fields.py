@@ -1,4 +1,4 @@
-"""The form fields for an object's tags, dates and content type, filled in from an existing version.
+"""The form fields for an object's tags, dates and properties, filled in from an existing version.
 
 An input cannot show every stored value exactly: a date input has no time of day, and a tag may contain a
 line break. A value that the user leaves unchanged is therefore mapped back to the stored one.
@@ -7,9 +7,10 @@ line break. A value that the user leaves unchanged is therefore mapped back to t
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Final
+from typing import Any, Final
 
 from hsm_pool.cli.common.terminal import escape
+from hsm_pool.common.secret_properties import PROPERTIES
 from hsm_pool.console.forms import Field, Values, lines
 from hsm_pool.console.objects import Item
 from hsm_pool.errors import InvalidField
@@ -74,15 +75,25 @@ def parse_date(values: Values, name: str) -> datetime | None:
         raise InvalidField(f"{_DATES[name][0]} must be a date in the form YYYY-MM-DD", field=name) from None
 
 
-def content_type_field(item: Item | None = None, when_empty: str = "") -> Field:
-    stored = item.detail if item else ""
-    shown = escape(stored).strip()
-    aliases = {shown: stored} if shown else {}
-    return Field(
-        "content_type",
-        "Content type",
-        "--content-type",
-        default=shown,
-        aliases=aliases,
-        when_empty=when_empty,
-    )
+def property_fields(item: Item | None = None, *, clearable: bool = False) -> list[Field]:
+    """Build the fields for a secret's properties. With ``clearable``, an emptied field removes the value."""
+    fields = []
+    for declared in PROPERTIES:
+        stored = item.properties[declared.name] if item else ""
+        shown = escape(stored).strip()
+        fields.append(
+            Field(
+                declared.name,
+                declared.label.capitalize(),
+                declared.option,
+                default=shown,
+                aliases={shown: stored} if shown else {},
+                when_empty=f"{declared.option} ''" if clearable and stored else "",
+            )
+        )
+    return fields
+
+
+def parse_properties(values: Values) -> dict[str, Any]:
+    """Return the values that were submitted in ``property_fields()``, as keyword arguments."""
+    return {declared.name: values[declared.name] for declared in PROPERTIES}

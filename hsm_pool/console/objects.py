@@ -15,6 +15,7 @@ from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import algorithms
 from hsm_pool.common.key_kinds import Curve, KeyType
+from hsm_pool.common.secret_properties import property_values
 from hsm_pool.errors import KeyNotFound
 from hsm_pool.limits import PAGE_SIZE_MAX
 
@@ -94,6 +95,8 @@ class Item:
     not_before: datetime | None
     expires: datetime | None
     tags: Mapping[str, str]
+    properties: Mapping[str, str]
+    """A secret's properties by name; empty for other kinds."""
     deleted: datetime | None = None
     purged: datetime | None = None
 
@@ -131,6 +134,7 @@ def item_of(kind: Kind, found: Any, now: datetime) -> Item:
         not_before,
         expires,
         dict(sorted(found.tags.items())),
+        property_values(found) if kind is SECRET else {},
     )
 
 

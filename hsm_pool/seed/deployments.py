@@ -27,6 +27,7 @@ from hsm_pool.cloud.deploying import QUERY, Deployment
 from hsm_pool.cloud.template_files import TemplateFile
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.common.secret_properties import PROPERTIES, property_values
 from hsm_pool.partition.core.access import resource_scopes, roles
 from hsm_pool.seed.model import Action, BaselineNames, Change, InvalidSeed, Secret, Seed, Template
 
@@ -191,7 +192,7 @@ def _secrets_template(vault: ResourceId, wanted: Sequence[Secret]) -> Template:
             {
                 "name": entry.name,
                 "tags": dict(entry.tags),
-                "type": secret.content_type or None,
+                **{name: value or None for name, value in property_values(secret.properties).items()},
                 "attributes": attributes,
             }
         )
@@ -205,7 +206,7 @@ def _secrets_template(vault: ResourceId, wanted: Sequence[Secret]) -> Template:
         "tags": f"[{item}.tags]",
         "properties": {
             "value": f"[parameters('values')[{item}.name]]",
-            "contentType": f"[{item}.type]",
+            **{declared.rest_name: f"[{item}.{declared.name}]" for declared in PROPERTIES},
             "attributes": f"[{item}.attributes]",
         },
     }

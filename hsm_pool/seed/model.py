@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from hsm_pool.client.connection import Connection
 from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
+from hsm_pool.common.secret_properties import SecretProperties
 from security_domain.errors import UnreadableFile
 
 if TYPE_CHECKING:
@@ -52,7 +53,7 @@ class Secret:
 
     entry: Entry
     value: str = field(repr=False)
-    content_type: str = ""
+    properties: SecretProperties = field(default_factory=SecretProperties)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ import re
 import stat
 import time
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -18,9 +19,11 @@ from hsm_pool import limits
 from hsm_pool.client import jwk, key_material
 from hsm_pool.common import algorithms
 from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
+from hsm_pool.common.request_schema import Field
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.common.secret_properties import PROPERTIES, SecretProperties
 from hsm_pool.partition.core.certificates import certificate_policy, certificate_requests
-from hsm_pool.partition.core.certificates.certificate_policy_fields import POLICY, Fields
+from hsm_pool.partition.core.certificates.certificate_policy_fields import POLICY
 from hsm_pool.partition.core.model import RotationPolicy
 from hsm_pool.partition.core.objects import rotation
 from hsm_pool.partition.core.objects.ids import ObjectKind
@@ -54,13 +57,8 @@ _OPERATIONS: Final = {
 _ROTATION: Final = ("time_after_create", "time_before_expiry", "expiry_time")
 _ISSUED: Final = ("subject", "dns_names", "key_type", "valid_months")
 _IMPORTED: Final = ("file", "key_file", "password")
-_POLICY: Final[Fields] = {
-    name: POLICY[name] for name in ("key_props", "secret_props", "x509_props", "lifetime_actions", "issuer")
-}
-_POLICY_FLAGS: Final = frozenset({"exportable", "reuse_key", "ca", "cert_transparency"})
-_POLICY_NUMBERS: Final = frozenset(
-    {"key_size", "validity_months", "path_len_constraint", "lifetime_percentage", "days_before_expiry"}
-)
+_POLICY_SECTIONS: Final = ("key_props", "secret_props", "x509_props", "lifetime_actions", "issuer")
+_POLICY: Final = Field(dict, fields={name: POLICY[name] for name in _POLICY_SECTIONS})
 
 
 class Files:
@@ -94,7 +92,7 @@ class Files:
 def secret(node: Node, vault: str, name: str, files: Files) -> Secret:
     """Validate a secret's entry, which is either just its value or a mapping of fields."""
     _check_name(node, name)
-    known = ("value", "file", "content_type", *_ATTRIBUTES)
+    known = ("value", "file", *(declared.name for declared in PROPERTIES), *_ATTRIBUTES)
     fields = (
         node.fields(known, "put a value that starts with { in quotes") if node.is_mapping else {"value": node}
     )
@@ -109,10 +107,13 @@ def secret(node: Node, vault: str, name: str, files: Files) -> Secret:
         value = fields["value"].secret_text()
     if len(value.encode()) > limits.SECRET_BYTES_MAX:
         raise node.error(f"the value is larger than {limits.SECRET_BYTES_MAX} bytes")
-    content_type = fields["content_type"].text() if "content_type" in fields else ""
-    if len(content_type) > limits.CONTENT_TYPE_LENGTH_MAX:
-        raise fields["content_type"].error(f"must be at most {limits.CONTENT_TYPE_LENGTH_MAX} characters")
-    return Secret(_entry(node, vault, name, fields, ObjectKind.SECRET), value, content_type)
+    properties = {}
+    for declared in PROPERTIES:
+        if given := fields.get(declared.name):
+            properties[declared.name] = given.text()
+            if len(given.text()) > declared.length_max:
+                raise given.error(f"must be at most {declared.length_max} characters")
+    return Secret(_entry(node, vault, name, fields, ObjectKind.SECRET), value, SecretProperties(**properties))
 
 
 def secrets_in_file(node: Node, vault: str, files: Files) -> list[Secret]:
@@ -173,7 +174,7 @@ def certificate(node: Node, vault: str, name: str, files: Files) -> Certificate:
                 f"this field is {'not allowed' if is_imported else 'allowed only'} with the 'file' field"
             )
     entry = _entry(node, vault, name, fields, ObjectKind.CERTIFICATE)
-    given = _policy_value(fields["policy"], "policy", _POLICY) if "policy" in fields else {}
+    given = _policy_value(fields["policy"], _POLICY) if "policy" in fields else {}
     if is_imported:
         return _imported_certificate(entry, fields, given, files)
     with node.checking():
@@ -271,21 +272,21 @@ def _policy(fields: Mapping[str, Node], given: Mapping[str, Any]) -> dict[str, A
     return policy
 
 
-def _policy_value(node: Node, name: str, known: Fields | None) -> Any:
+def _policy_value(node: Node, declared: Field) -> Any:
     """Convert one field of a seed's certificate policy, and any nested fields, to Azure's JSON.
 
-    Scalars in a seed are parsed as strings, so the field's ``name`` determines whether a scalar is converted
-    to a number or a boolean.
+    Scalars in a seed are parsed as strings, so the declared type determines how a scalar is converted.
     """
-    if known is None:
-        if name in _POLICY_NUMBERS:
-            return node.number(0, 2**31 - 1)
-        if name in _POLICY_FLAGS:
-            return node.flag()
+    if declared.type is int:
+        return node.number(0, 2**31 - 1)
+    if declared.type is bool:
+        return node.flag()
+    if declared.type is str:
         return [item.text() for item in node.items()] if node.is_list else node.text()
-    if name == "lifetime_actions":
-        return [_policy_value(item, "", known) for item in node.items()]
-    return {key: _policy_value(value, key, known[key]) for key, value in node.fields(known).items()}
+    if declared.repeated:
+        return [_policy_value(item, replace(declared, repeated=False)) for item in node.items()]
+    given = node.fields(declared.fields)
+    return {name: _policy_value(value, declared.fields[name]) for name, value in given.items()}
 
 
 def _imported_certificate(

@@ -17,6 +17,7 @@ from hsm_pool.client.calls import Call
 from hsm_pool.client.fields import KeyFields
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.key_kinds import KeyOperation, KeyType
+from hsm_pool.common.secret_properties import property_values
 from hsm_pool.errors import DecryptionFailed, StateError
 from hsm_pool.seed.model import Action, Certificate, Entry, Key, Object, Secret
 from mhsm.certificates.v1 import certificates_pb2
@@ -83,7 +84,7 @@ def _secret(send: Send, pool: Pool, name: str, wanted: Secret, stored: secrets_p
         stored is not None
         and _same_state(entry, stored)
         and _same_times(entry, stored.attributes)
-        and wanted.content_type == stored.content_type
+        and property_values(wanted.properties) == property_values(stored)
         # The value of a disabled secret cannot be read.
         and (not entry.enabled or pool.get_secret(name).value == wanted.value.encode())
     ):
@@ -91,11 +92,11 @@ def _secret(send: Send, pool: Pool, name: str, wanted: Secret, stored: secrets_p
     call = secret_calls.set_secret(
         name,
         wanted.value,
-        content_type=wanted.content_type,
         enabled=entry.enabled,
         not_before=entry.not_before,
         expires=entry.expires,
         tags=entry.tags,
+        **property_values(wanted.properties),
     )
     send(call)
     return True

@@ -193,7 +193,7 @@ NOT_RESTRICTIONS = {
 def test_every_policy_field_is_classified():
     def leaves(fields: Any, prefix: str = "") -> Iterator[str]:
         for name, inner in fields.items():
-            yield from leaves(inner, f"{prefix}{name}.") if inner else [prefix + name]
+            yield from leaves(inner.fields, f"{prefix}{name}.") if inner.fields else [prefix + name]
 
     assert sorted(leaves(certificate_policy_fields.POLICY)) == sorted(
         [*ENFORCED, *REJECTED, *NOT_RESTRICTIONS]

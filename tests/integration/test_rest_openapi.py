@@ -15,6 +15,7 @@ import pytest
 from hsm_pool.tools.openapi.document import openapi_document
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import ROOT, RunningPool
+from tests.support.vault_client import VaultClient
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(1800)]
 
@@ -41,6 +42,7 @@ enabled = false
 
 [headers]
 Authorization = {authorization}
+{host}
 
 [generation]
 database = "none"
@@ -57,9 +59,19 @@ expected-statuses = ["2xx", "4xx", 503]
 """
 
 
+def routes_of(*, vault: bool) -> dict[str, Any]:
+    """Return a copy of the document with only the routes of a vault, or only those of the Managed HSM."""
+    document: dict[str, Any] = json.loads(json.dumps(openapi_document()))
+    for path, operations in list(document["paths"].items()):
+        servers = [operation.pop("servers", None) for operation in operations.values()]
+        if any(servers) != vault:
+            del document["paths"][path]
+    return document
+
+
 def with_names(versions: dict[str, str]) -> dict[str, Any]:
     """Return the document with the names of existing objects, since any other name only gives a 404."""
-    document: dict[str, Any] = json.loads(json.dumps(openapi_document()))
+    document = routes_of(vault=False)
     for path, operations in document["paths"].items():
         for method, operation in operations.items():
             kept = USED if "crypto" in operation["tags"] or method == "get" else CHANGED
@@ -105,8 +117,47 @@ def test_each_answer_is_described(
     for name, kind in {**USED, **CHANGED}.items():
         created = user.call("POST", f"/keys/{name}/create", kind)
         versions[name] = created.value["key"]["kid"].rpartition("/")[2]
+    examples = 200 if soak else 20
+    run_schemathesis(pool, user, with_names(versions), tmp_path, seed, examples, "examples,coverage,fuzzing")
+
+
+@pytest.mark.full
+@pytest.mark.longer_with_soak
+def test_each_response_of_a_vault_is_described(
+    pool: RunningPool, tmp_path: Path, seed: int, soak: bool
+) -> None:
+    """Boundary values are left to the soak run, because most of them would generate an RSA key."""
+    pytest.importorskip("schemathesis", reason="scripts/setup object-store was not run")
+    user = RestClient(pool, name="development")
+    with pool.client("administrator") as administrator:
+        administrator.create_vault("described", administrators=[user.principal])
+    call = VaultClient(user, "described")
+    policy = {"issuer": {"name": "Self"}, "key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=a"}}
+    for name in ("read", "changed"):
+        assert call("PUT", f"/secrets/secrets-{name}", {"value": "a"}).status == 200
+        assert call("POST", f"/certificates/certificates-{name}/create", {"policy": policy}).status == 202
+    described = routes_of(vault=True)
+    for path, operations in described["paths"].items():
+        kind = "secrets" if "secrets" in path else "certificates"
+        for method, operation in operations.items():
+            for parameter in operation["parameters"]:
+                if parameter["name"] == "name":
+                    parameter["schema"]["enum"] = [f"{kind}-{'read' if method == 'get' else 'changed'}"]
+    examples, phases = (50, "examples,coverage,fuzzing") if soak else (3, "examples,fuzzing")
+    run_schemathesis(pool, user, described, tmp_path, seed, examples, phases, "described.vault.localhost")
+
+
+def run_schemathesis(
+    pool: RunningPool,
+    user: RestClient,
+    described: dict[str, Any],
+    tmp_path: Path,
+    seed: int,
+    examples: int,
+    phases: str,
+    host: str = "",
+) -> None:
     document, events = tmp_path / "openapi.json", tmp_path / "events.ndjson"
-    described = with_names(versions)
     document.write_text(json.dumps(described))
     configuration = tmp_path / "schemathesis.toml"
     configuration.touch(0o600)
@@ -114,13 +165,14 @@ def test_each_answer_is_described(
         CONFIGURATION.format(
             authorities=json.dumps(pool.connection.client_ca_file),
             authorization=json.dumps(user.authorization["Authorization"]),
+            host=f'Host = "{host}:{user.port}"' if host else "",
         )
     )
     options = {
         "--url": f"https://localhost:{user.port}",
         "--checks": ",".join(CHECKS),
-        "--phases": "examples,coverage,fuzzing",
-        "--max-examples": "200" if soak else "20",
+        "--phases": phases,
+        "--max-examples": str(examples),
         "--seed": str(seed),
         "--warnings": "off",
         "--request-timeout": "60",

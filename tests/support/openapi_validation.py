@@ -9,19 +9,19 @@ from typing import Any, cast
 
 from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.partition.api.http.messages import HttpRequest
-from hsm_pool.partition.api.rest.server import all_routes
+from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import StubServices, openapi_document
 
 
-def check_response(method: str, target: str, status: int, value: Any) -> None:
+def check_response(method: str, target: str, status: int, value: Any, *, in_vault: bool = False) -> None:
     """Fail if the document does not describe a response; ``value`` is its JSON, or None without a body.
 
     Without jsonschema-rs, which comes with ``scripts/setup object-store``, only the status is compared.
     """
     if target.startswith("/_mhsm/"):  # the document describes only Azure's API
         return
-    router, document = _described()
+    router, document = _described(in_vault)
     error_response = document["components"]["responses"]["Refusal"]
     try:
         route, _ = router.find(method, HttpRequest(method, target).parts)
@@ -38,8 +38,9 @@ def check_response(method: str, target: str, status: int, value: Any) -> None:
 
 
 @cache
-def _described() -> tuple[Router[Any], dict[str, Any]]:
-    return Router(all_routes(cast("Services", StubServices()))), openapi_document()
+def _described(in_vault: bool = False) -> tuple[Router[Any], dict[str, Any]]:
+    routes = all_vault_routes if in_vault else all_routes
+    return Router(routes(cast("Services", StubServices()))), openapi_document()
 
 
 @cache

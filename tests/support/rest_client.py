@@ -166,7 +166,7 @@ class RestClient:
         query = f"{'&' if '?' in path else '?'}api-version={version}" if version else ""
         given = {**self.authorization, **headers}
         reply = send(self.port, self._ca_file, method, path + query, data, given, reuse=True)
-        if "Host" not in headers:  # vaults are not in the document
+        if "Host" not in headers:  # the document describes only some of a vault's routes
             check_response(method, path, reply.status, reply.value)
         return reply
 

@@ -14,10 +14,10 @@ from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
+from hsm_pool.common.request_schema import Fields
 from hsm_pool.partition.core.certificates.certificate_policy_fields import (
     AZ_NAMES,
     POLICY,
-    Fields,
     unknown_fields,
 )
 
@@ -198,9 +198,9 @@ def _is_address(name: str) -> bool:
     return True
 
 
-def _normalize_names(value: Any, fields: Fields | None) -> Any:
+def _normalize_names(value: Any, fields: Fields) -> Any:
     """Convert the Azure CLI's policy field names, in camelCase or snake_case, to those of the REST API."""
-    if fields is None:
+    if not fields:
         return value
     if isinstance(value, list):
         return [_normalize_names(item, fields) if isinstance(item, dict) else item for item in value]
@@ -212,7 +212,7 @@ def _normalize_names(value: Any, fields: Fields | None) -> Any:
     for written, inner in value.items():
         name = spellings.get(_fold(written)) or str(written)
         if result.get(name) is None:
-            result[name] = _normalize_names(inner, fields.get(name))
+            result[name] = _normalize_names(inner, fields[name].fields if name in fields else {})
         elif inner is not None:
             fail(f"the policy file sets {name} twice, under two spellings")
     return result

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 import json
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -23,6 +25,7 @@ from hsm_pool.cli.vaults.vault_objects import (
     version_of,
     version_option,
 )
+from hsm_pool.common.secret_properties import PROPERTIES, property_values
 from hsm_pool.limits import SECRET_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -34,8 +37,22 @@ _DEFERRED = {
         "hsm_pool.cli.vaults.secret_import_command:import_", "Set secrets from a dotenv, JSON or YAML file."
     ),
 }
+
+
+def _collect_properties(command: Callable[..., None]) -> Callable[..., None]:
+    """Pass the property options that were given as one argument, ``properties``."""
+
+    @functools.wraps(command)
+    def with_properties(**values: object) -> None:
+        options = {declared.name: values.pop(declared.name) for declared in PROPERTIES}
+        command(properties={name: value for name, value in options.items() if value is not None}, **values)
+
+    return with_properties
+
+
 _attribute_options = combine(
-    click.option("--content-type", help="Type of the value, e.g. text/plain."),
+    *(click.option(declared.option, help=f"{declared.description}.") for declared in PROPERTIES),
+    _collect_properties,
     attribute_options(
         expires_help="Time (UTC) at which the secret expires. It is stored but not enforced.",
         not_before_help="Time (UTC) from which the secret is valid. It is stored but not enforced.",
@@ -65,7 +82,7 @@ def set_(
     vault: str,
     value: str | None,
     file: Path | None,
-    content_type: str | None,
+    properties: dict[str, Any],
     attributes: Attributes,
     disabled: bool,
     request_id: str,
@@ -79,12 +96,12 @@ def set_(
         created = pool.set_secret(
             resource_name(vault, "secrets", name),
             text,
-            content_type=content_type,
             enabled=False if disabled else None,
             not_before=attributes.not_before,
             expires=attributes.expires,
             tags=attributes.tags,
             request_id=request_id,
+            **properties,
         )
     _report(created, common, f"set {created.name}", f"mhsm secret get {name}")
 
@@ -124,7 +141,7 @@ def update(
     name: str,
     vault: str,
     version: str,
-    content_type: str | None,
+    properties: dict[str, Any],
     attributes: Attributes,
     clear_tags: bool,
     enabled: bool | None,
@@ -133,26 +150,24 @@ def update(
 ) -> None:
     """Update the attributes of a secret version. The secret's value cannot be changed."""
     replace_tags = attributes.tags or clear_tags
-    changes = (content_type, enabled, attributes.not_before, attributes.expires)
-    if not replace_tags and all(change is None for change in changes):
+    changes = (enabled, attributes.not_before, attributes.expires)
+    if not replace_tags and not properties and all(change is None for change in changes):
         raise click.UsageError("nothing to change: give at least one option")
     with common.connect() as pool:
         changed = pool.update_secret(
             resource_name(vault, "secrets", name, version),
-            content_type=content_type,
             enabled=enabled,
             not_before=attributes.not_before,
             expires=attributes.expires,
             tags=attributes.tags if replace_tags else None,
             request_id=request_id,
+            **properties,
         )
     _report(changed, common, f"changed {changed.name}", "mhsm secret list")
 
 
 def _report(secret: secrets_pb2.Secret, common: CommonOptions, text: str, next_steps: str) -> None:
-    lines = [text]
-    if secret.content_type:
-        lines.append(f"  {secret.content_type}")
+    lines = [text, *(f"  {value}" for value in property_values(secret).values() if value)]
     if not secret.attributes.enabled:
         lines.append("  disabled")
     lines.extend(f"  {name}={value}" for name, value in sorted(secret.tags.items()))

@@ -13,6 +13,7 @@ from starlette.responses import Response
 from hsm_pool.client import calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.common.secret_properties import PROPERTIES
 from hsm_pool.console import addresses, objects
 from hsm_pool.console.clients import APPLICATION
 from hsm_pool.console.forms import Action
@@ -76,6 +77,9 @@ def _show(kind: Kind, visit: Visit, status: int = 200, **revealed: Any) -> Respo
         facts = _key_facts(pool, selected, kind.resource(vault, name))
     elif kind is CERTIFICATE:
         facts = _certificate_facts(pool, selected)
+    else:
+        facts = {declared.label.capitalize(): declared.read(selected) or "None" for declared in PROPERTIES}
+        del facts[kind.detail_title]  # the page shows it for every kind
     return visit.render(
         "object.html",
         status,

@@ -11,10 +11,11 @@ from hsm_pool.cli.certificates import certificate_policies
 from hsm_pool.client import calls
 from hsm_pool.console import objects
 from hsm_pool.console.attribute_fields import (
-    content_type_field,
     date_field,
     parse_date,
+    parse_properties,
     parse_tags,
+    property_fields,
     tags_field,
 )
 from hsm_pool.console.clients import APPLICATION, Operand
@@ -118,10 +119,10 @@ def _set_secret(visit: Visit) -> Form:
         visit.pool(APPLICATION).set_secret(
             SECRET.resource(vault, name),
             values["value"],
-            content_type=values["content_type"],
             not_before=parse_date(values, "not_before"),
             expires=parse_date(values, "expires"),
             tags=parse_tags(values, previous),
+            **parse_properties(values),
         )
         return Done(f"Set secret {name}.", SECRET.path(vault, name))
 
@@ -130,7 +131,7 @@ def _set_secret(visit: Visit) -> Form:
         Field(
             "value", "Value", kind="secret", required=True, help="The command reads it from standard input."
         ),
-        content_type_field(previous),
+        *property_fields(previous),
         date_field("not_before", previous),
         date_field("expires", previous),
         tags_field(previous),
@@ -219,10 +220,10 @@ def _edit(kind: Kind, visit: Visit) -> Form:
         else:
             pool.update_secret(
                 resource,
-                content_type=values["content_type"],
                 not_before=not_before,
                 expires=expires,
                 tags=tags,
+                **parse_properties(values),
             )
         return Done(f"Updated version {version} of {name}.")
 
@@ -234,7 +235,7 @@ def _edit(kind: Kind, visit: Visit) -> Form:
         ]
     elif kind is SECRET:  # as in Azure, an update cannot remove a secret's dates
         fields = [
-            content_type_field(item, "--content-type ''" if item.detail else ""),
+            *property_fields(item, clearable=True),
             date_field("not_before", item, removable=False),
             date_field("expires", item, removable=False),
         ]

@@ -6,7 +6,7 @@ For each route, it lists the path, the parameters, the required permissions and 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from http import HTTPStatus
 from importlib import metadata
 from typing import Any, Final, cast
@@ -14,17 +14,20 @@ from typing import Any, Final, cast
 from hsm_pool import limits
 from hsm_pool.common.guids import GUID
 from hsm_pool.partition.api.rest.call import API_VERSION, API_VERSION_OPTIONAL, Response, RestCall, Route
+from hsm_pool.partition.api.rest.certificate_routes import CertificateRoutes
+from hsm_pool.partition.api.rest.secret_routes import SecretRoutes
 from hsm_pool.partition.api.rest.server import all_routes
 from hsm_pool.partition.services.admin.pool_settings import THROUGH_ARM
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load, Rule
 from hsm_pool.partition.services.registry import Services
+from hsm_pool.tools.openapi import vaults
 from hsm_pool.tools.openapi.exchanges import EXCHANGES, Exchange
-from hsm_pool.tools.openapi.schemas import COMPONENTS, Schema, number, one_of, ref, text
+from hsm_pool.tools.openapi.schemas import COMPONENTS, Schema, flag, number, one_of, ref, text
 
 _SEGMENT: Final = re.compile("<([^<>]*)>")
 _PARAMETERS: Final[Mapping[str, Schema]] = {
-    "name": text("Name of a key", pattern=f"^[0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}}$"),
-    "version": text("Version of a key", pattern="^[0-9a-fA-F]{32}$"),
+    "name": text("Name of the object", pattern=f"^[0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}}$"),
+    "version": text("Version of the object", pattern="^[0-9a-fA-F]{32}$"),
     "id": text("Id of a role definition or assignment", pattern=f"^{GUID.pattern}$"),
     "endpoint": text("Name of a private endpoint", pattern="^[0-9a-zA-Z-]{1,24}$"),
     "job": text("Id of a job", pattern="^[0-9a-f]{32}$"),
@@ -33,6 +36,9 @@ _PARAMETERS: Final[Mapping[str, Schema]] = {
     "maxresults": number("Maximum number of items per page", minimum=1, maximum=limits.PAGE_SIZE_MAX),
     "$skiptoken": text("Continuation token from nextLink"),
     "$filter": text("atScope(), or principalId eq 'ID'", examples=["atScope()"]),
+    "outContentType": text("application/x-pem-file converts a certificate's secret from PFX to PEM"),
+    "includePending": flag("Whether to list certificates that are not issued yet"),
+    "request_id": text("Id of the certificate operation"),
     "generation": number("Generation of the downloaded security domain", minimum=0),
 }
 _COMMON_ERRORS: Final = (
@@ -43,6 +49,11 @@ _COMMON_ERRORS: Final = (
     HTTPStatus.TOO_MANY_REQUESTS,
     HTTPStatus.SERVICE_UNAVAILABLE,
 )
+_VAULT_SERVER: Final = {
+    "url": "{vaultUrl}",
+    "description": "The URL of a vault",
+    "variables": {"vaultUrl": {"default": "https://NAME.vault.localhost:PORT"}},
+}
 _JSON: Final = "application/json"
 _POLLED: Final = {"azure-asyncoperation": {"description": "URL of the status", "schema": {"type": "string"}}}
 
@@ -58,20 +69,16 @@ class StubServices:
 
 
 def openapi_document() -> dict[str, Any]:
-    """Return the OpenAPI document for the whole REST API.
+    """Return the OpenAPI document for the Managed HSM, and for the secrets and certificates of a vault.
 
     Raises:
         KeyError: A route has no description.
     """
-    paths: dict[str, dict[str, Any]] = {}
-    described: dict[Callable[[RestCall], Response], Exchange] = {}
-    first_paths: dict[str, str] = {}
-    for route in all_routes(cast("Services", StubServices())):
-        if route.handle not in described:
-            described[route.handle] = EXCHANGES[f"{route.method} {route.path}"]
-        first = first_paths.setdefault(route.operation, route.path)
-        found = _operation(route, described[route.handle], first)
-        paths.setdefault(_SEGMENT.sub(r"{\1}", route.path), {})[route.method.lower()] = found
+    services = cast("Services", StubServices())
+    vault_routes = [*SecretRoutes(services).routes(), *CertificateRoutes(services).routes()]
+    paths = _paths(all_routes(services), EXCHANGES) | _paths(
+        vault_routes, vaults.EXCHANGES, servers=[_VAULT_SERVER]
+    )
     error_response = {"description": "The request failed", "content": {_JSON: {"schema": ref("Error")}}}
     return {
         "openapi": "3.1.0",
@@ -79,17 +86,33 @@ def openapi_document() -> dict[str, Any]:
         "servers": [{"url": "/", "description": "AZURE_KEYVAULT_URL of mhsm env"}],
         "paths": paths,
         "components": {
-            "schemas": COMPONENTS,
+            "schemas": {**COMPONENTS, **vaults.COMPONENTS},
             "responses": {"Refusal": error_response},
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer", "bearerFormat": "JWT"}},
         },
     }
 
 
+def _paths(
+    routes: Iterable[Route], exchanges: Mapping[str, Exchange], **more: Any
+) -> dict[str, dict[str, Any]]:
+    """Describe the operations of each path. ``more`` are further fields of every operation."""
+    paths: dict[str, dict[str, Any]] = {}
+    described: dict[Callable[[RestCall], Response], Exchange] = {}
+    first_paths: dict[str, str] = {}
+    for route in routes:
+        if route.handle not in described:
+            described[route.handle] = exchanges[f"{route.method} {route.path}"]
+        first = first_paths.setdefault(route.operation, route.path)
+        operation = _operation(route, described[route.handle], first) | more
+        paths.setdefault(_SEGMENT.sub(r"{\1}", route.path), {})[route.method.lower()] = operation
+    return paths
+
+
 def _operation(route: Route, exchange: Exchange, first_path: str) -> dict[str, Any]:
     rule = OPERATIONS[route.operation]
     names = _SEGMENT.findall(route.path)
-    found: dict[str, Any] = {
+    operation: dict[str, Any] = {
         "operationId": _operation_id(route, first_path),
         "summary": exchange.summary,
         "tags": [route.operation.split(".")[1]],
@@ -111,8 +134,8 @@ def _operation(route: Route, exchange: Exchange, first_path: str) -> dict[str, A
     if exchange.request is not None:
         examples = {f"{number}": {"value": value} for number, value in enumerate(exchange.examples, start=1)}
         content = {_JSON: {"schema": exchange.request, "examples": examples}}
-        found["requestBody"] = {"required": True, "content": content}
-    return found
+        operation["requestBody"] = {"required": True, "content": content}
+    return operation
 
 
 def _operation_id(route: Route, first_path: str) -> str:
@@ -132,12 +155,12 @@ def _parameter(name: str, location: str, *, required: bool) -> dict[str, Any]:
 
 
 def _response(exchange: Exchange) -> dict[str, Any]:
-    found: dict[str, Any] = {"description": HTTPStatus(exchange.status).phrase}
+    response: dict[str, Any] = {"description": HTTPStatus(exchange.status).phrase}
     if exchange.response is not None:
-        found["content"] = {_JSON: {"schema": exchange.response}}
+        response["content"] = {_JSON: {"schema": exchange.response}}
     if exchange.polled:
-        found["headers"] = _POLLED
-    return found
+        response["headers"] = _POLLED
+    return response
 
 
 def _error_statuses(rule: Rule, *, named: bool) -> list[HTTPStatus]:
@@ -146,9 +169,9 @@ def _error_statuses(rule: Rule, *, named: bool) -> list[HTTPStatus]:
     These are the statuses common to all operations, plus 404 if the operation addresses a resource that may
     not exist (``named``), and 409 if it changes state.
     """
-    found = [*_COMMON_ERRORS]
+    statuses = [*_COMMON_ERRORS]
     if named:
-        found.append(HTTPStatus.NOT_FOUND)
+        statuses.append(HTTPStatus.NOT_FOUND)
     if rule.load is Load.MUTATION:
-        found.append(HTTPStatus.CONFLICT)
-    return sorted(found)
+        statuses.append(HTTPStatus.CONFLICT)
+    return sorted(statuses)

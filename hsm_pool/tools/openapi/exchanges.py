@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from hsm_pool import limits
 from hsm_pool.partition.core.access.roles import CRYPTO_USER, WHOLE_POOL, DataAction
 from hsm_pool.partition.core.model import KeyOperation
+from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys.azure_fields import RELEASE_POLICY_CONTENT_TYPE
 from hsm_pool.tools.openapi import schemas
 from hsm_pool.tools.openapi.schemas import (
@@ -69,6 +70,29 @@ def _list(summary: str, item: str, *query: str) -> Exchange:
     return Exchange(summary, schemas.page(ref(item)), query=("maxresults", "$skiptoken", *query))
 
 
+def shared_exchanges(kind: ObjectKind, *list_query: str) -> dict[str, Exchange]:
+    """Describe the routes that every kind has. They refer to components such as Key and DeletedKeyItem."""
+    noun, name = kind.noun, kind.noun.title()
+    path, deleted = f"/{kind.value}/<name>", f"/deleted{kind.value}/<name>"
+    backup = request_object({"value": base64url("The backup")})
+    return {
+        f"GET /{kind.value}": _list(f"List all {kind.value}", f"{name}Item", *list_query),
+        f"GET {path}": Exchange(f"Read a {noun}", ref(name)),
+        f"GET {path}/versions": _list(f"List the versions of a {noun}", f"{name}Item"),
+        f"POST {path}/backup": Exchange(f"Back up a {noun} with all its versions", ref("Octets")),
+        f"POST /{kind.value}/restore": Exchange(
+            f"Restore a {noun} from its backup", ref(name), backup, [{"value": _TEXT}]
+        ),
+        f"DELETE {path}": Exchange(f"Delete a {noun}; it can be recovered", ref(f"Deleted{name}")),
+        f"GET /deleted{kind.value}": _list(
+            f"List the deleted {kind.value}", f"Deleted{name}Item", *list_query
+        ),
+        f"GET {deleted}": Exchange(f"Read a deleted {noun}", ref(f"Deleted{name}")),
+        f"DELETE {deleted}": Exchange(f"Purge a deleted {noun}", None, status=204),
+        f"POST {deleted}/recover": Exchange(f"Recover a deleted {noun}", ref(name)),
+    }
+
+
 def _crypto(
     summary: str,
     required: Mapping[str, Schema],
@@ -119,13 +143,7 @@ _DEFINITION: Final = {
 }
 
 _KEYS: Final = {
-    "GET /keys": _list("List all keys", "KeyItem"),
-    "POST /keys/restore": Exchange(
-        "Restore a key from its backup",
-        ref("Key"),
-        request_object({"value": base64url("The backup")}),
-        [{"value": _TEXT}],
-    ),
+    **shared_exchanges(ObjectKind.KEY),
     "POST /keys/<name>/create": Exchange(
         "Create a key or a new version of it",
         ref("Key"),
@@ -183,10 +201,7 @@ _KEYS: Final = {
             {"key": {"kty": "RSA-HSM", "key_hsm": _TEXT}},
         ],
     ),
-    "DELETE /keys/<name>": Exchange("Delete a key; it can be recovered", ref("DeletedKey")),
-    "GET /keys/<name>/versions": _list("List the versions of a key", "KeyItem"),
     "POST /keys/<name>/rotate": Exchange("Rotate a key by creating a new version", ref("Key")),
-    "POST /keys/<name>/backup": Exchange("Back up a key with all its versions", ref("Octets")),
     "GET /keys/<name>/rotationpolicy": Exchange("Read the rotation policy of a key", ref("RotationPolicy")),
     "PUT /keys/<name>/rotationpolicy": Exchange(
         "Set the rotation policy of a key",
@@ -200,7 +215,6 @@ _KEYS: Final = {
         ),
         [{"lifetimeActions": [_LIFETIME], "attributes": {"expiryTime": "P2Y"}}],
     ),
-    "GET /keys/<name>": Exchange("Read a key", ref("Key")),
     "PATCH /keys/<name>": Exchange(
         "Update a key version; omitted fields keep their values",
         ref("Key"),
@@ -220,10 +234,6 @@ _KEYS: Final = {
         ),
         [{"target": "TOKEN", "enc": "RSA_AES_KEY_WRAP_256", "nonce": "1"}],
     ),
-    "GET /deletedkeys": _list("List the deleted keys", "DeletedKeyItem"),
-    "GET /deletedkeys/<name>": Exchange("Read a deleted key", ref("DeletedKey")),
-    "DELETE /deletedkeys/<name>": Exchange("Purge a deleted key", None, status=204),
-    "POST /deletedkeys/<name>/recover": Exchange("Recover a deleted key", ref("Key")),
 }
 
 _CRYPTOGRAPHY: Final = {
@@ -484,4 +494,4 @@ _POOL: Final = {
 }
 
 EXCHANGES: Final[Mapping[str, Exchange]] = {**_KEYS, **_CRYPTOGRAPHY, **_ROLES, **_POOL}
-"""All exchanges, by method and path. A route's other paths share the entry of its first path."""
+"""The Managed HSM's exchanges, by method and path."""

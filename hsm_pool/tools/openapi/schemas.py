@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.common.algorithms import ALGORITHMS
+from hsm_pool.common.request_schema import Field, Fields
 from hsm_pool.partition.core.access.roles import WHOLE_POOL, DataAction
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
 from hsm_pool.partition.services.keys.azure_fields import RELEASE_POLICY_CONTENT_TYPE
@@ -15,6 +16,7 @@ from security_domain.officers import OFFICERS_MAX
 Schema = Mapping[str, Any]
 
 _HSM: Final = "-HSM"
+_JSON_TYPES: Final[Mapping[type, str]] = {str: "string", int: "integer", bool: "boolean", dict: "object"}
 EXTERNAL_KEY_ID: Final = "^[0-9a-zA-Z-]{1,64}$"
 
 
@@ -72,8 +74,30 @@ def response_object(required: Mapping[str, Schema], optional: Mapping[str, Schem
 def page(of: Schema) -> Schema:
     """Return the schema of one page of a list response."""
     return response_object(
-        {"value": items(of)}, {"nextLink": text("URL of the next page; absent at the last one")}
+        {"value": items(of)},
+        {"nextLink": {"type": ["string", "null"], "description": "URL of the next page"}},
     )
+
+
+def declared_object(fields: Fields) -> Schema:
+    """Return the schema of a request object from the declaration of its fields."""
+    required = {name: field for name, field in fields.items() if field.required}
+    return request_object(declared_fields(required), declared_fields(fields))
+
+
+def declared_fields(fields: Fields) -> dict[str, Schema]:
+    return {name: _declared_field(field) for name, field in fields.items()}
+
+
+def _declared_field(field: Field) -> Schema:
+    schema: dict[str, Any] = {"type": _JSON_TYPES[field.type]}
+    if field.fields:
+        schema |= declared_object(field.fields)
+    if field.length_max:
+        schema["maxProperties" if field.type is dict else "maxLength"] = field.length_max
+    if field.description:
+        schema["description"] = field.description
+    return items(schema) if field.repeated else schema
 
 
 CURVES: Final = one_of("Curve of an EC key", [curve.azure_name for curve in Curve if curve is not Curve.NONE])
@@ -98,6 +122,15 @@ _ATTRIBUTES: Final = {
     "nbf": time("Not to be used before"),
     "exp": time("Not to be used after"),
 }
+STATE: Final = {
+    "created": time("When the version was created"),
+    "enabled": _ATTRIBUTES["enabled"],
+    "updated": time("When the version was changed last"),
+}
+RECOVERY: Final = {
+    "recoverableDays": number("Days for which a deleted object can be recovered"),
+    "recoveryLevel": text("What happens to deleted objects"),
+}
 _EXPORTABLE: Final = flag("Whether the version can be released; it needs a release policy")
 _NO_EXTERNAL_KEY: Final = {"type": "null", "description": "Can be set only when a key is created"}
 _RELEASE_POLICY: Final = {
@@ -107,9 +140,9 @@ _RELEASE_POLICY: Final = {
 }
 _KEY: Final = {"attributes": ref("KeyAttributes"), "key": ref("JsonWebKey")}
 _MORE_OF_KEY: Final = {"tags": TAGS, "release_policy": response_object(_RELEASE_POLICY)}
-_DELETION: Final = {
-    "deletedDate": time("When the key was deleted"),
-    "recoveryId": text("URL of the deleted key"),
+DELETION: Final = {
+    "deletedDate": time("When the object was deleted"),
+    "recoveryId": text("URL of the deleted object"),
     "scheduledPurgeDate": time("When it is purged"),
 }
 _KEY_ID: Final = text("URL of the key, and of its version where one is meant")
@@ -132,7 +165,12 @@ _JOB: Final = {
 
 COMPONENTS: Final[Mapping[str, Schema]] = {
     "Error": response_object(
-        {"error": response_object({"code": text("Error code"), "message": text("Error message")})}
+        {
+            "error": response_object(
+                {"code": text("Error code"), "message": text("Error message")},
+                {"innererror": response_object({"code": text("More specific code, in a vault")})},
+            )
+        }
     ),
     # -- keys ----------------------------------------------------------------------------
     "NewKeyAttributes": request_object(
@@ -154,14 +192,7 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
     ),
     "NewReleasePolicy": request_object({"data": _RELEASE_POLICY["data"]}, _RELEASE_POLICY),
     "KeyAttributes": response_object(
-        {
-            "created": time("When the version was created"),
-            "enabled": _ATTRIBUTES["enabled"],
-            "exportable": flag("Whether it can be released"),
-            "recoverableDays": number("Days for which a deleted key can be recovered"),
-            "recoveryLevel": text("What happens to deleted keys"),
-            "updated": time("When the version was changed last"),
-        },
+        {**STATE, **RECOVERY, "exportable": flag("Whether it can be released")},
         {
             "exp": _ATTRIBUTES["exp"],
             "nbf": _ATTRIBUTES["nbf"],
@@ -190,10 +221,10 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
         },
     ),
     "Key": response_object(_KEY, _MORE_OF_KEY),
-    "DeletedKey": response_object({**_KEY, **_DELETION}, _MORE_OF_KEY),
+    "DeletedKey": response_object({**_KEY, **DELETION}, _MORE_OF_KEY),
     "KeyItem": response_object({"attributes": ref("KeyAttributes"), "kid": _KEY_ID}, {"tags": TAGS}),
     "DeletedKeyItem": response_object(
-        {"attributes": ref("KeyAttributes"), "kid": _KEY_ID, **_DELETION}, {"tags": TAGS}
+        {"attributes": ref("KeyAttributes"), "kid": _KEY_ID, **DELETION}, {"tags": TAGS}
     ),
     "RotationPolicy": response_object(
         {

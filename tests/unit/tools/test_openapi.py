@@ -12,9 +12,10 @@ import pytest
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.http.messages import HttpRequest
 from hsm_pool.partition.api.rest.call import RestCall, Route
-from hsm_pool.partition.api.rest.server import all_routes
+from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.registry import Services
+from hsm_pool.tools.openapi import vaults
 from hsm_pool.tools.openapi.document import openapi_document
 from hsm_pool.tools.openapi.exchanges import EXCHANGES
 from tests.support.core_commands import oid
@@ -102,12 +103,16 @@ def read(route: Route, query: dict[str, str], body: Any) -> set[str]:
     return asked
 
 
-ROUTES = {f"{route.method} {route.path}": route for route in all_routes(cast("Services", Reading()))}
+ROUTES = {
+    f"{route.method} {route.path}": route
+    for routes in (all_routes, all_vault_routes)
+    for route in routes(cast("Services", Reading()))
+}
 
 
 def test_every_description_is_that_of_a_route() -> None:
     """Conversely, a route without a description makes document generation fail."""
-    assert set(EXCHANGES) <= set(ROUTES)
+    assert {*EXCHANGES, *vaults.EXCHANGES} <= set(ROUTES)
 
 
 @pytest.mark.parametrize("route", EXCHANGES)
@@ -120,6 +125,17 @@ def test_a_route_reads_what_is_described_and_nothing_else(route: str) -> None:
     asked = set().union(*(read(ROUTES[route], query, body) for body in exchange.examples or ({},)))
     any_name = {name for name in asked if f"{name.rpartition('.')[0]}.*" in members}
     assert asked - any_name == {name for name in members if not name.endswith("*")}
+
+
+@pytest.mark.parametrize("route", [name for name, exchange in vaults.EXCHANGES.items() if exchange.request])
+def test_a_vault_route_reads_only_declared_fields(route: str) -> None:
+    """It may read fewer, because the service parses policies and issuers."""
+    exchange = vaults.EXCHANGES[route]
+    assert exchange.request
+    asked = set().union(*(read(ROUTES[route], {"api-version": "7.5"}, body) for body in exchange.examples))
+    rejected = {"policy"} if route.endswith("/merge") else set()
+    names = {name for name in asked if not name.startswith(("?", "tags."))}
+    assert names <= {*described(exchange.request), *rejected}
 
 
 def test_each_operation_has_a_name_of_its_own() -> None:

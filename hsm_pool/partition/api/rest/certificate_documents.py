@@ -13,11 +13,11 @@ from typing import Any, Final
 
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest.call import RestCall
+from hsm_pool.partition.api.rest.object_documents import parse_tags, tags_field
 from hsm_pool.partition.core.certificates.certificate_requests import ValidityLimit
 from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.keys import azure_fields
-from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.vaults.certificates import (
     CertificateOptions,
     CertificateUpdate,
@@ -41,7 +41,7 @@ def parse_request(body: JsonFields) -> CertificateOptions:
     return CertificateOptions(
         policy=policy or None,
         enabled=attributes.flag("enabled"),
-        tags=values.tags(body.string_map("tags") or {}, ObjectKind.CERTIFICATE),
+        tags=parse_tags(body, ObjectKind.CERTIFICATE) or {},
         empty_tags=body.string_map("tags") == {},
         keep_order=body.flag("preserveCertOrder") or False,
         validity=ValidityLimit.parse(attributes),
@@ -50,10 +50,10 @@ def parse_request(body: JsonFields) -> CertificateOptions:
 
 def update(body: JsonFields) -> CertificateUpdate:
     """Parse the body of a certificate update request into the changes to apply."""
-    attributes, tags = body.nested("attributes"), body.string_map("tags")
+    attributes = body.nested("attributes")
     return CertificateUpdate(
         enabled=attributes.flag("enabled"),
-        tags=None if tags is None else values.tags(tags, ObjectKind.CERTIFICATE),
+        tags=parse_tags(body, ObjectKind.CERTIFICATE),
         policy=body.nested("policy").value or None,
         validity=ValidityLimit.parse(attributes),
     )
@@ -79,8 +79,7 @@ def bundle(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
     pending = found.shared.pending
     if pending is not None:
         document["pending"] = {"id": request.resource(f"/certificates/{name}/pending")}
-    if version.tags or version.empty_tags:
-        document["tags"] = dict(version.tags)
+    document |= tags_field(version)
     if version.certificate.keep_order:
         document["preserveCertOrder"] = True
     return document
@@ -102,9 +101,7 @@ def item(request: RestCall, found: CertificateVersion, *, with_version: bool) ->
     }
     if found.chain:
         document["x5t"] = found.thumbprint
-    if version.tags or version.empty_tags:
-        document["tags"] = dict(version.tags)
-    return document
+    return document | tags_field(version)
 
 
 def policy(request: RestCall, found: FoundCertificate) -> dict[str, Any]:

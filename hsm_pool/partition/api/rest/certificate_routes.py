@@ -10,7 +10,7 @@ from typing import Final
 
 from hsm_pool.errors import CertificateNotFound, InvalidField
 from hsm_pool.partition.api.rest import certificate_documents as documents
-from hsm_pool.partition.api.rest import certificate_schemas as schemas
+from hsm_pool.partition.api.rest import restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
 from hsm_pool.partition.api.rest.object_routes import Document, ObjectRoutes
 from hsm_pool.partition.core.certificates import certificate_issuers
@@ -93,7 +93,7 @@ class CertificateRoutes(ObjectRoutes):
             found = self._certificates.open_reply(reply)
             return documents.as_in_progress(documents.operation(request, found))
 
-        options = documents.parse_request(request.fields(schemas.CERTIFICATE))
+        options = documents.parse_request(request.fields(restrictions.CERTIFICATE))
         operation = self._certificates.create(
             request.call, self._named(request), options, request.mutation(render)
         )
@@ -103,7 +103,7 @@ class CertificateRoutes(ObjectRoutes):
         return Response(operation, 202, {"Location": location, **documents.POLL})
 
     def _import(self, request: RestCall) -> Response:
-        body = request.fields(schemas.CERTIFICATE)
+        body = request.fields(restrictions.CERTIFICATE)
         value, password = body.string("value"), body.string("pwd")
         if not value:
             raise InvalidField(
@@ -117,7 +117,7 @@ class CertificateRoutes(ObjectRoutes):
         return Response(found)
 
     def _merge(self, request: RestCall) -> Response:
-        body = request.fields(schemas.MERGE)
+        body = request.fields(restrictions.MERGE_CERTIFICATE)
         x5c = body.strings("x5c") or []
         if not x5c:
             raise InvalidField(
@@ -153,7 +153,7 @@ class CertificateRoutes(ObjectRoutes):
     # -- updating ------------------------------------------------------------------------
 
     def _update(self, request: RestCall) -> Response:
-        certificate, change = self._named(request), documents.update(request.fields(schemas.CERTIFICATE))
+        certificate, change = self._named(request), documents.update(request.fields(restrictions.CERTIFICATE))
         return Response(self._certificates.update(request.call, certificate, change, self._mutation(request)))
 
     def _update_policy(self, request: RestCall) -> Response:
@@ -164,7 +164,7 @@ class CertificateRoutes(ObjectRoutes):
             self._certificates.update_policy(
                 request.call,
                 self._named(request),
-                request.fields(schemas.POLICY).value,
+                request.fields(restrictions.CERTIFICATE_POLICY).value,
                 request.mutation(render),
             )
         )
@@ -206,7 +206,7 @@ class CertificateRoutes(ObjectRoutes):
             return documents.issuer(request, reply.vault, name)
 
         now_ms, vault = self._certificates.now_ms(), request.call.vault
-        fields = request.fields(schemas.ISSUER).value
+        fields = request.fields(restrictions.ISSUER).value
         change = SetIssuer(now_ms, vault, name, fields, must_exist=not replace, replace=replace)
         return Response(self._certificates.change_vault(request.call, change, request.mutation(render)))
 

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest.call import RestCall
-from hsm_pool.partition.api.rest.object_documents import parse_attributes
+from hsm_pool.partition.api.rest.object_documents import parse_attributes, tags_field
 from hsm_pool.partition.core.commands import DeletedObjectReply, VersionReply
 from hsm_pool.partition.core.model import (
     Curve,
@@ -173,8 +173,7 @@ def bundle(request: RestCall, found: VersionReply | DeletedObjectReply) -> dict[
     }
     if found.managed:
         document["managed"] = True
-    if version.tags or version.empty_tags:
-        document["tags"] = dict(version.tags)
+    document |= tags_field(version)
     if version.key.release_policy:
         document["release_policy"] = azure_fields.release_policy(version.key.release_policy)
     return document
@@ -193,9 +192,7 @@ def item(
     document: dict[str, Any] = {"attributes": _attributes(found), "kid": kid}
     if found.managed:
         document["managed"] = True
-    if version.tags or version.empty_tags:
-        document["tags"] = dict(version.tags)
-    return document
+    return document | tags_field(version)
 
 
 def rotation_policy(body: JsonFields, *, in_vault: bool) -> RotationPolicy:

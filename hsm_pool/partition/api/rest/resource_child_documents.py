@@ -15,6 +15,8 @@ from hsm_pool.common.request_schema import Schema
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import key_documents, restrictions, secret_documents, spelling
 from hsm_pool.partition.api.rest.call import RestCall
+from hsm_pool.partition.api.rest.object_documents import tags_field
+from hsm_pool.partition.api.rest.object_fields import SECRET_PROPERTIES, VALIDITY
 from hsm_pool.partition.core.commands import Attributes, VersionReply
 from hsm_pool.partition.core.model import KeyType, ObjectVersion, RotationPolicy
 from hsm_pool.partition.services.keys import azure_fields
@@ -22,13 +24,14 @@ from hsm_pool.partition.services.pipeline.call import ObjectReference
 from hsm_pool.partition.services.vaults.secrets import NewSecret
 
 _ENVELOPE: Final = ("id", "name", "type", "location", "tags")
-_VALIDITY: Final = ("enabled", "nbf", "exp")
-_SECRET: Final = Schema(*_ENVELOPE, properties=Schema("value", "contentType", attributes=Schema(*_VALIDITY)))
+_SECRET: Final = Schema(
+    *_ENVELOPE, properties=Schema("value", *SECRET_PROPERTIES, attributes=Schema(*VALIDITY))
+)
 _KEY: Final = Schema(
     *_ENVELOPE,
     properties=Schema(
         *("kty", "keySize", "curveName", "keyOps"),
-        attributes=Schema(*_VALIDITY, "exportable"),
+        attributes=Schema(*VALIDITY, "exportable"),
         rotationPolicy=restrictions.ROTATION_POLICY,
         release_policy=Schema("contentType", "immutable", "data"),
     ),
@@ -148,7 +151,7 @@ def _resource(parent: Parent, version: ObjectVersion, properties: Mapping[str, A
         "name": name,
         "type": f"{parent.type}/{kind.value}",
         **({"location": parent.location} if parent.location else {}),
-        **({"tags": dict(version.tags)} if version.tags or version.empty_tags else {}),
+        **tags_field(version),
         "properties": {
             **properties,
             f"{kind.noun}Uri": uri,

@@ -5,15 +5,16 @@ from __future__ import annotations
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.common.request_schema import Schema, Unsupported
+from hsm_pool.common.request_schema import Fields, Schema, Unsupported, schema_of
+from hsm_pool.partition.api.rest import object_fields
+from hsm_pool.partition.core.certificates import certificate_policy_fields
 
 _READ_ONLY: Final = ("id", "name", "type")
 
 # -- keys and secrets ------------------------------------------------------------------------
 
-_VALIDITY: Final = ("enabled", "nbf", "exp")
 _RELEASE_POLICY: Final = Schema("contentType", "immutable", "data")
-_NEW_KEY_ATTRIBUTES: Final = Schema(*_VALIDITY, "exportable", external_key=Schema("id"))
+_NEW_KEY_ATTRIBUTES: Final = Schema(*object_fields.VALIDITY, "exportable", external_key=Schema("id"))
 
 CREATE_KEY: Final = Schema(
     *("kty", "key_size", "public_exponent", "crv", "alg", "key_ops", "Hsm", "tags"),
@@ -29,7 +30,7 @@ IMPORT_KEY: Final = Schema(
 UPDATE_KEY: Final = Schema(
     *("key_ops", "tags"),
     # Clients may send back the attributes that they read; key_size is a read-only one.
-    attributes=Schema(*_VALIDITY, "exportable", "external_key", "key_size"),
+    attributes=Schema(*object_fields.VALIDITY, "exportable", "external_key", "key_size"),
     release_policy=_RELEASE_POLICY,
 )
 ROTATION_POLICY: Final = Schema(
@@ -38,7 +39,35 @@ ROTATION_POLICY: Final = Schema(
 )
 RELEASE_KEY: Final = Schema("target", "nonce", "enc")
 ENCRYPTION: Final = Schema("alg", "value", "iv", "aad", "tag")
-SECRET: Final = Schema("value", "contentType", "tags", attributes=Schema(*_VALIDITY))
+SECRET: Final = schema_of(object_fields.SET_SECRET)
+
+# -- certificates ----------------------------------------------------------------------------
+
+_POLICY_VALUES_MAX: Final = 12_000
+"""Enough JSON values for a certificate policy in which every list has its maximum length."""
+
+
+def _policy_schema(fields: Fields) -> Schema:
+    """Return a schema that also rejects the camelCase and Azure CLI spellings of the names in ``fields``."""
+    spellings = {name.replace("_", ""): name for name in fields if "_" in name}
+    spellings |= {other: name for other, name in certificate_policy_fields.AZ_NAMES.items() if name in fields}
+    rules: dict[str, Schema | Unsupported] = {
+        other: Unsupported(f"the REST API calls this field {name}") for other, name in spellings.items()
+    }
+    rules |= {name: _policy_schema(field.fields) for name, field in fields.items() if field.fields}
+    return schema_of(fields, _POLICY_VALUES_MAX, **rules)
+
+
+CERTIFICATE_POLICY: Final = _policy_schema(certificate_policy_fields.POLICY)
+CERTIFICATE: Final = schema_of(
+    object_fields.IMPORT_CERTIFICATE, _POLICY_VALUES_MAX, policy=CERTIFICATE_POLICY
+)
+"""The schema of create, import and update requests."""
+MERGE_CERTIFICATE: Final = schema_of(
+    object_fields.MERGE_CERTIFICATE, policy=Unsupported("a merge uses the stored policy; update it first")
+)
+# An issuer's account and organization restrict nothing, so their content is not inspected.
+ISSUER: Final = Schema(*object_fields.ISSUER.keys() - {"attributes"}, attributes=Schema("enabled"))
 
 # -- roles -----------------------------------------------------------------------------------
 

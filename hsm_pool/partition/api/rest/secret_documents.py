@@ -10,7 +10,7 @@ from typing import Any
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.secret_properties import PROPERTIES, SecretProperties
 from hsm_pool.partition.api.rest.call import RestCall
-from hsm_pool.partition.api.rest.object_documents import parse_attributes
+from hsm_pool.partition.api.rest.object_documents import parse_attributes, tags_field
 from hsm_pool.partition.core.commands import (
     Attributes,
     DeletedObjectReply,
@@ -75,8 +75,7 @@ def _document(request: RestCall, found: VersionReply | DeletedObjectReply, path:
         "attributes": azure_fields.common_attributes(version, found.retention),
         **property_fields(version.secret.properties),
     }
-    if version.tags or version.empty_tags:
-        document["tags"] = dict(version.tags)
+    document |= tags_field(version)
     if found.managed:
         document["managed"] = True
     return document

@@ -1,7 +1,7 @@
 """The fields of a certificate policy, as the Azure Key Vault REST API names them.
 
-The server and the CLI both use this table to find unknown fields in a policy, so that they can report those
-fields instead of silently ignoring them.
+The server, the CLI and seeds use this table to report unknown fields in a policy instead of silently ignoring
+them. The OpenAPI document is generated from it.
 """
 
 from __future__ import annotations
@@ -9,27 +9,50 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-Fields = Mapping[str, "Fields | None"]
-"""The fields of an object, or of each object in a list. None marks a value that is not inspected."""
+from hsm_pool.common.request_schema import Field, Fields
 
+_ATTRIBUTES: Final = {
+    "enabled": Field(bool),
+    **dict.fromkeys(("nbf", "exp", "created", "updated"), Field(int)),
+    "recoveryLevel": Field(str),
+    "recoverableDays": Field(int),
+}
+_KEY: Final = {
+    "exportable": Field(bool, "Whether the certificate's secret contains the private key"),
+    "kty": Field(str, "RSA, RSA-HSM, EC or EC-HSM"),
+    "key_size": Field(int, "Size in bits"),
+    "reuse_key": Field(bool, "Whether a renewal uses the same key"),
+    "crv": Field(str, "Curve of an EC key"),
+}
+_NAMES: Final = dict.fromkeys(
+    ("dns_names", "emails", "upns", "ipAddresses", "uris"), Field(str, repeated=True)
+)
+_X509: Final = {
+    "subject": Field(str, "Distinguished name"),
+    "ekus": Field(str, "OIDs of extended key usages", repeated=True),
+    "key_usage": Field(str, repeated=True),
+    "validity_months": Field(int),
+    "sans": Field(dict, "Subject alternative names", _NAMES),
+    "basic_constraints": Field(dict, fields={"ca": Field(bool), "path_len_constraint": Field(int)}),
+}
+_LIFETIME_ACTION: Final = {
+    "trigger": Field(dict, fields={"lifetime_percentage": Field(int), "days_before_expiry": Field(int)}),
+    "action": Field(dict, fields={"action_type": Field(str, "AutoRenew or EmailContacts")}),
+}
+_ISSUER: Final = {
+    "name": Field(str, "Self, Unknown or the name of an issuer in the vault"),
+    "cty": Field(str, "Certificate type"),
+    "cert_transparency": Field(bool),
+}
 POLICY: Final[Fields] = {
-    "id": None,
-    "attributes": dict.fromkeys(
-        ("enabled", "nbf", "exp", "created", "updated", "recoveryLevel", "recoverableDays")
-    ),
-    "key_props": dict.fromkeys(("exportable", "kty", "key_size", "reuse_key", "crv")),
-    "secret_props": {"contentType": None},
-    "x509_props": {
-        **dict.fromkeys(("subject", "ekus", "key_usage", "validity_months")),
-        "sans": dict.fromkeys(("dns_names", "emails", "upns", "ipAddresses", "uris")),
-        "basic_constraints": dict.fromkeys(("ca", "path_len_constraint")),
-    },
-    "lifetime_actions": {
-        "trigger": dict.fromkeys(("lifetime_percentage", "days_before_expiry")),
-        "action": {"action_type": None},
-    },
-    "issuer": dict.fromkeys(("name", "cty", "cert_transparency")),
-    "platformManaged": None,
+    "id": Field(str, "URL of the policy"),
+    "attributes": Field(dict, fields=_ATTRIBUTES),
+    "key_props": Field(dict, fields=_KEY),
+    "secret_props": Field(dict, fields={"contentType": Field(str, "Format of the certificate's secret")}),
+    "x509_props": Field(dict, fields=_X509),
+    "lifetime_actions": Field(dict, fields=_LIFETIME_ACTION, repeated=True),
+    "issuer": Field(dict, fields=_ISSUER),
+    "platformManaged": Field(dict, "Stored as received"),
 }
 
 AZ_NAMES: Final = {
@@ -56,5 +79,5 @@ def unknown_fields(value: Any, fields: Fields = POLICY, path: str = "") -> Itera
             if name not in fields:
                 if inner is not None:
                     yield path + name
-            elif nested := fields[name]:
+            elif nested := fields[name].fields:
                 yield from unknown_fields(inner, nested, f"{path}{name}.")
