@@ -466,8 +466,8 @@ def test_eight_concurrent_writers_each_add_a_version(api_pool, web, kind, method
 @pytest.mark.parametrize("api", ["REST", "gRPC"])
 def test_a_list_survives_a_purge_after_its_page_was_read(api_pool, web, other, monkeypatch, api):
     web.create()
-    keys = api_pool.servers[0].services.keys
-    list_versions = keys.list_versions
+    objects = api_pool.servers[0].services.objects
+    list_versions = objects.list_versions
 
     def list_then_purge(*arguments: Any, **options: Any) -> Any:
         page = list_versions(*arguments, **options)
@@ -475,7 +475,7 @@ def test_a_list_survives_a_purge_after_its_page_was_read(api_pool, web, other, m
         other.ok("DELETE", kind="deletedcertificates")
         return page
 
-    monkeypatch.setattr(keys, "list_versions", list_then_purge)
+    monkeypatch.setattr(objects, "list_versions", list_then_purge)
     if api == "REST":
         assert len(web.ok("GET", "/versions")["value"]) == 1
     else:

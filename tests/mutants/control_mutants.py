@@ -18,7 +18,7 @@ MUTANTS = (
     Mutant(
         "editing the settings enables the test controls",
         "G1",
-        "hsm_pool/partition/services/pipeline/testing_guard.py",
+        "hsm_pool/partition/services/pipeline/role_check.py",
         "partition.settings.testing and replica.snapshot.state.pool().testing",
         "partition.settings.testing",
         (f"{_CONTROLS}::test_settings_cannot_enable_the_controls_after_activation",),

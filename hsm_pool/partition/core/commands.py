@@ -353,8 +353,6 @@ class CreateRoleDefinition:
 
 @dataclass(frozen=True, slots=True)
 class DeleteRoleDefinition:
-    """Deletes a custom role."""
-
     role_definition_id: str
     azure: bool = False
     """Whether it is a role of Azure RBAC instead of a local role."""
@@ -385,8 +383,6 @@ class DeleteScope:
 
 @dataclass(frozen=True, slots=True)
 class DeleteRoleAssignment:
-    """Removes a role assignment."""
-
     scope: str
     name: str
 
@@ -546,16 +542,12 @@ class UpdateVault:
 
 @dataclass(frozen=True, slots=True)
 class DeleteVault:
-    """Soft-deletes a vault."""
-
     time_ms: int
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class RecoverDeletedVault:
-    """Recovers a soft-deleted vault with all its contents."""
-
     name: str
 
 

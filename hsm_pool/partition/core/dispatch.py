@@ -58,8 +58,6 @@ from hsm_pool.partition.core.testing import baseline, clock, faults, reset
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The reply to a command, and the record changes to commit."""
-
     reply: Reply
     changes: Changes
 

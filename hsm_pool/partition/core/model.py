@@ -72,7 +72,6 @@ class PendingCertificate:
 
     @property
     def in_progress(self) -> bool:
-        """Whether the operation is still in progress."""
         return self.status == "inProgress"
 
 
@@ -114,7 +113,6 @@ class Event(NamedTuple):
 
     @property
     def vault(self) -> str:
-        """The name of the event's vault."""
         return self.subject.partition("/")[0]
 
 
@@ -131,7 +129,6 @@ class EventPage:
 
     @property
     def last(self) -> int:
-        """The sequence number of the last event."""
         return self.after + len(self.events)
 
 
@@ -173,7 +170,6 @@ class ObjectRecord:
 
     @property
     def deleted(self) -> bool:
-        """Whether the object is soft-deleted."""
         return self.deleted_time_ms != 0
 
 
@@ -501,7 +497,6 @@ class VaultRecord:
 
     @property
     def deleted(self) -> bool:
-        """Whether the vault is soft-deleted."""
         return self.deleted_time_ms != 0
 
     @property
@@ -709,7 +704,6 @@ def object_name(object_id: ObjectId) -> RecordName:
 
 
 def version_name(object_id: ObjectId, version_id: str) -> RecordName:
-    """Return the record name of an object version."""
     return ("version", str(object_id), version_id)
 
 
@@ -719,12 +713,10 @@ def request_name(request_key: bytes) -> RecordName:
 
 
 def principal_name(principal_id: str) -> RecordName:
-    """Return the record name of a principal's role assignments."""
     return ("principal", principal_id)
 
 
 def role_definition_name(role_definition_id: str) -> RecordName:
-    """Return the record name of a custom role definition."""
     return ("role-definition", role_definition_id)
 
 
@@ -734,17 +726,14 @@ def checkpoint_name(partition_index: int) -> RecordName:
 
 
 def vault_name(vault: str) -> RecordName:
-    """Return the record name of a vault."""
     return ("vault", vault)
 
 
 def watch_name(vault: str) -> RecordName:
-    """Return the record name of a vault's watchers."""
     return ("watch", vault)
 
 
 def event_page_name(slot: int) -> RecordName:
-    """Return the record name of a page of events."""
     return ("events", str(slot))
 
 
@@ -757,7 +746,6 @@ def baseline_name(part: RecordName) -> RecordName:
 
 
 def name_of(record: Record) -> RecordName:  # noqa: C901 - one case per record type
-    """Return the name under which a record is stored."""
     if isinstance(record, ObjectRecord):
         return object_name(record.object_id)
     if isinstance(record, ObjectVersion):

@@ -167,8 +167,8 @@ class State:
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
         """Return up to ``count`` of the responses stored for idempotent retries, oldest first."""
-        found = self._lazy.oldest_requests(count) if self._lazy else []
-        return [*found, *itertools.islice(self._requests.values(), count - len(found))]
+        loaded = self._lazy.oldest_requests(count) if self._lazy else []
+        return [*loaded, *itertools.islice(self._requests.values(), count - len(loaded))]
 
     def request_count(self) -> int:
         """Return the number of responses stored for idempotent retries."""
@@ -347,13 +347,13 @@ class Overlay:
 
     def access_records(self) -> list[AccessRecord]:
         """Return the access control records: principals' role assignments, custom roles and vaults."""
-        found = {name_of(record): record for record in self._base.access_records()}
+        records = {name_of(record): record for record in self._base.access_records()}
         for name, record in self._changes.items():
             if isinstance(record, AccessRecord):
-                found[name] = record
+                records[name] = record
             else:
-                found.pop(name, None)
-        return list(found.values())
+                records.pop(name, None)
+        return list(records.values())
 
     def put(self, changes: Changes) -> None:
         """Add uncommitted changes to the overlay."""

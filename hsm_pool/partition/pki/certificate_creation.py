@@ -244,7 +244,7 @@ def renewal(
         InvalidField: The issuer no longer exists, or the policy cannot be encoded in a certificate.
     """
     assert key.certificate is not None
-    policy = certificate_policy.of_json(key.certificate.policy)
+    policy = certificate_policy.parse_json(key.certificate.policy)
     certificate_issuers.check_issuer(vault, policy.issuer.name)
     x509.check(policy)
     material = reusable_material(keys, policy, before) or new_material(generator, policy, timeout_seconds)

@@ -430,7 +430,6 @@ def encode_principal(record: PrincipalRecord) -> record_pb2.PrincipalRecord:
 
 
 def decode_principal(message: record_pb2.PrincipalRecord) -> PrincipalRecord:
-    """Convert a principal's role assignments from protobuf."""
     return PrincipalRecord(
         message.principal_id,
         tuple(
@@ -452,7 +451,6 @@ def decode_principal(message: record_pb2.PrincipalRecord) -> PrincipalRecord:
 
 
 def encode_role_definition(record: RoleDefinitionRecord) -> record_pb2.RoleDefinitionRecord:
-    """Convert a custom role to protobuf."""
     return record_pb2.RoleDefinitionRecord(
         role_definition_id=record.role_definition_id,
         role_name=record.role_name,
@@ -466,7 +464,6 @@ def encode_role_definition(record: RoleDefinitionRecord) -> record_pb2.RoleDefin
 
 
 def decode_role_definition(message: record_pb2.RoleDefinitionRecord) -> RoleDefinitionRecord:
-    """Convert a custom role from protobuf."""
     return RoleDefinitionRecord(
         message.role_definition_id,
         message.role_name,
@@ -482,7 +479,6 @@ def decode_role_definition(message: record_pb2.RoleDefinitionRecord) -> RoleDefi
 
 
 def encode_vault(record: VaultRecord) -> record_pb2.VaultRecord:
-    """Convert a vault to protobuf."""
     return record_pb2.VaultRecord(
         name=record.name,
         created_ms=record.created_ms,
@@ -506,7 +502,6 @@ def encode_vault(record: VaultRecord) -> record_pb2.VaultRecord:
 
 
 def decode_vault(message: record_pb2.VaultRecord) -> VaultRecord:
-    """Convert a vault from protobuf."""
     return VaultRecord(
         message.name,
         message.created_ms,
@@ -562,7 +557,6 @@ def _decode_certificate(message: record_pb2.CertificateRecord) -> CertificateRec
 
 
 def encode_object(record: ObjectRecord) -> record_pb2.KeyRecord:
-    """Convert the record of a key, secret or certificate to its stored protobuf message."""
     policy = record.rotation_policy
     return record_pb2.KeyRecord(
         key_id=str(record.object_id),
@@ -587,7 +581,6 @@ def encode_object(record: ObjectRecord) -> record_pb2.KeyRecord:
 
 
 def decode_object(message: record_pb2.KeyRecord) -> ObjectRecord:
-    """Convert a stored protobuf message to the record of a key, secret or certificate."""
     policy = message.rotation_policy
     return ObjectRecord(
         ObjectId.parse(message.key_id),
@@ -612,7 +605,6 @@ def decode_object(message: record_pb2.KeyRecord) -> ObjectRecord:
 
 
 def encode_version(record: ObjectVersion) -> record_pb2.KeyVersionRecord:
-    """Convert one version of a key, secret or certificate to its stored protobuf message."""
     return record_pb2.KeyVersionRecord(
         key_id=str(record.object_id),
         version_id=record.version_id,

@@ -42,8 +42,6 @@ _BY_IDENTITY: Final = {"storageResourceUri": _STORAGE, "useManagedIdentity": Tru
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """Describes one route's request and response."""
-
     summary: str
     response: Schema | None
     """The response body's schema, or None if there is no body."""

@@ -21,7 +21,6 @@ EXTERNAL_KEY_ID: Final = "^[0-9a-zA-Z-]{1,64}$"
 
 
 def text(description: str, **more: Any) -> Schema:
-    """Return a string schema."""
     return {"type": "string", "description": description, **more}
 
 
@@ -31,7 +30,6 @@ def base64url(description: str) -> Schema:
 
 
 def number(description: str, **more: Any) -> Schema:
-    """Return an integer schema."""
     return {"type": "integer", "description": description, **more}
 
 
@@ -41,17 +39,14 @@ def time(description: str) -> Schema:
 
 
 def flag(description: str) -> Schema:
-    """Return a boolean schema."""
     return {"type": "boolean", "description": description}
 
 
 def one_of(description: str, values: Iterable[str]) -> Schema:
-    """Return a string enum schema."""
     return text(description, enum=list(dict.fromkeys(values)))
 
 
 def items(schema: Schema, **more: Any) -> Schema:
-    """Return an array schema."""
     return {"type": "array", "items": schema, **more}
 
 
@@ -72,7 +67,6 @@ def response_object(required: Mapping[str, Schema], optional: Mapping[str, Schem
 
 
 def page(of: Schema) -> Schema:
-    """Return the schema of one page of a list response."""
     return response_object(
         {"value": items(of)},
         {"nextLink": {"type": ["string", "null"], "description": "URL of the next page"}},
@@ -80,7 +74,6 @@ def page(of: Schema) -> Schema:
 
 
 def declared_object(fields: Fields) -> Schema:
-    """Return the schema of a request object from the declaration of its fields."""
     required = {name: field for name, field in fields.items() if field.required}
     return request_object(declared_fields(required), declared_fields(fields))
 

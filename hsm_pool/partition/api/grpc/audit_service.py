@@ -28,14 +28,14 @@ class AuditService:
             request.result_type,
             request.key_name,
         )
-        found = self._records.query(record_filter, _start_index(request), request.page_size)
+        page = self._records.query(record_filter, _start_index(request), request.page_size)
         return audit_pb2.QueryRecordsResponse(
             records=[
                 audit_pb2.AuditRecord(index=index, json=record.decode(errors="replace"))
-                for index, record in found.records
+                for index, record in page.records
             ],
-            next_page_token=str(found.next_index) if found.more else "",
-            next_index=found.next_index,
+            next_page_token=str(page.next_index) if page.more else "",
+            next_index=page.next_index,
         )
 
     def GetCheckpoint(
@@ -55,34 +55,34 @@ class AuditService:
     def GetInclusionProof(
         self, request: audit_pb2.GetInclusionProofRequest, call: Call
     ) -> audit_pb2.GetInclusionProofResponse:
-        found = self._records.inclusion_proof(request.index, request.size)
+        proof = self._records.inclusion_proof(request.index, request.size)
         return audit_pb2.GetInclusionProofResponse(
-            leaf_hash=found.leaf_hash, size=found.size, root=found.root, proof=found.proof
+            leaf_hash=proof.leaf_hash, size=proof.size, root=proof.root, proof=proof.proof
         )
 
     def GetConsistencyProof(
         self, request: audit_pb2.GetConsistencyProofRequest, call: Call
     ) -> audit_pb2.GetConsistencyProofResponse:
-        found = self._records.consistency_proof(request.old_size, request.size)
-        return audit_pb2.GetConsistencyProofResponse(size=found.size, root=found.root, proof=found.proof)
+        proof = self._records.consistency_proof(request.old_size, request.size)
+        return audit_pb2.GetConsistencyProofResponse(size=proof.size, root=proof.root, proof=proof.proof)
 
     def ExportRecords(
         self, request: audit_pb2.ExportRecordsRequest, call: Call
     ) -> audit_pb2.ExportRecordsResponse:
         match request.content:
             case audit_pb2.EXPORT_CONTENT_PEERS:
-                found = self._records.export_peers(request.page_token)
+                exported = self._records.export_peers(request.page_token)
             case audit_pb2.EXPORT_CONTENT_LOG:
-                found = self._records.export_log(request.page_token)
+                exported = self._records.export_log(request.page_token)
             case _:
                 raise InvalidField(
                     "'content' must be EXPORT_CONTENT_PEERS or EXPORT_CONTENT_LOG", field="content"
                 )
         return audit_pb2.ExportRecordsResponse(
-            file_name=found.file_name,
-            content=found.content,
-            next_page_token=found.next_token,
-            bytes_left=found.bytes_left,
+            file_name=exported.file_name,
+            content=exported.content,
+            next_page_token=exported.next_token,
+            bytes_left=exported.bytes_left,
         )
 
 

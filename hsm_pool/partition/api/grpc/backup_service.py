@@ -82,7 +82,7 @@ class BackupService:
         # The idempotent response is stored in the same format as that of RestoreKey.
         response = keys_pb2.RestoreKeyResponse
         mutation = convert.mutation(call, request, response, lambda reply: key_response(reply, response))
-        found = self._backups.restore_key(
+        restored = self._backups.restore_key(
             call,
             request.manifest,
             request.index,
@@ -91,9 +91,9 @@ class BackupService:
             mutation,
             accept_existing=request.accept_existing,
         )
-        if isinstance(found, list):
-            return backup_pb2.RestoreKeyFromPartResponse(other_cases=[f"keys/{other}" for other in found])
-        return backup_pb2.RestoreKeyFromPartResponse(key=found.key)
+        if isinstance(restored, list):
+            return backup_pb2.RestoreKeyFromPartResponse(other_cases=[f"keys/{other}" for other in restored])
+        return backup_pb2.RestoreKeyFromPartResponse(key=restored.key)
 
 
 def _message(status: RestoreStatus) -> backup_pb2.Restore:

@@ -70,8 +70,10 @@ class CertificateService:
         self, request: pb.CreateCertificateRequest, call: Call
     ) -> pb.CreateCertificateResponse:
         def render(reply: Reply) -> pb.CreateCertificateResponse:
-            found = self._certificates.open_reply(reply)
-            return pb.CreateCertificateResponse(certificate=_message(found), operation=_operation(found))
+            certificate = self._certificates.open_reply(reply)
+            return pb.CreateCertificateResponse(
+                certificate=_message(certificate), operation=_operation(certificate)
+            )
 
         options = _options(request, keep_order=request.keep_order, policy_json=request.policy_json)
         mutation = convert.mutation(call, request, pb.CreateCertificateResponse, render)
@@ -108,8 +110,8 @@ class CertificateService:
     def GetCertificateOperation(
         self, request: pb.GetCertificateOperationRequest, call: Call
     ) -> pb.GetCertificateOperationResponse:
-        found = self._certificates.operation(call, _unversioned(call, request.name))
-        return pb.GetCertificateOperationResponse(operation=_operation(found))
+        certificate = self._certificates.operation(call, _unversioned(call, request.name))
+        return pb.GetCertificateOperationResponse(operation=_operation(certificate))
 
     def UpdateCertificateOperation(
         self, request: pb.UpdateCertificateOperationRequest, call: Call
@@ -138,8 +140,8 @@ class CertificateService:
     # -- reading -------------------------------------------------------------------------
 
     def GetCertificate(self, request: pb.GetCertificateRequest, call: Call) -> pb.GetCertificateResponse:
-        found = self._certificates.get(call, convert.select_in_vault(call, request.name, _KIND))
-        return pb.GetCertificateResponse(certificate=_message(found))
+        certificate = self._certificates.get(call, convert.select_in_vault(call, request.name, _KIND))
+        return pb.GetCertificateResponse(certificate=_message(certificate))
 
     def ListCertificates(
         self, request: pb.ListCertificatesRequest, call: Call
@@ -164,14 +166,14 @@ class CertificateService:
     def _listed(
         self, replies: Iterable[VersionReply], *, include_pending: bool = False
     ) -> list[pb.Certificate]:
-        found = map(self._certificates.open_version, replies)
-        return [_item(item) for item in found if item.chain or include_pending]
+        versions = map(self._certificates.open_version, replies)
+        return [_item(item) for item in versions if item.chain or include_pending]
 
     def GetCertificatePolicy(
         self, request: pb.GetCertificatePolicyRequest, call: Call
     ) -> pb.GetCertificatePolicyResponse:
-        found = self._certificates.get(call, _unversioned(call, request.name))
-        return pb.GetCertificatePolicyResponse(policy_json=found.shared.policy)
+        certificate = self._certificates.get(call, _unversioned(call, request.name))
+        return pb.GetCertificatePolicyResponse(policy_json=certificate.shared.policy)
 
     # -- updating ------------------------------------------------------------------------
 
@@ -209,8 +211,8 @@ class CertificateService:
     def GetDeletedCertificate(
         self, request: pb.GetDeletedCertificateRequest, call: Call
     ) -> pb.GetDeletedCertificateResponse:
-        found = self._objects.get_deleted(call, _unversioned(call, request.name))
-        return pb.GetDeletedCertificateResponse(deleted_certificate=self._deleted(found, _message))
+        deleted = self._objects.get_deleted(call, _unversioned(call, request.name))
+        return pb.GetDeletedCertificateResponse(deleted_certificate=self._deleted(deleted, _message))
 
     def ListDeletedCertificates(
         self, request: pb.ListDeletedCertificatesRequest, call: Call
@@ -252,8 +254,8 @@ class CertificateService:
 
     def GetContacts(self, request: pb.GetContactsRequest, call: Call) -> pb.GetContactsResponse:
         call.vault = convert.vault_field(request.vault)
-        found = json.loads(self._certificates.vault(call).contacts or "[]")
-        return pb.GetContactsResponse(contacts=[pb.Contact(**item) for item in found])
+        contacts = json.loads(self._certificates.vault(call).contacts or "[]")
+        return pb.GetContactsResponse(contacts=[pb.Contact(**item) for item in contacts])
 
     def SetContacts(self, request: pb.SetContactsRequest, call: Call) -> pb.SetContactsResponse:
         call.vault = convert.vault_field(request.vault)
@@ -281,10 +283,10 @@ class CertificateService:
 
     def GetIssuer(self, request: pb.GetIssuerRequest, call: Call) -> pb.GetIssuerResponse:
         name = _issuer_name(call, request.name)
-        found = self._certificates.vault(call).issuers.get(name.lower())
-        if found is None:
+        issuer = self._certificates.vault(call).issuers.get(name.lower())
+        if issuer is None:
             raise CertificateNotFound(f"issuer {name} was not found", what="CertificateIssuer")
-        return pb.GetIssuerResponse(issuer=_issuer(call.vault, found))
+        return pb.GetIssuerResponse(issuer=_issuer(call.vault, issuer))
 
     def SetIssuer(self, request: pb.SetIssuerRequest, call: Call) -> pb.SetIssuerResponse:
         return self._set_issuer(request, call, pb.SetIssuerResponse)
@@ -372,15 +374,15 @@ def _policy(policy_json: str) -> Mapping[str, Any] | None:
     if not policy_json:
         return None
     try:
-        found = load_json(policy_json.encode(), saved_json.load, "policy_json")
+        document = load_json(policy_json.encode(), saved_json.load, "policy_json")
     except UnreadableFile as error:
         raise InvalidField(f"policy_json must be valid JSON: {error}", field="policy_json") from None
-    if not isinstance(found, dict):
+    if not isinstance(document, dict):
         raise InvalidField("policy_json must be a JSON object", field="policy_json")
-    if unknown := next(certificate_policy_fields.unknown_fields(found), None):
+    if unknown := next(certificate_policy_fields.unknown_fields(document), None):
         field = f"policy.{json.dumps(unknown[:_FIELD_LENGTH_MAX])[1:-1]}"
         raise InvalidField(f"{field} is not a field of a certificate policy", field=field)
-    return found
+    return document
 
 
 def _options(
@@ -448,13 +450,12 @@ def _path(found: CertificateVersion) -> str:
 
 
 def _issuer(vault: str, stored: str) -> pb.Issuer:
-    """Build an Issuer message from the issuer's stored JSON."""
-    found = json.loads(stored)
-    organization, attributes = found.get("org_details", {}), found["attributes"]
+    issuer = json.loads(stored)
+    organization, attributes = issuer.get("org_details", {}), issuer["attributes"]
     return pb.Issuer(
-        name=f"vaults/{vault}/issuers/{found['name']}",
-        provider=found["provider"],
-        account_id=found.get("credentials", {}).get("account_id", ""),
+        name=f"vaults/{vault}/issuers/{issuer['name']}",
+        provider=issuer["provider"],
+        account_id=issuer.get("credentials", {}).get("account_id", ""),
         organization_id=organization.get("id", ""),
         administrators=[pb.IssuerAdministrator(**item) for item in organization.get("admin_details", ())],
         enabled=attributes["enabled"],

@@ -70,7 +70,6 @@ def enter_vault(call: Call, vault: str) -> None:
 
 
 def vault_field(vault: str) -> str:
-    """Validate and return the ``vault`` field of a request."""
     try:
         return checked_name(vault)
     except InvalidField as error:
@@ -162,7 +161,6 @@ def _must_be_one_of(subject: str, choices: Iterable[KeyType | Curve | KeyOperati
 
 
 def key_type(value: int) -> KeyType:
-    """Convert a protobuf enum value to a KeyType, or raise InvalidField."""
     try:
         return KeyType(value)
     except ValueError:
@@ -170,7 +168,6 @@ def key_type(value: int) -> KeyType:
 
 
 def curve(value: int) -> Curve:
-    """Convert a protobuf enum value to a Curve, or raise InvalidField."""
     try:
         return Curve(value)
     except ValueError:
@@ -255,7 +252,6 @@ def page_position(token: str) -> str:
 
 
 def timestamp(milliseconds: int) -> Timestamp:
-    """Convert a Unix time in milliseconds to a protobuf Timestamp."""
     return Timestamp(seconds=milliseconds // 1000, nanos=milliseconds % 1000 * 1_000_000)
 
 
@@ -305,7 +301,6 @@ def key_message(found: VersionReply | DeletedObjectReply) -> keys_pb2.Key:
 
 
 def deleted_key_message(found: DeletedObjectReply) -> keys_pb2.DeletedKey:
-    """Build the DeletedKey message for a soft-deleted key."""
     return keys_pb2.DeletedKey(
         key=key_message(found),
         deleted_time=timestamp(found.record.deleted_time_ms),

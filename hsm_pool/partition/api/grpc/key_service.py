@@ -66,8 +66,8 @@ class KeyService:
         return self._creation.import_key(call, new, _FORMS[form], data, mutation)
 
     def GetKey(self, request: keys_pb2.GetKeyRequest, call: Call) -> keys_pb2.GetKeyResponse:
-        found = self._objects.get(call, convert.select_key(call, request.name))
-        return keys_pb2.GetKeyResponse(key=convert.key_message(found))
+        reply = self._objects.get(call, convert.select_key(call, request.name))
+        return keys_pb2.GetKeyResponse(key=convert.key_message(reply))
 
     def ListKeys(self, request: keys_pb2.ListKeysRequest, call: Call) -> keys_pb2.ListKeysResponse:
         convert.enter_vault(call, request.vault)
@@ -122,8 +122,10 @@ class KeyService:
     def GetDeletedKey(
         self, request: keys_pb2.GetDeletedKeyRequest, call: Call
     ) -> keys_pb2.GetDeletedKeyResponse:
-        found = self._objects.get_deleted(call, convert.select_key(call, request.name, version_allowed=False))
-        return keys_pb2.GetDeletedKeyResponse(deleted_key=convert.deleted_key_message(found))
+        deleted = self._objects.get_deleted(
+            call, convert.select_key(call, request.name, version_allowed=False)
+        )
+        return keys_pb2.GetDeletedKeyResponse(deleted_key=convert.deleted_key_message(deleted))
 
     def RecoverDeletedKey(
         self, request: keys_pb2.RecoverDeletedKeyRequest, call: Call

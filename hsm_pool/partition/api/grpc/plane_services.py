@@ -41,33 +41,35 @@ class PoolService:
     def GetPartitionStatus(
         self, request: pool_pb2.GetPartitionStatusRequest, call: GrpcCall
     ) -> pool_pb2.GetPartitionStatusResponse:
-        found = self._status.status()
+        status = self._status.status()
         response = pool_pb2.GetPartitionStatusResponse(
             pool_id=self._settings.pool_id,
             partition_index=self._settings.index,
-            state=enclave_pb2.PartitionState.ValueType(found.state.value),
-            state_reason=found.reason,
-            incarnation=found.incarnation,
-            sealing=found.sealing,
+            state=enclave_pb2.PartitionState.ValueType(status.state.value),
+            state_reason=status.reason,
+            incarnation=status.incarnation,
+            sealing=status.sealing,
             strict_rules=compat_rules.enforced(
                 strict=self._settings.strict, exceptions=self._settings.strict_except
             ),
-            testing=found.testing,
-            store_version=found.store_version,
-            recovery_path=found.recovery_path,
-            required=found.required,
-            accepted_shares=found.accepted_shares,
-            audit_records=found.audit_records,
-            audit_lost_records=found.audit_lost_records,
-            audit_failure=found.audit_failure,
-            audit_cosignatures=found.audit_cosignatures,
-            hardening=map(pool_pb2.HardeningMeasure.ValueType, found.hardening),
-            ceremony_child_hardening=map(pool_pb2.HardeningMeasure.ValueType, found.ceremony_child_hardening),
+            testing=status.testing,
+            store_version=status.store_version,
+            recovery_path=status.recovery_path,
+            required=status.required,
+            accepted_shares=status.accepted_shares,
+            audit_records=status.audit_records,
+            audit_lost_records=status.audit_lost_records,
+            audit_failure=status.audit_failure,
+            audit_cosignatures=status.audit_cosignatures,
+            hardening=map(pool_pb2.HardeningMeasure.ValueType, status.hardening),
+            ceremony_child_hardening=map(
+                pool_pb2.HardeningMeasure.ValueType, status.ceremony_child_hardening
+            ),
         )
-        if found.cause:
-            response.state_cause = pool_pb2.StateCause.Value(f"STATE_CAUSE_{found.cause.name}")
-        if found.serving:
-            serving = found.serving
+        if status.cause:
+            response.state_cause = pool_pb2.StateCause.Value(f"STATE_CAUSE_{status.cause.name}")
+        if status.serving:
+            serving = status.serving
             response.fresh = serving.lease_remaining_ms > 0
             response.lease_remaining_ms = serving.lease_remaining_ms
             response.applied_sequence = serving.applied_sequence

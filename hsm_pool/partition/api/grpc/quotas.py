@@ -40,7 +40,6 @@ class Quotas:
             self._add(principal, amount)
 
     def release(self, principal: str, amount: int) -> None:
-        """Release ``amount`` of the principal's usage."""
         with self._lock:
             self._add(principal, -amount)
 

@@ -42,8 +42,8 @@ class RoleService:
     def GetRoleDefinition(
         self, request: roles_pb2.GetRoleDefinitionRequest, call: Call
     ) -> roles_pb2.GetRoleDefinitionResponse:
-        found = self._roles.definition(call, request.role_definition_id)
-        return roles_pb2.GetRoleDefinitionResponse(role_definition=_definition_message(found))
+        definition = self._roles.definition(call, request.role_definition_id)
+        return roles_pb2.GetRoleDefinitionResponse(role_definition=_definition_message(definition))
 
     def ListRoleDefinitions(
         self, request: roles_pb2.ListRoleDefinitionsRequest, call: Call
@@ -78,8 +78,8 @@ class RoleService:
     def GetRoleAssignment(
         self, request: roles_pb2.GetRoleAssignmentRequest, call: Call
     ) -> roles_pb2.GetRoleAssignmentResponse:
-        found = self._roles.assignment(call, request.scope, request.name)
-        return roles_pb2.GetRoleAssignmentResponse(role_assignment=_assignment_message(found))
+        assignment = self._roles.assignment(call, request.scope, request.name)
+        return roles_pb2.GetRoleAssignmentResponse(role_assignment=_assignment_message(assignment))
 
     def ListRoleAssignments(
         self, request: roles_pb2.ListRoleAssignmentsRequest, call: Call

@@ -29,8 +29,6 @@ R = TypeVar("R", bound=Message)
 
 @contract_errors
 class SecretService:
-    """Operations on the secrets in a vault."""
-
     def __init__(self, secrets: Secrets, objects: Objects, backups: Backups) -> None:
         self._secrets = secrets
         self._objects = objects
@@ -90,8 +88,8 @@ class SecretService:
     def GetDeletedSecret(
         self, request: secrets_pb2.GetDeletedSecretRequest, call: Call
     ) -> secrets_pb2.GetDeletedSecretResponse:
-        found = self._objects.get_deleted(call, _secret(call, request.name, version_allowed=False))
-        return secrets_pb2.GetDeletedSecretResponse(deleted_secret=_deleted(found))
+        deleted = self._objects.get_deleted(call, _secret(call, request.name, version_allowed=False))
+        return secrets_pb2.GetDeletedSecretResponse(deleted_secret=_deleted(deleted))
 
     def ListDeletedSecrets(
         self, request: secrets_pb2.ListDeletedSecretsRequest, call: Call

@@ -24,7 +24,6 @@ class BackupRoutes:
         self._jobs = services.backup_jobs
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         return (
             Route("POST", "/backup", _SERVICE + "BeginBackup", self._backup),
             Route("POST", "/prebackup", _SERVICE + "BeginBackup", self._check_backup),

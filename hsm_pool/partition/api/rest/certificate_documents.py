@@ -154,11 +154,10 @@ def contacts(request: RestCall, text: str) -> dict[str, Any]:
 
 def issuer(request: RestCall, vault: VaultRecord, name: str) -> dict[str, Any]:
     """Build the IssuerBundle for an issuer. It never includes the account password."""
-    found = json.loads(vault.issuers[name.lower()])
-    return {"id": request.resource(f"/certificates/issuers/{found.pop('name')}"), **found}
+    stored = json.loads(vault.issuers[name.lower()])
+    return {"id": request.resource(f"/certificates/issuers/{stored.pop('name')}"), **stored}
 
 
 def issuer_item(request: RestCall, text: str) -> dict[str, Any]:
-    """Build one item of a response that lists certificate issuers, from the issuer's JSON in ``text``."""
-    found = json.loads(text)
-    return {"id": request.resource(f"/certificates/issuers/{found['name']}"), "provider": found["provider"]}
+    stored = json.loads(text)
+    return {"id": request.resource(f"/certificates/issuers/{stored['name']}"), "provider": stored["provider"]}

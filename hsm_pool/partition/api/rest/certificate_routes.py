@@ -41,7 +41,6 @@ class CertificateRoutes(ObjectRoutes):
         self._certificates = services.certificates
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         versions = _CERTIFICATE, f"{_CERTIFICATE}/<version>"
         table: list[tuple[str, str, str, Callable[[RestCall], Response]]] = [
             ("PUT", "/certificates/contacts", "SetContacts", self._set_contacts),
@@ -90,8 +89,8 @@ class CertificateRoutes(ObjectRoutes):
     def _create(self, request: RestCall) -> Response:
         def render(reply: Reply) -> Document:
             # Say inProgress even if it is issued: Azure's clients read the certificate only after a poll.
-            found = self._certificates.open_reply(reply)
-            return documents.as_in_progress(documents.operation(request, found))
+            certificate = self._certificates.open_reply(reply)
+            return documents.as_in_progress(documents.operation(request, certificate))
 
         options = documents.parse_request(request.fields(restrictions.CERTIFICATE))
         operation = self._certificates.create(
@@ -111,10 +110,10 @@ class CertificateRoutes(ObjectRoutes):
             )
         mutation = self._mutation(request)
         options = documents.parse_request(body)
-        found = self._certificates.import_certificate(
+        document = self._certificates.import_certificate(
             request.call, self._named(request), value, password, options, mutation
         )
-        return Response(found)
+        return Response(document)
 
     def _merge(self, request: RestCall) -> Response:
         body = request.fields(restrictions.MERGE_CERTIFICATE)
@@ -129,10 +128,10 @@ class CertificateRoutes(ObjectRoutes):
         return Response(merged, 201, {"Location": str(merged["id"])})
 
     def _operation(self, request: RestCall) -> Response:
-        found = self._certificates.operation(
+        certificate = self._certificates.operation(
             request.call, self._named(request), request.parameter("request_id")
         )
-        document = documents.operation(request, found)
+        document = documents.operation(request, certificate)
         return Response(document, 200, documents.POLL if document["status"] == "inProgress" else {})
 
     def _cancel(self, request: RestCall) -> Response:

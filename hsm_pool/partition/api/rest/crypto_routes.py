@@ -29,7 +29,6 @@ class CryptoRoutes:
         self._secure_wraps = services.secure_wraps
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         operations: dict[str, tuple[str, Callable[[RestCall], Response]]] = {
             "sign": ("Sign", self._sign),
             "verify": ("Verify", self._verify),

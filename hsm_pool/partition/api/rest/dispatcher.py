@@ -11,17 +11,18 @@ import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 
 import orjson
 
 from hsm_pool.common.router import NoSuchMethod, NoSuchPath, Router
 from hsm_pool.errors import AuditUnavailable, MHSMError, Overloaded, Unauthenticated
-from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse, error_body
+from hsm_pool.partition.api.http.messages import RESET_CONNECTION, HttpRequest, HttpResponse, error_body
 from hsm_pool.partition.api.rest import errors, management_actions, vault_errors
 from hsm_pool.partition.api.rest.call import OWN_ROUTES, RestCall, Route
 from hsm_pool.partition.api.rest.compat.violations import strict_response
-from hsm_pool.partition.api.rest.injected_faults import fault_response, resource_of
+from hsm_pool.partition.api.rest.vault_errors import THROTTLED
 from hsm_pool.partition.api.rest.vault_hosts import vault_of
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.deadline import Deadline, WouldBlock
@@ -116,10 +117,10 @@ class RestDispatcher:
 
             def run(call: Call) -> HttpResponse:
                 if self._faults:
-                    self._faults.inject(call, partial(resource_of, request, vault, names))
+                    self._faults.inject(call, partial(_resource_of, request, vault, names))
                 value, status, headers = route.handle(RestCall(request, call, names, route.path))
                 response = _json_response(value, status, headers, call.record.correlation_id)
-                return fault_response(call.record) or response
+                return _fault_response(call.record) or response
 
             incoming = IncomingRequest(caller, method, request.address, deadline, vault)
             if route.path.startswith(management_actions.ROUTES):
@@ -168,7 +169,7 @@ class RestDispatcher:
     def _error_response(
         self, request: HttpRequest, failure: MHSMError, record: Operation | None = None
     ) -> HttpResponse:
-        if injected := fault_response(record):
+        if injected := _fault_response(record):
             return injected
         correlation_id = record.correlation_id if record else uuid.uuid4().hex
         status = errors.status_of(failure)
@@ -217,3 +218,31 @@ def _json_response(
     if headers:
         all_headers.update(headers)
     return HttpResponse(status, all_headers, body)
+
+
+def _resource_of(request: HttpRequest, vault: str, names: Mapping[str, str]) -> str:
+    """Return the path of the object that a request targets, so that injected faults can be matched to it."""
+    path = f"{request.parts[0].lower().removeprefix('deleted')}/{names.get('name', '')}"
+    return f"vaults/{vault}/{path}" if vault else path
+
+
+def _fault_response(record: Operation | None) -> HttpResponse | None:
+    """Return the response for the fault that was injected into a request.
+
+    Return None if there is no fault or it only adds latency; the real response is then sent.
+    """
+    if record is None or (fault := record.fault) is None:
+        return None
+    if fault.connection_reset:
+        return RESET_CONNECTION
+    if not fault.status:
+        return None
+    if fault.status == HTTPStatus.TOO_MANY_REQUESTS:
+        body = error_body("Throttled", THROTTLED)
+    else:
+        phrase = HTTPStatus(fault.status).phrase
+        body = error_body(phrase.replace(" ", ""), f"{phrase} (injected fault {fault.fault_id})")
+    headers = {"x-ms-request-id": record.correlation_id}
+    if fault.retry_after_seconds:
+        headers["Retry-After"] = str(fault.retry_after_seconds)
+    return HttpResponse(fault.status, headers, orjson.dumps(body))

@@ -74,7 +74,6 @@ def _resource_code(error: MHSMError, path: Sequence[str]) -> str:
 
 
 def code_of_error(error: MHSMError) -> str:
-    """Return the Azure error code for an MHSMError."""
     if isinstance(error, ManagementDenied):
         return "AuthorizationFailed"
     if isinstance(error, RoleAssignmentExists) and error.metadata.get("scope", "").startswith(PREFIXES):

@@ -28,7 +28,6 @@ class EventRoutes:
         self._events = events
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         watcher = event_feed.WATCHERS_PATH + "/<vault>/<watcher>"
         return (
             Route("GET", event_feed.PATH, _SERVICE + "ReadEvents", self._read),

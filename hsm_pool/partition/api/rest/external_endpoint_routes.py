@@ -26,7 +26,6 @@ class ExternalEndpointRoutes:
         self._endpoints = services.external_endpoints
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         return (
             Route("GET", _ENDPOINTS, _SERVICE + "ListEkmPrivateEndpoints", self._list),
             Route("GET", _ENDPOINT, _SERVICE + "GetEkmPrivateEndpoint", self._get),

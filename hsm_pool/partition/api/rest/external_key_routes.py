@@ -30,7 +30,6 @@ class ExternalKeyRoutes:
         self._external_keys = services.external_keys
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         return (
             Route("GET", "/ekm", _SERVICE + "GetEkmConnection", self._get),
             Route("POST", "/ekm/create", _SERVICE + "CreateEkmConnection", self._create),
@@ -64,10 +63,10 @@ class ExternalKeyRoutes:
         return Response(_document(self._external_keys.disconnect(request.call)))
 
     def _certificate(self, request: RestCall) -> Response:
-        found = self._external_keys.client_certificate(request.call)
-        ca_certificates = list(map(_base64, found.ca_certificates))
+        certificate = self._external_keys.client_certificate(request.call)
+        ca_certificates = list(map(_base64, certificate.ca_certificates))
         return Response(
-            {"ca_certificates": ca_certificates, "subject_common_name": found.subject_common_name}
+            {"ca_certificates": ca_certificates, "subject_common_name": certificate.subject_common_name}
         )
 
     def _check(self, request: RestCall) -> Response:

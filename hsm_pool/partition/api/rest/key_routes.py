@@ -44,7 +44,6 @@ class KeyRoutes(ObjectRoutes):
         self._releases = services.key_releases
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         return (
             *super().routes(),
             self._route("POST", f"{_KEY}/create", "CreateKey", self._create),

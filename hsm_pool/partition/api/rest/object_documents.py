@@ -10,7 +10,6 @@ from hsm_pool.partition.services.pipeline import values
 
 
 def parse_attributes(body: JsonFields, kind: ObjectKind) -> Attributes:
-    """Parse the ``attributes`` and ``tags`` of a request."""
     attributes = body.nested("attributes")
     return Attributes(
         enabled=attributes.flag("enabled"),

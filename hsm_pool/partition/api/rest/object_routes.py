@@ -33,7 +33,6 @@ class ObjectRoutes(ABC):
         self._compatibility = services.compatibility
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         names, name = self._kind.value, self._kind.noun.title()
         item_path, deleted = f"/{names}/<name>", f"/deleted{names}/<name>"
         table: tuple[tuple[str, str, str, Callable[[RestCall], Response]], ...] = (

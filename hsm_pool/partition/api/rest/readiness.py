@@ -33,7 +33,6 @@ class WithReadiness:
         self._is_ready = is_ready
 
     def handle(self, request: HttpRequest, *, inline: bool = False, alone: bool = False) -> HttpResponse:
-        """Handle a request and return its response."""
         if not request.target.startswith(PATH) or request.target.partition("?")[0] != PATH:
             return self._application.handle(request, inline=inline, alone=alone)
         if request.method not in {"GET", "HEAD"}:

@@ -52,7 +52,6 @@ class ResourceChildRoutes:
         self._services = services
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         secret = f"{VAULT}/secrets/<object>"
         table: list[tuple[str, str, str, _Handler]] = [
             ("GET", f"{VAULT}/secrets", _RESOURCES + "ListSecretResources", self._list_secrets),
@@ -103,8 +102,8 @@ class ResourceChildRoutes:
 
     def _get_secret(self, request: RestCall) -> Response:
         call, parent = self._enter(request)
-        found = self._services.objects.get(call, _named(request, call, ObjectKind.SECRET))
-        return Response(documents.secret(parent, found))
+        reply = self._services.objects.get(call, _named(request, call, ObjectKind.SECRET))
+        return Response(documents.secret(parent, reply))
 
     def _put_secret(self, request: RestCall) -> Response:
         call, parent = self._enter(request)
@@ -112,8 +111,8 @@ class ResourceChildRoutes:
         if "value" not in body:
             raise body.field_error("must be set", "value")
         new, value = secret_documents.new_version(secret, body), body.string("value").encode()
-        found = self._services.secrets.set_if_changed(call, secret, value, lambda _: new)
-        return Response(documents.secret(parent, found))
+        reply = self._services.secrets.set_if_changed(call, secret, value, lambda _: new)
+        return Response(documents.secret(parent, reply))
 
     def _patch_secret(self, request: RestCall) -> Response:
         """Update the latest version's metadata or, if the request has a value, add a version."""
@@ -177,12 +176,12 @@ class ResourceChildRoutes:
         return self._key(request, call, parent, _named(request, call))
 
     def _key(self, request: RestCall, call: Call, parent: Parent, key: ObjectReference) -> Response:
-        found = self._services.objects.get(call, key)
-        call.record.key_version = found.version.version_id
+        reply = self._services.objects.get(call, key)
+        call.record.key_version = reply.version.version_id
         if key.version_id:
-            return Response(documents.key(parent, found, as_version=True))
+            return Response(documents.key(parent, reply, as_version=True))
         policy = self._services.keys.rotation_policy(call, key)
-        return _key_response(request, parent, found, policy)
+        return _key_response(request, parent, reply, policy)
 
     def _put_key(self, request: RestCall) -> Response:
         """Create a key's first version. An existing key is returned unchanged, as in Azure."""

@@ -50,12 +50,12 @@ def role_based(request: RestCall, properties: JsonFields) -> bool:
 
 def policies(properties: JsonFields) -> list[AccessPolicy]:
     """Parse a vault's access policies, keeping the order and letter case of the request."""
-    found = []
+    policies = []
     for policy in properties.objects("accessPolicies"):
         permissions = policy.nested("permissions")
         names = (f"{kind}/{name}" for kind in _KINDS for name in permissions.strings(kind) or ())
-        found.append(AccessPolicy(values.principal_id(policy.string("objectId")), _distinct(names)))
-    return found
+        policies.append(AccessPolicy(values.principal_id(policy.string("objectId")), _distinct(names)))
+    return policies
 
 
 def changed_policies(
@@ -195,7 +195,6 @@ def _written_name(vault: VaultRecord) -> str:
 
 
 def vault_id(vault: VaultRecord, subscription: str) -> str:
-    """Return the Resource Manager ID of a vault."""
     subscription, group, _ = placement(vault, subscription)
     return f"/subscriptions/{subscription}/resourceGroups/{group}/providers/{TYPE}/{_written_name(vault)}"
 

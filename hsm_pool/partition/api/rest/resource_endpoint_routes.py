@@ -34,7 +34,6 @@ class EndpointRoutes:
         self._vaults = services.vaults
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         return [
             Route("POST", f"{VAULT}/privateEndpointConnectionsApproval", _UPDATE, self._connect),
             Route("DELETE", f"{GROUP}/providers/{_TYPE}/<endpoint>", _UPDATE, self._disconnect),
@@ -85,5 +84,5 @@ class EndpointRoutes:
 
 
 def _without(vault: VaultRecord, endpoint: ResourceId) -> dict[str, str]:
-    found = private_endpoints.connections(vault).items()
-    return {other: name for other, name in found if resource_scopes.resource_key(other) != endpoint.key}
+    connections = private_endpoints.connections(vault).items()
+    return {other: name for other, name in connections if resource_scopes.resource_key(other) != endpoint.key}

@@ -30,7 +30,6 @@ def reject_filter(request: RestCall) -> None:
 
 
 def filtered(request: RestCall, resources: Iterable[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Return the resources that match the request's ``$filter``."""
     wanted = resource_filters.parse(request.parameter("$filter"), resource_filters.RESOURCE_FIELDS)
     return [item for item in resources if resource_filters.matches_resource(wanted, item)]
 

@@ -55,12 +55,12 @@ def _patterns(block: JsonFields, name: str) -> tuple[str, ...]:
 
     Surrounding spaces are removed, because the custom role in Microsoft's Key Vault RBAC guide has one.
     """
-    found = tuple(pattern.strip(" ") for pattern in block.strings(name) or ())
-    for pattern in found:
+    patterns = tuple(pattern.strip(" ") for pattern in block.strings(name) or ())
+    for pattern in patterns:
         is_word = pattern.isascii() and pattern.isprintable() and " " not in pattern
         if not is_word or {"/", "*"}.isdisjoint(pattern):
             raise block.field_error("must contain actions such as Microsoft.KeyVault/vaults/read", name)
-    return found
+    return patterns
 
 
 def definition_id(scope: ResourceId, guid: str) -> str:

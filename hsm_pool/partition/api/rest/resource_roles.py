@@ -50,7 +50,6 @@ class ResourceRoleRoutes:
         self._roles = service
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         table: list[tuple[str, str, str, Callable[[RestCall], Response]]] = [
             ("GET", _DEFINITIONS, "ListRoleDefinitions", self._list_definitions),
             ("GET", f"{_DEFINITIONS}/<id>", "GetRoleDefinition", self._definition),
@@ -68,9 +67,9 @@ class ResourceRoleRoutes:
         ]
 
     def _permissions(self, request: RestCall) -> Response:
-        found = self._roles.azure.permissions(request.call)
+        permissions = self._roles.azure.permissions(request.call)
         return Response(
-            {"value": [{"scope": key, **definitions.permission_fields(role)} for key, role in found]}
+            {"value": [{"scope": key, **definitions.permission_fields(role)} for key, role in permissions]}
         )
 
     # -- definitions ---------------------------------------------------------------------
@@ -95,8 +94,8 @@ class ResourceRoleRoutes:
         return request.page("", [definitions.document(scope, role) for role in found], "")
 
     def _definition(self, request: RestCall) -> Response:
-        found = self._roles.azure.definition(request.call, definition_id(request))
-        return Response(definitions.document(_url_scope(request), found))
+        definition = self._roles.azure.definition(request.call, definition_id(request))
+        return Response(definitions.document(_url_scope(request), definition))
 
     def _define(self, request: RestCall) -> Response:
         properties = request.fields(restrictions.ROLE_DEFINITION).nested("properties")
@@ -147,8 +146,8 @@ class ResourceRoleRoutes:
         return request.page(quote("/" + "/".join(request.http.parts)), items, page.last)
 
     def _get(self, request: RestCall) -> Response:
-        found = self._roles.assignment(request.call, _scope(request), assignment_name(request))
-        return Response(_document_at(request, found))
+        assignment = self._roles.assignment(request.call, _scope(request), assignment_name(request))
+        return Response(_document_at(request, assignment))
 
     def _put(self, request: RestCall) -> Response:
         properties = request.fields(restrictions.ROLE_ASSIGNMENT).nested("properties")

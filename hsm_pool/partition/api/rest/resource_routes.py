@@ -42,7 +42,6 @@ class ResourceRoutes:
         self._roles = ResourceRoleRoutes(services.roles)
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         table: list[tuple[str, str, str, Callable[[RestCall], Response]]] = [
             ("GET", "/subscriptions", _TENANT, self._subscriptions),
             ("GET", SUBSCRIPTION, _TENANT, self._subscription),
@@ -103,13 +102,13 @@ class ResourceRoutes:
     # -- vaults --------------------------------------------------------------------------
 
     def _all(self, request: RestCall, *, deleted: bool = False) -> list[VaultRecord]:
-        found: list[VaultRecord] = []
+        records: list[VaultRecord] = []
         after = ""
         while True:
             page = self._vaults.list_vaults(request.call, limits.PAGE_SIZE_MAX, after, deleted=deleted)
-            found += [entry.vault for entry in page.items]
+            records += [entry.vault for entry in page.items]
             if not (after := page.last):
-                return found
+                return records
 
     def _resources(self, request: RestCall) -> Response:
         items = (documents.item(request, entry) for entry in self._all(request))
@@ -117,18 +116,18 @@ class ResourceRoutes:
 
     def _list(self, request: RestCall) -> Response:
         group = request.names.get("group", "").lower()
-        found = [
+        records = [
             entry
             for entry in self._all(request)
             if not group or documents.placement(entry, request.names["subscription"])[1].lower() == group
         ]
-        items = (self._document(request, entry) for entry in found)
+        items = (self._document(request, entry) for entry in records)
         return resource_lists.page_of(request, resource_lists.filtered(request, items))
 
     def _list_deleted(self, request: RestCall) -> Response:
         resource_lists.reject_filter(request)
-        found = self._all(request, deleted=True)
-        return resource_lists.page_of(request, (documents.deleted(request, entry) for entry in found))
+        deleted = self._all(request, deleted=True)
+        return resource_lists.page_of(request, (documents.deleted(request, entry) for entry in deleted))
 
     def _check_name(self, request: RestCall) -> Response:
         given = request.fields().string("name")

@@ -41,13 +41,12 @@ class RoleRoutes:
         self._roles = services.roles
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
-        found: list[Route] = []
+        routes: list[Route] = []
 
         def at_every_scope(
             method: str, path: str, operation: str, handle: Callable[[RestCall], Response]
         ) -> None:
-            found.extend(Route(method, scope + path, _SERVICE + operation, handle) for scope in _SCOPES)
+            routes.extend(Route(method, scope + path, _SERVICE + operation, handle) for scope in _SCOPES)
 
         at_every_scope("GET", _DEFINITIONS, "ListRoleDefinitions", self._list_definitions)
         at_every_scope("GET", f"{_DEFINITIONS}/<id>", "GetRoleDefinition", self._definition)
@@ -57,7 +56,7 @@ class RoleRoutes:
         at_every_scope("GET", f"{_ASSIGNMENTS}/<id>", "GetRoleAssignment", self._assignment)
         at_every_scope("PUT", f"{_ASSIGNMENTS}/<id>", "CreateRoleAssignment", self._assign)
         at_every_scope("DELETE", f"{_ASSIGNMENTS}/<id>", "DeleteRoleAssignment", self._delete_assignment)
-        return found
+        return routes
 
     # -- definitions ---------------------------------------------------------------------
 
@@ -188,10 +187,10 @@ def _principal(request: RestCall) -> str:
     query = request.parameter("$filter")
     if not query or query.strip().lower() == _AT_SCOPE:
         return ""
-    found = _PRINCIPAL_FILTER.fullmatch(query)
-    if found is None:
+    match = _PRINCIPAL_FILTER.fullmatch(query)
+    if match is None:
         raise InvalidField("$filter must be atScope() or principalId eq 'ID'", field="$filter")
-    return found[1]
+    return match[1]
 
 
 def _actions(permissions: Sequence[JsonFields], name: str) -> list[str]:

@@ -24,8 +24,6 @@ _VERSION: Final = f"{_SECRET}/<version>"
 
 
 class SecretRoutes(ObjectRoutes):
-    """Routes for the secret lifecycle and backup."""
-
     _kind = ObjectKind.SECRET
 
     def __init__(self, services: Services) -> None:
@@ -33,7 +31,6 @@ class SecretRoutes(ObjectRoutes):
         self._secrets = services.secrets
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         return (
             *super().routes(),
             self._route("PUT", _SECRET, "SetSecret", self._set),

@@ -37,7 +37,6 @@ class SecurityDomainRoutes:
         self._hsm_origin = f"https://{hsm_name}.{azure_hosts.HSM_DOMAIN}/"
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         return (
             Route("POST", _DOWNLOAD, _SERVICE + "DownloadSecurityDomain", self._download),
             Route(

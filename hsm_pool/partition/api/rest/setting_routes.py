@@ -21,7 +21,6 @@ class SettingRoutes:
         self._settings = services.settings
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         return (
             Route("GET", "/settings", _SERVICE + "ListSettings", self._list),
             Route("GET", "/settings/<setting>", _SERVICE + "GetSetting", self._get),

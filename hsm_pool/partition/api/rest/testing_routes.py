@@ -42,7 +42,6 @@ class TestingRoutes:
         self._services = services
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         return (
             Route("GET", "/_mhsm/clock", _SERVICE + "GetClock", self._get_clock),
             Route("POST", "/_mhsm/clock/advance", _SERVICE + "AdvanceClock", self._advance_clock),

@@ -18,5 +18,5 @@ _HOST: Final = re.compile(
 @lru_cache(maxsize=1_024)
 def vault_of(host: str) -> str:
     """Return the lowercase vault name in a host name, or "" if the host selects the Managed HSM."""
-    found = _HOST.fullmatch(host)
-    return found[1].lower() if found else ""
+    match = _HOST.fullmatch(host)
+    return match[1].lower() if match else ""

@@ -170,8 +170,10 @@ def find(view: View, role_definition_id: str) -> RoleDefinitionRecord | None:
 
 def custom(view: View) -> list[RoleDefinitionRecord]:
     """Return the custom roles of Azure RBAC, sorted by ID."""
-    found = (record for record in view.access_records() if isinstance(record, RoleDefinitionRecord))
-    return sorted((record for record in found if record.azure), key=lambda record: record.role_definition_id)
+    records = (record for record in view.access_records() if isinstance(record, RoleDefinitionRecord))
+    return sorted(
+        (record for record in records if record.azure), key=lambda record: record.role_definition_id
+    )
 
 
 @lru_cache(maxsize=1_024)

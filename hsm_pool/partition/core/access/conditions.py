@@ -287,10 +287,10 @@ class _Parser:
         return self._token[1:-1]
 
     def _accept(self, token: str) -> bool:
-        found = self._token == token
-        if found:
+        matches = self._token == token
+        if matches:
             self._advance()
-        return found
+        return matches
 
     def _expect(self, token: str) -> None:
         if not self._accept(token):

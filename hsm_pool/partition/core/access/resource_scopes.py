@@ -35,10 +35,10 @@ def parse(text: str, field: str = "scope") -> ResourceId:
     """
     if len(text.encode()) > limits.RESOURCE_SCOPE_BYTES_MAX:
         raise InvalidField(f"{field} must have at most {limits.RESOURCE_SCOPE_BYTES_MAX} bytes", field=field)
-    found = ResourceId.parse(text, field)
-    if found.pairs[-1][0] == "providers":
+    resource = ResourceId.parse(text, field)
+    if resource.pairs[-1][0] == "providers":
         raise InvalidField(f"{field} must be a subscription, resource group or resource", field=field)
-    return found
+    return resource
 
 
 def vault_in(resource: ResourceId) -> str:

@@ -96,8 +96,10 @@ _BUILT_IN: Final[Mapping[str, roles.BuiltInRole | VaultRole | HostRole]] = {
 
 def custom_definitions(view: View) -> list[RoleDefinitionRecord]:
     """Return the Managed HSM's custom role definitions, sorted by ID."""
-    found = [one for one in view.access_records() if isinstance(one, RoleDefinitionRecord) and not one.azure]
-    return sorted(found, key=lambda record: record.role_definition_id)
+    records = [
+        one for one in view.access_records() if isinstance(one, RoleDefinitionRecord) and not one.azure
+    ]
+    return sorted(records, key=lambda record: record.role_definition_id)
 
 
 def definition(view: View, role_definition_id: str) -> RoleDefinitionRecord:
@@ -149,7 +151,6 @@ def position(found: RoleAssignment) -> str:
 
 
 def assignments_of(view: View, principal_id: str) -> tuple[RoleAssignment, ...]:
-    """Return the role assignments of one principal."""
     record = view.get(principal_name(principal_id))
     return record.assignments if isinstance(record, PrincipalRecord) else ()
 
@@ -419,10 +420,10 @@ def _check_room(view: View, existing: list[RoleAssignment], new: RoleAssignment)
 
 
 def _delete_assignment(command: DeleteRoleAssignment, view: View) -> tuple[RoleAssignmentReply, Changes]:
-    found = assignment(view, command.scope, command.name)
-    left = tuple(other for other in assignments_of(view, found.principal_id) if other != found)
-    changed = PrincipalRecord(found.principal_id, left) if left else None
-    return RoleAssignmentReply(found), {principal_name(found.principal_id): changed, **counter_change(view)}
+    stored = assignment(view, command.scope, command.name)
+    left = tuple(other for other in assignments_of(view, stored.principal_id) if other != stored)
+    changed = PrincipalRecord(stored.principal_id, left) if left else None
+    return RoleAssignmentReply(stored), {principal_name(stored.principal_id): changed, **counter_change(view)}
 
 
 def without_scope(view: View, scope: str) -> Changes:

@@ -636,7 +636,6 @@ def object_scope(object_id: ObjectId) -> str:
 
 
 def vault_scope(vault: str) -> str:
-    """Return the scope of a vault."""
     return _VAULTS + vault
 
 

@@ -47,11 +47,11 @@ def _check_size(text: str, field: str) -> None:
 
 def given_contacts(body: JsonFields) -> str:
     """Read the certificate contacts from a request body, and return them as the JSON string to store."""
-    found = [
+    entries = [
         {name: text for name in ("email", "name", "phone") if (text := contact.string(name))}
         for contact in body.objects("contacts")
     ]
-    contacts = json.dumps(found)
+    contacts = json.dumps(entries)
     _check_size(contacts, "contacts")
     return contacts
 
@@ -68,11 +68,11 @@ def given_issuer(body: JsonFields, name: str, now: int, before: str = "") -> str
     enabled = body.nested("attributes").flag("enabled")
     attributes = {**known["attributes"], "updated": now}
     attributes["enabled"] = attributes.get("enabled", True) if enabled is None else enabled
-    found = {**known, "attributes": attributes, "provider": body.string("provider") or known["provider"]}
+    issuer = {**known, "attributes": attributes, "provider": body.string("provider") or known["provider"]}
     if account := body.nested("credentials").string("account_id"):
-        found["credentials"] = {"account_id": account}  # only an external CA would need the password
+        issuer["credentials"] = {"account_id": account}  # only an external CA would need the password
     elif "credentials" in body:
-        found.setdefault("credentials", {})
+        issuer.setdefault("credentials", {})
     details = body.nested("org_details")
     if details.value:
         admins = [
@@ -88,8 +88,8 @@ def given_issuer(body: JsonFields, name: str, now: int, before: str = "") -> str
             organization["id"] = details.string("id")
         if "admin_details" in details:
             organization["admin_details"] = admins
-        found["org_details"] = organization
-    return json.dumps(found)
+        issuer["org_details"] = organization
+    return json.dumps(issuer)
 
 
 def check_issuer(vault: VaultRecord, name: str) -> None:

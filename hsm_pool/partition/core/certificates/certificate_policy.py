@@ -199,8 +199,7 @@ def parse_document(document: Mapping[str, Any]) -> CertificatePolicy:
     )
 
 
-def of_json(text: str) -> CertificatePolicy:
-    """Parse a policy from its stored JSON string."""
+def parse_json(text: str) -> CertificatePolicy:
     return parse_document(json.loads(text))
 
 
@@ -297,8 +296,8 @@ def key_operations(policy: CertificatePolicy) -> tuple[KeyOperation, ...]:
     If the policy lists no key usage, every operation of the key type is permitted.
     """
     usages = policy.x509_props.key_usage or KEY_USAGES
-    found = set[KeyOperation]().union(*(_OPERATIONS[usage] for usage in usages))
-    return tuple(sorted(found & _SIGN if policy.key_props.key_type is KeyType.EC else found))
+    operations = set[KeyOperation]().union(*(_OPERATIONS[usage] for usage in usages))
+    return tuple(sorted(operations & _SIGN if policy.key_props.key_type is KeyType.EC else operations))
 
 
 def renewal_due_ms(policy: CertificatePolicy, not_before_ms: int, expires_ms: int) -> int | None:
@@ -384,24 +383,24 @@ def _sans(given: JsonFields) -> AlternativeNames | None:
     if "sans" not in given:
         return None
     sans = given.nested("sans")
-    found = AlternativeNames(*(sans.bounded_strings(name, _NAME_LENGTH_MAX) for name in _SANS.values()))
+    names = AlternativeNames(*(sans.bounded_strings(name, _NAME_LENGTH_MAX) for name in _SANS.values()))
     for field in ("dns_names", "emails", "uris"):
-        if not all(item.isascii() and item.isprintable() for item in getattr(found, field) or ()):
+        if not all(item.isascii() and item.isprintable() for item in getattr(names, field) or ()):
             raise sans.field_error(
                 "must be printable ASCII; encode other characters, using Punycode (xn--...) for domains",
                 field,
             )
-    for address in found.ip_addresses or ():
+    for address in names.ip_addresses or ():
         try:
             ipaddress.ip_address(address)
         except ValueError:
             raise sans.field_error("must contain only IPv4 or IPv6 addresses", "ipAddresses") from None
-    return found
+    return names
 
 
 def _sans_document(sans: AlternativeNames) -> dict[str, list[str]]:
-    found = {azure: getattr(sans, name) for name, azure in _SANS.items()}
-    return {azure: list(names) for azure, names in found.items() if names is not None}
+    by_kind = {azure: getattr(sans, name) for name, azure in _SANS.items()}
+    return {azure: list(names) for azure, names in by_kind.items() if names is not None}
 
 
 def _lifetime_actions(fields: JsonFields, issuer: str, validity_months: int) -> tuple[LifetimeAction, ...]:
@@ -441,5 +440,4 @@ def _action_document(action: LifetimeAction) -> dict[str, Any]:
 
 
 def _without_nulls(document: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of an object without its null fields."""
     return {name: value for name, value in document.items() if value is not None}

@@ -41,8 +41,10 @@ def linked_records(view: View, record: ObjectRecord) -> list[ObjectRecord]:
 
     For the record of another kind of object, the list is empty.
     """
-    found = (view.get(object_name(record.object_id.with_kind(kind))) for kind in record.object_id.kind.parts)
-    return [part for part in found if isinstance(part, ObjectRecord)]
+    records = (
+        view.get(object_name(record.object_id.with_kind(kind))) for kind in record.object_id.kind.parts
+    )
+    return [part for part in records if isinstance(part, ObjectRecord)]
 
 
 def linked_versions(view: View, version: ObjectVersion) -> list[ObjectVersion]:
@@ -51,8 +53,8 @@ def linked_versions(view: View, version: ObjectVersion) -> list[ObjectVersion]:
     The list is empty if ``version`` is not a certificate version.
     """
     ids = (version.object_id.with_kind(kind) for kind in version.object_id.kind.parts)
-    found = (view.get(version_name(object_id, version.version_id)) for object_id in ids)
-    return [record for record in found if isinstance(record, ObjectVersion)]
+    records = (view.get(version_name(object_id, version.version_id)) for object_id in ids)
+    return [record for record in records if isinstance(record, ObjectVersion)]
 
 
 def operation_of(

@@ -29,8 +29,6 @@ _PRINCIPALS_MAX = 1_024
 
 
 class TicketState(Enum):
-    """The state of a call in the queue."""
-
     WAITING = auto()
     RUNNING = auto()
     REFUSED = auto()
@@ -86,7 +84,6 @@ class FairQueue:
 
     @property
     def waiting(self) -> int:
-        """The number of queued calls."""
         return len(self._queue)
 
     def retry_seconds(self) -> float:

@@ -38,8 +38,8 @@ def spellings(view: View, object_id: ObjectId) -> list[ObjectRecord]:
 
     Only a pool that was created by the first release can have more than one match.
     """
-    found = (view.get(object_name(other)) for other in view.spellings(object_id))
-    return [record for record in found if isinstance(record, ObjectRecord)]
+    records = (view.get(object_name(other)) for other in view.spellings(object_id))
+    return [record for record in records if isinstance(record, ObjectRecord)]
 
 
 def same(view: View, one: ObjectId, other: ObjectId) -> bool:

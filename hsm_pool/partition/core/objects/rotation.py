@@ -178,7 +178,7 @@ def renewal_due(key: ObjectRecord, newest: ObjectVersion, now_ms: int) -> bool:
     return due_ms is not None and now_ms >= due_ms
 
 
-_policy = lru_cache(maxsize=1_024)(certificate_policy.of_json)
+_policy = lru_cache(maxsize=1_024)(certificate_policy.parse_json)
 
 
 def purge_due(key: ObjectRecord, now_ms: int) -> bool:

@@ -69,22 +69,24 @@ def _dispatch(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
         case UpdateVault():
             return _update(command, view)
         case DeleteVault():
-            found = vault(view, command.name)
+            record = vault(view, command.name)
             # Its endpoints can be deleted in the meantime, so a recovered vault has no connections.
-            found = replace(found, resource=private_endpoints.resource_with(found, {}))
-            purge_ms = command.time_ms + found.recoverable_days * rotation.DAY_MS
-            return _changed(replace(found, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms))
+            record = replace(record, resource=private_endpoints.resource_with(record, {}))
+            purge_ms = command.time_ms + record.recoverable_days * rotation.DAY_MS
+            return _changed(
+                replace(record, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)
+            )
         case RecoverDeletedVault():
-            found = deleted_vault(view, command.name)
-            return _changed(replace(found, deleted_time_ms=0, scheduled_purge_time_ms=0))
+            record = deleted_vault(view, command.name)
+            return _changed(replace(record, deleted_time_ms=0, scheduled_purge_time_ms=0))
         case PurgeDeletedVault():
-            found = deleted_vault(view, command.name)
-            if found.purge_protection and not purge_due(found, command.time_ms):
+            record = deleted_vault(view, command.name)
+            if record.purge_protection and not purge_due(record, command.time_ms):
                 raise PurgeProtected(
-                    f"purge protection is on: vault {found.name} cannot be purged before its scheduled "
+                    f"purge protection is on: vault {record.name} cannot be purged before its scheduled "
                     "purge date"
                 )
-            return _changed(replace(found, purging=True))
+            return _changed(replace(record, purging=True))
 
 
 def vault(view: View, name: str) -> VaultRecord:
@@ -93,12 +95,12 @@ def vault(view: View, name: str) -> VaultRecord:
     Raises:
         VaultNotFound: The vault does not exist or is soft-deleted.
     """
-    found = view.get(vault_name(name))
-    if not isinstance(found, VaultRecord):
+    record = view.get(vault_name(name))
+    if not isinstance(record, VaultRecord):
         raise VaultNotFound(f"there is no vault {name}")
-    if found.deleted:
+    if record.deleted:
         raise VaultNotFound(f"vault {name} is soft-deleted: recover or purge it")
-    return found
+    return record
 
 
 def deleted_vault(view: View, name: str) -> VaultRecord:
@@ -107,16 +109,16 @@ def deleted_vault(view: View, name: str) -> VaultRecord:
     Raises:
         VaultNotFound: The vault does not exist, is not deleted or is being purged.
     """
-    found = view.get(vault_name(name))
-    if not isinstance(found, VaultRecord) or not found.deleted or found.purging:
+    record = view.get(vault_name(name))
+    if not isinstance(record, VaultRecord) or not record.deleted or record.purging:
         raise VaultNotFound(f"there is no soft-deleted vault {name}")
-    return found
+    return record
 
 
 def all_vaults(view: View) -> list[VaultRecord]:
     """Return all vaults, including soft-deleted ones, sorted by name."""
-    found = [record for record in view.access_records() if isinstance(record, VaultRecord)]
-    return sorted(found, key=lambda record: record.name)
+    records = [record for record in view.access_records() if isinstance(record, VaultRecord)]
+    return sorted(records, key=lambda record: record.name)
 
 
 def retention_of(view: View, name: str) -> Retention:
@@ -134,13 +136,13 @@ def due(view: View, now_ms: int) -> list[PurgeDeletedVault | AdvanceVaultPurge]:
 
     A purge takes several transactions, so the result also has commands that continue unfinished purges.
     """
-    found: list[PurgeDeletedVault | AdvanceVaultPurge] = []
+    commands: list[PurgeDeletedVault | AdvanceVaultPurge] = []
     for record in all_vaults(view):
         if record.purging:
-            found.append(AdvanceVaultPurge(record.name))
+            commands.append(AdvanceVaultPurge(record.name))
         elif purge_due(record, now_ms):
-            found.append(PurgeDeletedVault(now_ms, record.name))
-    return found
+            commands.append(PurgeDeletedVault(now_ms, record.name))
+    return commands
 
 
 def check_policies(policies: Sequence[AccessPolicy]) -> None:
@@ -198,28 +200,28 @@ def _create(command: CreateVault, view: View) -> tuple[VaultReply, Changes]:
 
 
 def _update(command: UpdateVault, view: View) -> tuple[VaultReply, Changes]:
-    found = vault(view, command.name)
-    failover.check(view, found.name, "VaultPatch")  # deleting a private endpoint needs no role in the vault
+    record = vault(view, command.name)
+    failover.check(view, record.name, "VaultPatch")  # deleting a private endpoint needs no role in the vault
     given = {
         name: value
         for name in UpdateVault.__slots__
         if name not in {"name", "replace_policies"} and (value := getattr(command, name)) is not None
     }
-    if found.purge_protection:
+    if record.purge_protection:
         given["purge_protection"] = True
     if "policies" in given:
         if not command.replace_policies:
-            given["policies"] = with_policies(found.policies, given["policies"])
+            given["policies"] = with_policies(record.policies, given["policies"])
         check_policies(given["policies"])
     if "issuers" in given:
         for name, text in given["issuers"].items():
-            if not text and name not in found.issuers:
+            if not text and name not in record.issuers:
                 raise CertificateNotFound(f"there is no issuer {name}", what="CertificateIssuer")
-        known = {**found.issuers, **given["issuers"]}
+        known = {**record.issuers, **given["issuers"]}
         given["issuers"] = {name: text for name, text in known.items() if text}
     if "addresses" in given:
         given["addresses"] = given["addresses"].networks
-    return _changed(replace(found, **given))
+    return _changed(replace(record, **given))
 
 
 def _advance(command: AdvanceVaultPurge, view: View) -> tuple[VaultReply, Changes]:
@@ -227,12 +229,12 @@ def _advance(command: AdvanceVaultPurge, view: View) -> tuple[VaultReply, Change
 
     Does nothing if the vault no longer exists.
     """
-    found = view.get(vault_name(command.name))
-    if not isinstance(found, VaultRecord) or not found.purging:
+    record = view.get(vault_name(command.name))
+    if not isinstance(record, VaultRecord) or not record.purging:
         return VaultReply(None), {}
-    held = view.object_ids_of_vault(found.name, restore.BATCH_RECORDS)
+    held = view.object_ids_of_vault(record.name, restore.BATCH_RECORDS)
     changes: dict[RecordName, Record | None] = restore.removal(view, held)
     if not changes:
-        changes = {vault_name(found.name): None}
-        changes.update(role_management.without_scope(view, roles.vault_scope(found.name)))
-    return VaultReply(found), changes
+        changes = {vault_name(record.name): None}
+        changes.update(role_management.without_scope(view, roles.vault_scope(record.name)))
+    return VaultReply(record), changes

@@ -184,7 +184,6 @@ def changes_for(view: View, item: Seeded) -> Changes:
 
 
 def assignments_in(records: Iterable[Record | None]) -> tuple[RoleAssignment, ...]:
-    """Return all role assignments that are stored in the given records."""
     found = (record for record in records if isinstance(record, PrincipalRecord))
     return tuple(assignment for record in found for assignment in record.assignments)
 

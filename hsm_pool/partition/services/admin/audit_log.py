@@ -22,8 +22,6 @@ _TIMES = ("from_time", "until_time")
 
 @dataclass(frozen=True, slots=True)
 class NewestCheckpoint:
-    """The audit log's latest checkpoint, and the log's status."""
-
     text: str
     """The signed checkpoint; empty until the first one is written."""
     size: int
@@ -77,9 +75,9 @@ class AuditRecords:
                 raise InvalidField(f"{field} must be at most 200 printable ASCII characters", field=field)
         size = min(size, limits.AUDIT_PAGE_RECORDS_MAX)
         from_time, until_time = (_parse_time(record_filter, field) for field in _TIMES)
-        found = replace(record_filter, from_time=from_time, until_time=until_time)
+        bounded = replace(record_filter, from_time=from_time, until_time=until_time)
         log = self._trail.log
-        return query.page(log.directory, start, log.size, size or _PAGE_RECORDS, found)
+        return query.page(log.directory, start, log.size, size or _PAGE_RECORDS, bounded)
 
     def checkpoint(self) -> NewestCheckpoint:
         """Return the audit log's latest signed checkpoint, together with the log's status."""
@@ -139,7 +137,6 @@ class AuditRecords:
             raise AuditRecordNotFound("the audit records for that tree size are no longer retained") from None
 
     def export_log(self, page_token: str) -> ExportPage:
-        """Return one page of an export of this partition's audit log files."""
         return export.log_page(self._trail.log.directory, page_token)
 
     def export_peers(self, page_token: str) -> ExportPage:

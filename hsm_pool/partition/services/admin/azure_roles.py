@@ -106,16 +106,16 @@ class AzureRoles:
         def decide(state: State) -> Page[Placed]:
             active = {vault.name: vault for vault in vaults.all_vaults(state) if not vault.deleted}
             key = resource_scopes.key_of(state, scope)
-            found: list[Placed] = []
+            placed: list[Placed] = []
             for one in sorted(role_management.assignments(state), key=role_management.position):
                 vault = active.get(roles.vault_of_scope(one.scope))
                 is_root = one.scope == roles.WHOLE_POOL and one.role_definition_id in VAULT_ROLES
                 exists = vault or is_root or one.scope.startswith(resource_scopes.RESOURCES)
                 if exists and role_management.position(one) > after and wanted((one, vault), key):
-                    if len(found) == limits.PAGE_SIZE_MAX:
-                        return Page(found, role_management.position(found[-1][0]))
-                    found.append((one, vault))
-            return Page(found, "")
+                    if len(placed) == limits.PAGE_SIZE_MAX:
+                        return Page(placed, role_management.position(placed[-1][0]))
+                    placed.append((one, vault))
+            return Page(placed, "")
 
         return self._read(call, decide)
 

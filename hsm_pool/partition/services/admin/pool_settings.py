@@ -32,14 +32,12 @@ class PoolSettings:
         self._partition = partition
 
     def all(self, call: Call) -> list[Setting]:
-        """Return all settings."""
-
         def decide(view: View) -> bool:
             return pool_record(view).key_management_through_arm
 
         replica = self._partition.serving().replica
-        found = replica.read(roles.permitted(call.access(), decide), call.deadline)
-        return [Setting(THROUGH_ARM, found.value)]
+        result = replica.read(roles.permitted(call.access(), decide), call.deadline)
+        return [Setting(THROUGH_ARM, result.value)]
 
     def get(self, call: Call, name: str) -> Setting:
         """Return a setting.

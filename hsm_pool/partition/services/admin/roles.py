@@ -50,8 +50,6 @@ class NewDefinition:
 
 @dataclass(frozen=True, slots=True)
 class NewAssignment:
-    """A request to assign a role to a principal."""
-
     name: str
     """Empty to generate a new name."""
     scope: str
@@ -116,8 +114,8 @@ class Roles:
 
         def decide(state: State) -> Page[RoleDefinitionRecord]:
             built_in = [role_management.built_in_record(role) for role in roles.BUILT_IN_ROLES.values()]
-            found = [*built_in, *role_management.custom_definitions(state)]
-            return _page(found, [record.role_definition_id for record in found], size, after)
+            definitions = [*built_in, *role_management.custom_definitions(state)]
+            return _page(definitions, [record.role_definition_id for record in definitions], size, after)
 
         replica = self._partition.serving().replica
         return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
@@ -221,13 +219,13 @@ class Roles:
         principal_id = values.principal_id(principal_id) if principal_id else ""
 
         def decide(state: State) -> Page[RoleAssignment]:
-            found = [
+            assignments = [
                 assignment
                 for assignment in role_management.assignments(state)
                 if _listed_at(state, assignment.scope, scope)
                 and principal_id in {"", assignment.principal_id}
             ]
-            return _page(found, list(map(role_management.position, found)), size, after)
+            return _page(assignments, list(map(role_management.position, assignments)), size, after)
 
         access = call.access(scope or roles.WHOLE_POOL)
         replica = self._partition.serving().replica
@@ -247,8 +245,8 @@ class Roles:
             return mutations.commit(serving, call, access, command, request)
 
         def authorize(view: View) -> None:
-            found = role_management.assignment(view, scope, command.name)
-            roles.check(view, _for_role(access, found.role_definition_id))
+            stored = role_management.assignment(view, scope, command.name)
+            roles.check(view, _for_role(access, stored.role_definition_id))
 
         return mutations.transact(serving, call, access, authorize, lambda _: command, request)
 

@@ -117,8 +117,8 @@ class SecurityDomain:
 
         Return None if this partition is running no such ceremony.
         """
-        found = self._ceremonies.current()
-        return found if found and found.purpose is Purpose.RECOVERY and found.transfer_key else None
+        current = self._ceremonies.current()
+        return current if current and current.purpose is Purpose.RECOVERY and current.transfer_key else None
 
     def is_restored(self) -> bool:
         """Return True if the partition has the pool's keys, or False if it is still obtaining them.

@@ -67,8 +67,8 @@ class Transitions:
 
     def phase(self, object_id: ObjectId, now_ms: int) -> Phase | None:
         """Return the kind of operation that is still pending on an object, or None."""
-        found = self._entries.get(object_id.folded())
-        return found.phase if found and found.ends_ms > now_ms else None
+        entry = self._entries.get(object_id.folded())
+        return entry.phase if entry and entry.ends_ms > now_ms else None
 
     def clear(self) -> None:
         """Forget the pending operations of all objects."""

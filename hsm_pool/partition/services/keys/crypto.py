@@ -63,8 +63,6 @@ class Use:
 
 @dataclass(slots=True)
 class BatchResult(Generic[O]):
-    """The results of a batch, in the order of its items."""
-
     version: ObjectVersion
     """The version that was used."""
     results: list[O]
@@ -105,7 +103,6 @@ class Crypto:
         self._external_keys = external_keys or ExternalKeys(partition)
 
     def sign(self, call: Call, use: Use, digests: Batch[bytes]) -> BatchResult[bytes]:
-        """Sign digests."""
         return self._run(call, use, KeyOperation.SIGN, digests, operations.sign)
 
     def verify(self, call: Call, use: Use, items: Batch[tuple[bytes, bytes]]) -> BatchResult[bool]:
@@ -121,8 +118,6 @@ class Crypto:
         return self._run(call, use, KeyOperation.VERIFY, items, verify)
 
     def encrypt(self, call: Call, use: Use, items: Batch[Plaintext]) -> BatchResult[EncryptedData]:
-        """Encrypt each plaintext in a batch."""
-
         def encrypt(key: LoadedKey, algorithm: Algorithm, item: Plaintext) -> EncryptedData:
             return operations.encrypt(
                 key, algorithm, item.plaintext, item.additional_data, item.initialization_vector
@@ -141,8 +136,6 @@ class Crypto:
         return self._run(call, use, KeyOperation.ENCRYPT, items, encrypt)
 
     def decrypt(self, call: Call, use: Use, items: Batch[Ciphertext]) -> BatchResult[bytes]:
-        """Decrypt each ciphertext in a batch."""
-
         def decrypt(key: LoadedKey, algorithm: Algorithm, item: Ciphertext) -> bytes:
             return operations.decrypt(key, algorithm, item.data, item.additional_data)
 

@@ -232,7 +232,6 @@ class CallQueues:
             return queue.running, queue.waiting, queue.refused
 
     def open_streams(self) -> int:
-        """Return how many streams are open."""
         return sum(streams.running for streams in self._streams.values())
 
     def leave(self, queue: FairQueue, ticket: Ticket) -> None:

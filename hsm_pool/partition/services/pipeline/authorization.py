@@ -15,8 +15,6 @@ from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Kind, Ru
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """An authenticated caller."""
-
     uri: str
     kind: Kind
     index: int | None = None
@@ -55,8 +53,8 @@ def identify(uris: list[str], pool_id: str) -> Caller:
         case "fabric", "":
             return Caller(uris[0], Kind.FABRIC)
         case "partition" | "node", index if index.isascii() and index.isdigit() and len(index) <= 3:
-            found = Kind.PARTITION if kind == "partition" else Kind.NODE_AGENT
-            return Caller(uris[0], found, int(index))
+            caller_kind = Kind.PARTITION if kind == "partition" else Kind.NODE_AGENT
+            return Caller(uris[0], caller_kind, int(index))
     raise Unauthenticated("the client certificate's URI has an unknown identity type")
 
 

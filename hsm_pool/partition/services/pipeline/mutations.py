@@ -151,8 +151,8 @@ class _Write(Generic[A]):
         """Authorize the caller, and return the stored response if the request is a retry."""
         roles.check(view, self.access)
         key = self.request.key()
-        found = idempotency.find_stored_request(view, key, self.request.digest) if key else None
-        return found.reply if found else None
+        stored = idempotency.find_stored_request(view, key, self.request.digest) if key else None
+        return stored.reply if stored else None
 
     def mutation(self, command: Command) -> Mutation:
         return Mutation(

@@ -19,8 +19,6 @@ from hsm_pool.partition.core.access.vault_access import VaultAction
 
 
 class Kind(StrEnum):
-    """Kinds of callers."""
-
     CLIENT = "client/*"
     PARTITION = "partition/*"
     FABRIC = "fabric"

@@ -11,8 +11,6 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Page(Generic[T]):
-    """One page of a list result."""
-
     items: Sequence[T]
     last: str = ""
     """The position after which the next page starts; "" if this is the last page."""

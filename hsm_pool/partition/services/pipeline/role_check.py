@@ -7,9 +7,11 @@ from contextlib import suppress
 from hsm_pool.errors import (
     AvailabilityError,
     NotActivated,
+    NotTestingPool,
     PermissionDenied,
     PoolLocked,
     VaultNotFound,
+    VersionsDiffer,
 )
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.state import View
@@ -18,7 +20,7 @@ from hsm_pool.partition.services.pipeline import operations
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.call import Call, wall_time_ms
 from hsm_pool.partition.services.pipeline.operations import CEREMONY_SERVICE, Load
-from hsm_pool.partition.services.pipeline.testing_guard import require_testing_pool
+from hsm_pool.partition.store import record_levels
 
 
 class RoleCheck:
@@ -54,7 +56,7 @@ class RoleCheck:
             if len(call.rule.actions) == 1 or call.rule.load is Load.MUTATION:
                 raise
         if call.rule.testing:
-            require_testing_pool(self._partition)
+            _require_testing_pool(self._partition)
 
     def _decide(self, call: Call) -> None:
         caller, rule = call.identity, call.rule
@@ -92,3 +94,23 @@ class RoleCheck:
                 "only an initial administrator may run a security domain ceremony while the pool's keys "
                 "are not loaded"
             )
+
+
+def _require_testing_pool(partition: Partition) -> None:
+    """Check that the pool was created with ``--testing``, which enables test-only operations such as reset.
+
+    Editing the settings file is not enough to enable these operations. When the pool is activated, the
+    ``testing`` setting is copied into the pool's record in etcd, and it must be true in both places. The etcd
+    record is encrypted and protected against tampering, and no command changes this field.
+
+    Raises:
+        NotTestingPool: The pool was not created with ``--testing``.
+        VersionsDiffer: A partition runs an older version.
+    """
+    replica = partition.serving().replica
+    if not (partition.settings.testing and replica.snapshot.state.pool().testing):
+        raise NotTestingPool("test controls require a pool that was created with mhsm up --testing")
+    if replica.record_level() < record_levels.TEST_CONTROLS:
+        raise VersionsDiffer(
+            "a partition runs a version that does not support test controls: upgrade it first"
+        )

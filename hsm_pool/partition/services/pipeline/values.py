@@ -42,14 +42,12 @@ def request_id(value: str) -> str:
 
 
 def backup_id(value: str, field: str) -> str:
-    """Validate and return the id of a backup or restore."""
     if not _HEXADECIMAL_ID.fullmatch(value):
         raise InvalidField(f"{field} must be 32 lowercase hexadecimal digits", field=field)
     return value
 
 
 def is_guid(value: str) -> bool:
-    """Return whether a string is a GUID."""
     return GUID.fullmatch(value) is not None
 
 

@@ -155,8 +155,8 @@ class Certificates:
         This decrypts the certificate version and adds the certificate's policy.
         """
         assert isinstance(reply, CertificateReply | DeletedObjectReply)
-        found = self.open_version(reply)
-        return FoundCertificate(found.version, found.retention, found.chain, found.request, reply.record)
+        opened = self.open_version(reply)
+        return FoundCertificate(opened.version, opened.retention, opened.chain, opened.request, reply.record)
 
     def open_version(self, reply: VersionReply | CertificateReply | DeletedObjectReply) -> CertificateVersion:
         """Decrypt the certificate version in ``reply``, which is the result of an earlier read or write.
@@ -251,10 +251,10 @@ class Certificates:
         previous = mutations.stored_response(serving, call, call.access_to_object(certificate), request)
         if previous is not None:
             return previous
-        found = certificate_files.parse_import(
+        imported = certificate_files.parse_import(
             value, password, keep_order=options.keep_order, now_ms=serving.now_ms()
         )
-        derived = certificate_files.derived_policy(found)
+        derived = certificate_files.derived_policy(imported)
 
         def read(view: View) -> ObjectRecord | None:
             return object_names.find(view, certificate.object_id)
@@ -263,7 +263,7 @@ class Certificates:
             policy = certificate_requests.imported_policy(
                 derived, options.policy or {}, _stored_policy(record)
             )
-            new = _new(certificate, options, policy, found.key, found.chain)
+            new = _new(certificate, options, policy, imported.key, imported.chain)
             return _store_command(serving, call, record, options, new, None)
 
         return mutations.transact(serving, call, call.access_to_object(certificate), read, prepare, request)
@@ -435,7 +435,7 @@ def _read_operation(certificate: ObjectReference, view: View) -> _Operation:
 
 
 def _stored_policy(record: ObjectRecord | None) -> CertificatePolicy | None:
-    return certificate_policy.of_json(record.certificate.policy) if record and record.certificate else None
+    return certificate_policy.parse_json(record.certificate.policy) if record and record.certificate else None
 
 
 def _policy(options: CertificateOptions, stored: CertificatePolicy | None) -> CertificatePolicy:

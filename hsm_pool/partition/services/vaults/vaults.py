@@ -58,8 +58,6 @@ _EVERYTHING: Final = ("keys/all", "secrets/all", "certificates/all")
 
 @dataclass(frozen=True, slots=True)
 class NewVault:
-    """A request to create a vault."""
-
     name: str
     recoverable_days: int = 0
     """The soft-delete retention period; 0 selects the maximum."""
@@ -298,13 +296,13 @@ def _stored(name: str, view: View) -> VaultRecord | None:
 
 
 def _listed(state: State, access: roles.Access) -> list[VaultRecord]:
-    found = vaults.all_vaults(state)
+    records = vaults.all_vaults(state)
     wanted = access.management
     if not wanted or wanted.action != azure_rbac.READ_VAULT or roles.allows_locally(state, access):
-        return found
+        return records
     held = azure_rbac.grants(state, access.principals, access.time_ms)
     scopes = {grant[0] for grant in held if azure_rbac.permits(grant, wanted.action, grant[0])}
-    keys = ((vault, resource_scopes.key_in(vault)) for vault in found)
+    keys = ((vault, resource_scopes.key_in(vault)) for vault in records)
     return [vault for vault, key in keys if any(contains(scope, key) for scope in scopes)]
 
 
@@ -378,14 +376,14 @@ def checked_name(name: str) -> str:
     Raises:
         InvalidField: The name does not follow Azure's naming rules.
     """
-    found = name.lower()
-    if not _NAME.fullmatch(found) or len(found) > _NAME_LENGTH_MAX:
+    lowercase = name.lower()
+    if not _NAME.fullmatch(lowercase) or len(lowercase) > _NAME_LENGTH_MAX:
         raise InvalidField(
             "a vault name must be 3-24 letters, digits and single hyphens, start with a letter and not end "
             "with a hyphen",
             field="name",
         )
-    return found
+    return lowercase
 
 
 def checked_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...]:
@@ -394,7 +392,7 @@ def checked_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...]:
     Raises:
         InvalidField: A principal or permission is invalid, or there are too many policies.
     """
-    found: dict[str, tuple[str, ...]] = {}
+    by_principal: dict[str, tuple[str, ...]] = {}
     for policy in given:
         permissions = tuple(dict.fromkeys(name.lower() for name in policy.permissions))
         for name in permissions:
@@ -403,8 +401,8 @@ def checked_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...]:
                     "a permission must be a known access policy permission, such as keys/get or secrets/all",
                     field="permissions",
                 )
-        found[values.principal_id(policy.principal_id)] = permissions
-    policies = tuple(AccessPolicy(principal, permissions) for principal, permissions in found.items())
+        by_principal[values.principal_id(policy.principal_id)] = permissions
+    policies = tuple(AccessPolicy(principal, permissions) for principal, permissions in by_principal.items())
     vaults.check_policies(policies)
     return policies
 
@@ -414,12 +412,12 @@ def effective_policies(given: Iterable[AccessPolicy]) -> tuple[AccessPolicy, ...
 
     Storage permissions are dropped. A principal that is left without permissions gets no policy.
     """
-    found: dict[str, dict[str, None]] = {}
+    by_principal: dict[str, dict[str, None]] = {}
     for policy in given:
         for name in map(str.lower, policy.permissions):
             if name not in STORAGE_PERMISSIONS:
-                found.setdefault(policy.principal_id, {})[name] = None
-    return tuple(AccessPolicy(principal, tuple(names)) for principal, names in found.items())
+                by_principal.setdefault(policy.principal_id, {})[name] = None
+    return tuple(AccessPolicy(principal, tuple(names)) for principal, names in by_principal.items())
 
 
 def _verbatim(serving: Serving, given: Sequence[AccessPolicy]) -> tuple[AccessPolicy, ...]:

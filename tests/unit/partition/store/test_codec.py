@@ -88,7 +88,7 @@ def test_a_new_certificate_is_stored_as_before(name: str, count: int) -> None:
     record, old = (decoded(f"{part} kv/certificates/{name}") for part in ("key", "version"))
     new = certificate_creation.NewCertificate(
         old.object_id,
-        certificate_policy.of_json(record.certificate.policy),
+        certificate_policy.parse_json(record.certificate.policy),
         certificate_creation.material_of(KEYS, old, b"material"),
         tuple(certificate_creation.content_of(KEYS, old).chain),
         b"request",
@@ -110,7 +110,7 @@ def test_a_certificate_that_expired_at_the_unix_epoch_is_still_issued_when_decod
     record, old = (decoded(f"{part} kv/certificates/web") for part in ("key", "version"))
     new = certificate_creation.NewCertificate(
         old.object_id,
-        certificate_policy.of_json(record.certificate.policy),
+        certificate_policy.parse_json(record.certificate.policy),
         certificate_creation.material_of(KEYS, old, b"material"),
         (signed.public_bytes(serialization.Encoding.DER),),
     )

@@ -36,16 +36,16 @@ def check(
         untyped_body: Whether there is a body that is not declared as JSON.
         missing_length: Whether this is a POST with neither Content-Length nor Transfer-Encoding.
     """
-    found = []
+    violations = []
     if missing_length:
         message = f"sent POST {path} without Content-Length"
-        found.append(Violation(compat_rules.CONTENT_LENGTH, message, 411, "LengthRequired"))
-    found += _check_audience(host, audience)
-    found += api_versions.check_route(api_version, path)
+        violations.append(Violation(compat_rules.CONTENT_LENGTH, message, 411, "LengthRequired"))
+    violations += _check_audience(host, audience)
+    violations += api_versions.check_route(api_version, path)
     if untyped_body:
         message = f"sent a body to {path} without a JSON Content-Type"
-        found.append(Violation(compat_rules.CONTENT_TYPE, message, 415, "UnsupportedMediaType"))
-    return tuple(found)
+        violations.append(Violation(compat_rules.CONTENT_TYPE, message, 415, "UnsupportedMediaType"))
+    return tuple(violations)
 
 
 def _check_audience(host: str, audience: str) -> Iterator[Violation]:

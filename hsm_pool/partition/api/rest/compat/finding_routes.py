@@ -24,7 +24,6 @@ class FindingRoutes:
         self._compatibility = compatibility
 
     def routes(self) -> Sequence[Route]:
-        """Return all routes."""
         return (
             Route("GET", _PATH, _SERVICE + "ListFindings", self._list),
             Route("DELETE", _PATH, _SERVICE + "ClearFindings", self._clear),

@@ -71,14 +71,14 @@ class _Guard:
         A violation can reveal stored data, so this method checks the caller's permissions before it reports
         any violation.
         """
-        found: list[Violation] = []
+        violations: list[Violation] = []
         with suppress(RequestError):  # the handler rejects a malformed request with its own message
-            found.extend(check)
-        if found:
+            violations.extend(check)
+        if violations:
             key = request.select_object(self._kind) if self._kind and "name" in request.names else None
             self._compatibility.authorize(request.call, key)
-            self._enforce(request, found)
-        return tuple(found)
+            self._enforce(request, violations)
+        return tuple(violations)
 
     def _enforce(self, request: RestCall, found: Sequence[Violation]) -> None:
         for violation in found:
@@ -104,9 +104,11 @@ class _ResourceGuard(_Guard):
         return checked_name(request.names["name"])
 
     def handle(self, request: RestCall) -> Response:
-        found = self._collect(request, vault_resources.CHECKS[self._operation](request, self._compatibility))
+        violations = self._collect(
+            request, vault_resources.CHECKS[self._operation](request, self._compatibility)
+        )
         response = self._handle(request)
-        self._record(request, found)
+        self._record(request, violations)
         return response
 
 
@@ -118,17 +120,17 @@ class _DataPlaneGuard(_Guard):
         self._check_contents = contents.CHECKS.get(self._operation)
 
     def handle(self, request: RestCall) -> Response:
-        found = self._check_request(request)
+        violations = self._check_request(request)
         response = self._handle(request)
         if request.call.record.algorithm in api_versions.ALGORITHMS:
-            found += self._check_algorithm(request)
-        if found:
-            self._record(request, found)
+            violations += self._check_algorithm(request)
+        if violations:
+            self._record(request, violations)
         return response
 
     def _check_request(self, request: RestCall) -> tuple[Violation, ...]:
         http = request.http
-        found = envelope.check(
+        violations = envelope.check(
             self._path,
             request.api_version,
             http.headers.get("host", ""),
@@ -136,11 +138,11 @@ class _DataPlaneGuard(_Guard):
             http.body != b"" and "json" not in http.headers.get("content-type", "").lower(),
             http.missing_length,
         )
-        if found:
-            self._enforce(request, found)
+        if violations:
+            self._enforce(request, violations)
         if self._check_contents:
-            found += self._collect(request, self._check_contents(request, self._compatibility))
-        return found
+            violations += self._collect(request, self._check_contents(request, self._compatibility))
+        return violations
 
     def _check_algorithm(self, request: RestCall) -> tuple[Violation, ...]:
         """Check that the request's API version supports the cryptographic algorithm that it used.
@@ -149,9 +151,9 @@ class _DataPlaneGuard(_Guard):
         """
         algorithm = request.call.record.algorithm
         first = api_versions.ALGORITHMS[algorithm]
-        found = tuple(api_versions.check_feature(request.api_version, algorithm, first))
-        self._enforce(request, found)
-        return found
+        violations = tuple(api_versions.check_feature(request.api_version, algorithm, first))
+        self._enforce(request, violations)
+        return violations
 
 
 class _VaultGuard(_DataPlaneGuard):
@@ -170,24 +172,24 @@ class _VaultGuard(_DataPlaneGuard):
         self._is_list = self._kind is not None and self._operation.startswith("List")
 
     def handle(self, request: RestCall) -> Response:
-        found = self._check_request(request)
+        violations = self._check_request(request)
         busy = self._in_progress if self._transitions.last_end_ms > 1000 * time.time() else None
         if busy:
-            found += self._collect(request, busy.check(request))
+            violations += self._collect(request, busy.check(request))
         if self._is_write:
-            response, found = self._write(request, found)
+            response, violations = self._write(request, violations)
         else:
             response = self._read_during_transition(request, busy) if busy else self._handle(request)
             # A read has no effect, so it is charged afterwards. It may have been restarted on another thread.
             if exceeded := self._meter.charge(request):
                 self._enforce(request, exceeded)
-                found += exceeded
+                violations += exceeded
             if request.call.record.algorithm in api_versions.ALGORITHMS:
-                found += self._check_algorithm(request)
+                violations += self._check_algorithm(request)
             if self._is_list:
                 response = self._with_empty_page(request, response)
-        if found:
-            self._record(request, found)
+        if violations:
+            self._record(request, violations)
         return response
 
     def _write(

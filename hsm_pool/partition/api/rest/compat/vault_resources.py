@@ -28,7 +28,6 @@ _PRIVATE_NETWORKS: Final = tuple(
 
 
 def check_key(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
-    """Yield the violations in a PUT of a vault's key."""
     key = ObjectId(
         checked_name(request.names["name"]), ObjectKind.KEY, values.object_name(request.names["object"])
     )

@@ -21,7 +21,6 @@ class ExternalEndpoints:
         self._partition = partition
 
     def all(self, call: Call) -> tuple[ExternalEndpoint, ...]:
-        """Return all of the pool's private endpoints."""
         return self._record(call).endpoints
 
     def get(self, call: Call, name: str) -> ExternalEndpoint:

@@ -120,8 +120,8 @@ class _Lookup(threading.Thread):
     def run(self) -> None:
         """Resolve the host name, and store the addresses or the error."""
         try:
-            found = socket.getaddrinfo(*self.endpoint, type=socket.SOCK_STREAM)
-            self.addresses = [cast("tuple[str, int]", entry[4][:2]) for entry in found]
+            addresses = socket.getaddrinfo(*self.endpoint, type=socket.SOCK_STREAM)
+            self.addresses = [cast("tuple[str, int]", entry[4][:2]) for entry in addresses]
         except OSError as error:
             self.error = error
         finally:
@@ -211,7 +211,6 @@ class _Received:
         self._data = data
 
     def makefile(self, _: str) -> io.BytesIO:
-        """Return the bytes as a file object."""
         return io.BytesIO(self._data)
 
 

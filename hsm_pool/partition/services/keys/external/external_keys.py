@@ -211,10 +211,12 @@ class ExternalKeys:
         """
         with self._client(call) as proxy:
             response = proxy.post("/info", {"request_context": self._context(call)})
-        found = {name: response.get(name) for name in _INFORMATION}
-        if not all(isinstance(text, str) and len(text) <= _INFORMATION_LENGTH_MAX for text in found.values()):
+        information = {name: response.get(name) for name in _INFORMATION}
+        if not all(
+            isinstance(text, str) and len(text) <= _INFORMATION_LENGTH_MAX for text in information.values()
+        ):
             raise _invalid_response()
-        return {name: str(text) for name, text in found.items()}
+        return {name: str(text) for name, text in information.items()}
 
     def _change(self, call: Call, command: ChangeExternalKeyManager) -> ExternalKeyManagerRecord:
         reply = commit_change(self._partition, call, command)
@@ -398,8 +400,8 @@ def _unreachable(settings: PartitionSettings, host: str) -> str:
 
 
 def _path_prefix(text: str) -> str:
-    found = text.strip("/")
-    prefix = f"/{found}" if found else ""
+    stripped = text.strip("/")
+    prefix = f"/{stripped}" if stripped else ""
     if not _PATH_PREFIX.fullmatch(prefix) or len(prefix) > _PATH_PREFIX_LENGTH_MAX:
         raise InvalidField(
             "path_prefix must be a URL path of at most 64 characters, whose segments contain only "

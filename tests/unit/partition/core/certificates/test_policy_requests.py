@@ -108,7 +108,7 @@ def test_a_malformed_name_is_rejected_unless_it_is_already_stored(kind, name):
     document = with_name(kind, name)
     with pytest.raises(InvalidField, match=f"policy.x509_props.sans.{kind}"):
         requests.new_policy(document)
-    stored = policies.of_json(json.dumps(document))
+    stored = policies.parse_json(json.dumps(document))
     assert requests.updated_policy(stored, document, 0) == requests.new_policy(document, stored) == stored
 
 
@@ -137,7 +137,7 @@ def test_an_import_keeps_a_validity_that_its_renewal_trigger_needs():
     given = {"x509_props": {"validity_months": 12}}
     assert requests.imported_policy(derived, given).x509_props.validity_months == 3
     needed = requests.imported_policy(derived, {**given, "lifetime_actions": [action]})
-    assert policies.of_json(policies.as_json(needed)).x509_props.validity_months == 12
+    assert policies.parse_json(policies.as_json(needed)).x509_props.validity_months == 12
 
 
 def policy_file(tmp_path: Path, document: Any) -> Path:
