@@ -35,6 +35,12 @@ def test_every_page_of_the_manual_has_its_own_help_topic() -> None:
     assert sorted(help_command.pages().values()) == sorted(ROOT.glob("docs/**/*.md"))
 
 
+@pytest.mark.parametrize("listing", ["docs/index.md", "mkdocs.yml"])
+def test_every_page_of_the_manual_is_listed(listing: str) -> None:
+    pages = {str(page.relative_to(ROOT / "docs")) for page in ROOT.glob("docs/*/**/*.md")}
+    assert pages - set(re.findall(r"[\w/-]+\.md", (ROOT / listing).read_text())) == set()
+
+
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_point_to_existing_files_and_headings(page: Path) -> None:
     broken = []

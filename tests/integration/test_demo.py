@@ -31,7 +31,7 @@ def test_the_demo_succeeds_and_its_output_matches_the_docs() -> None:
     assert summary["operations_acknowledged"] > 10
     shown = re.search(
         r"<!-- demo -->\n```\n(.*?)\n```",
-        (ROOT / "docs/getting-started/first-ceremony.md").read_text(),
+        (ROOT / "docs/guides/testing/demo.md").read_text(),
         re.DOTALL,
     )
     assert shown

@@ -681,11 +681,10 @@ def test_results_name_the_key_version_that_produced_them(pool: RunningPool) -> N
 
 
 def test_the_code_of_the_python_page_runs(pool: RunningPool, tmp_path: Path) -> None:
-    """The code blocks of docs/reference/python.md and of the tutorial run in order as one program."""
+    """The code blocks of docs/reference/python.md run in order as one program."""
     page = (ROOT / "docs/reference/python.md").read_text()
-    (from_tutorial,) = blocks((ROOT / "docs/getting-started/first-ceremony.md").read_text())
     assert len(blocks(page)) == page.count("```python") > 8
-    program = "\n\n".join([*blocks(page), from_tutorial]).replace("/path/to/data-dir", str(pool.directory))
+    program = "\n\n".join(blocks(page)).replace("/path/to/data-dir", str(pool.directory))
     (tmp_path / "program.py").write_text(program)
     done = subprocess.run(
         [sys.executable, "program.py"],

@@ -40,6 +40,14 @@ class InstalledPackage:
             "PATH": f"{self.programs}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
         }
 
+    def install_etcd(self) -> None:
+        """Copy the tests' etcd to where ``mhsm setup`` would install it."""
+        directory = self.home / ".local" / "share" / "mhsm" / "bin"
+        directory.mkdir(parents=True)
+        found = shutil.which("etcd")
+        assert found, "tests/conftest.py puts it on the PATH"
+        shutil.copy(found, directory / "etcd")
+
     def run(self, *command: str, seconds: float = _SECONDS) -> subprocess.CompletedProcess[str]:
         """Run a command of this environment in the user's home directory."""
         return subprocess.run(

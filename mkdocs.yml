@@ -1,0 +1,113 @@
+# The manual as a site. "scripts/setup docs" installs MkDocs; see CONTRIBUTING.md.
+site_name: Managed HSM pool simulator
+site_description: A local simulator of Azure Key Vault and Managed HSM
+site_dir: build/site
+use_directory_urls: false # links then also work without a web server
+hooks: [scripts/site_links.py, scripts/site_markdown.py]
+
+theme:
+  name: material
+  font: false # web fonts would be loaded from another host
+  icon:
+    logo: material/key-variant
+  features: [content.code.copy, navigation.footer, search.highlight]
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+extra_css: [site.css]
+
+markdown_extensions:
+  - pymdownx.highlight:
+      pygments_lang_class: true
+      extend_pygments_lang: [{name: bicep, lang: typescript}] # Pygments does not know Bicep
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      toc_depth: 3
+      # The same anchors as on GitHub.
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - Overview: index.md
+  - Getting started:
+      - getting-started/install.md
+      - getting-started/run-a-program.md
+      - getting-started/test-with-pytest.md
+      - getting-started/deploy-a-template.md
+      - getting-started/first-ceremony.md
+  - Guides:
+      - Azure programs:
+          - guides/azure/run.md
+          - guides/azure/isolation.md
+          - guides/azure/vaults.md
+          - guides/azure/resource-manager.md
+          - guides/azure/deployments.md
+          - guides/azure/identities.md
+          - guides/azure/events.md
+          - guides/azure/customer-managed-keys.md
+      - Testing:
+          - guides/testing/pytest.md
+          - guides/testing/seed.md
+          - guides/testing/test-controls.md
+          - guides/testing/compatibility.md
+          - guides/testing/chaos.md
+          - guides/testing/demo.md
+      - Keys and access:
+          - guides/keys/keys.md
+          - guides/keys/key-hierarchy.md
+          - guides/keys/key-release.md
+          - guides/keys/external-keys.md
+          - guides/keys/roles.md
+      - Operating a pool:
+          - guides/operating/pools.md
+          - guides/operating/service.md
+          - guides/operating/container.md
+          - guides/operating/console.md
+          - guides/operating/ceremonies.md
+          - guides/operating/azure.md
+          - guides/operating/backup.md
+          - guides/operating/audit.md
+          - guides/operating/controller.md
+          - guides/operating/firmware.md
+          - guides/operating/upgrading.md
+          - guides/operating/machines.md
+          - guides/operating/trouble.md
+      - Other protocols:
+          - guides/protocols/grpc.md
+          - guides/protocols/pkcs11.md
+          - guides/protocols/payment.md
+  - Concepts:
+      - concepts/architecture.md
+      - concepts/consistency.md
+      - concepts/attestation.md
+      - concepts/hardening.md
+      - concepts/threat-model.md
+      - concepts/growth.md
+  - Reference:
+      - reference/commands.md
+      - reference/cli.md
+      - reference/status.md
+      - reference/clients.md
+      - reference/python.md
+      - reference/public-api.md
+      - reference/algorithms.md
+      - reference/payment-commands.md
+      - reference/limits.md
+      - reference/differences.md
+      - reference/monitoring.md
+      - reference/data-directory.md
+      - reference/tested-with.md
+      - reference/glossary.md
+  - Development:
+      - development/testing.md
+      - development/threading.md
+      - development/store.md
+      - development/benchmarks.md
