@@ -50,10 +50,27 @@ WIDTH_OF_NO_TERMINAL: Final = 200
 """Output width when standard output is not a terminal, large enough that no cell is truncated."""
 
 
+def _show_version(context: click.Context, _: click.Parameter, wanted: bool) -> None:
+    """Print the version of the distribution that installed the controller, which may not import hsm_pool."""
+    if not wanted:
+        return
+    from importlib import metadata
+
+    try:
+        version = metadata.version("mhsm-fabric-controller")
+    except metadata.PackageNotFoundError:
+        version = metadata.version("mhsm-pool-simulator")
+    echo(f"mhsm-fabric, version {version}")
+    context.exit()
+
+
 @click.group(
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog="Exit codes: 0 success, 1 rejected, failed or halted, 2 usage error, 5 unreachable, 130 "
     "interrupted. After exit code 5, the outcome of a command is unknown.",
+)
+@click.option(
+    "--version", is_flag=True, expose_value=False, callback=_show_version, help="Show the version and exit."
 )
 def cli() -> None:
     """Run and operate the fabric controller, which keeps a Managed HSM pool's partitions running.

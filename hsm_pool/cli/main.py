@@ -6,6 +6,7 @@ import sys
 
 import click
 
+from hsm_pool import __version__
 from hsm_pool.cli.common.lazy import Deferred
 from hsm_pool.cli.common.platforms import PlatformGroup
 
@@ -102,7 +103,7 @@ _COMMANDS = {
     "missing, 5 unreachable, 6 signature or evidence refused, 7 outcome unknown, 8 chaos run failed, "
     "130 interrupted.",
 )
-@click.version_option(package_name="mhsm-pool-simulator")
+@click.version_option(__version__)
 def mhsm() -> None:
     """Run, use, break and recover a simulated Managed HSM pool. Not for production keys."""
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 
+from hsm_pool import __version__
 from tests.support.running_pool import ROOT, RunningPool, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
@@ -70,6 +71,7 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., subprocess.
     for name in ("fabric_controller", "hsm_pool/partition/sandbox", "proto/gen/mhsm"):
         ignored = shutil.ignore_patterns("__pycache__")
         shutil.copytree(ROOT / name, source / name, symlinks=True, ignore=ignored)
+    shutil.copy(ROOT / "hsm_pool/__init__.py", source / "hsm_pool")  # defines the version
     build = [*pip, "wheel", "--no-deps", "--no-index", "--no-build-isolation", "--wheel-dir", str(directory)]
     subprocess.run([*build, str(source / "fabric_controller")], check=True)
     (wheel,) = directory.glob("*.whl")
@@ -101,6 +103,12 @@ def test_the_wheel_contains_the_linked_sandbox_modules(
 ) -> None:
     result = alone("python", "-c", "import fabric_controller.hardening")
     assert result.returncode == 0, result.stderr
+
+
+def test_the_wheel_has_the_version_of_the_simulator(
+    alone: Callable[..., subprocess.CompletedProcess[str]],
+) -> None:
+    assert alone("mhsm-fabric", "--version").stdout == f"mhsm-fabric, version {__version__}\n"
 
 
 def test_g5_the_controller_environment_has_no_key_handling_modules(

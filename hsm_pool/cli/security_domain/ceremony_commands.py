@@ -6,13 +6,13 @@ import json
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from importlib import metadata
 from pathlib import Path
 from typing import Any
 
 import click
 from rich.console import Console
 
+from hsm_pool import __version__
 from hsm_pool.cli.common import exit_codes
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, reject_stdout, write_new
@@ -175,7 +175,7 @@ def _run(
         values,
         identity,
         connection.pool_id,
-        f"mhsm-pool-simulator {metadata.version('mhsm-pool-simulator')}",
+        f"mhsm-pool-simulator {__version__}",
         "terminal" if answers is None else "file",
     )
     try:

@@ -15,7 +15,6 @@ from __future__ import annotations
 import base64
 import ctypes
 import hashlib
-import importlib.metadata
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -23,6 +22,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
+from hsm_pool import __version__
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.partition.attestation.claims import Claims, DebugStatus
 from hsm_pool.partition.firmware.image import PRODUCT_ID
@@ -167,7 +167,6 @@ class Attester:
         platform_key = _public_key_info(self._platform.certificate)
         self._device_id = _RANDOM_DEVICE_ID + hashlib.sha256(platform_key).digest()
         self._signer = _signer(settings)
-        self._software_version = importlib.metadata.version(DISTRIBUTION)
 
     @property
     def pool_id(self) -> str:
@@ -230,7 +229,7 @@ class Attester:
             debug_status=self._debug(),
             boot_count=self._boot_count,
             software_name=DISTRIBUTION,
-            software_version=self._software_version,
+            software_version=__version__,
             product_id=PRODUCT_ID,
             security_version=running().security_version,
             measurement=measurement(),

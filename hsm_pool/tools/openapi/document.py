@@ -8,10 +8,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Mapping
 from http import HTTPStatus
-from importlib import metadata
 from typing import Any, Final, cast
 
-from hsm_pool import limits
+from hsm_pool import __version__, limits
 from hsm_pool.common.guids import GUID
 from hsm_pool.partition.api.rest.call import API_VERSION, API_VERSION_OPTIONAL, Response, RestCall, Route
 from hsm_pool.partition.api.rest.certificate_routes import CertificateRoutes
@@ -82,7 +81,7 @@ def openapi_document() -> dict[str, Any]:
     error_response = {"description": "The request failed", "content": {_JSON: {"schema": ref("Error")}}}
     return {
         "openapi": "3.1.0",
-        "info": {"title": "Managed HSM pool", "version": metadata.version("mhsm-pool-simulator")},
+        "info": {"title": "Managed HSM pool", "version": __version__},
         "servers": [{"url": "/", "description": "AZURE_KEYVAULT_URL of mhsm env"}],
         "paths": paths,
         "components": {
