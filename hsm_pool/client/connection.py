@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.client.data_directory import version_note
 from hsm_pool.common.moved_directory import is_same_file
 from security_domain.versions import other_version
 
@@ -249,7 +250,9 @@ def load_connection(path: Path) -> Connection:
         value = json.loads(content)
         if value["format"] != CONNECTION_FORMAT:
             other = other_version(value["format"], CONNECTION_FORMAT) or "created in an unsupported format"
-            raise NoConnection(f"incompatible connection file format: {file} was {other}")
+            raise NoConnection(
+                f"incompatible connection file format: {file} was {other}{version_note(file.parent)}"
+            )
         base = file.parent.absolute()
         rest, gateway = value.get("rest"), value.get("gateway")
         return Connection(

@@ -2,7 +2,7 @@
 
 ::
 
-    D/pool.json  connection.json (while it runs)  supervisor.lock  supervisor.log
+    D/pool.json  connection.json (while it runs)  last-version  supervisor.lock  supervisor.log
       pki/               client-ca.crt client-ca.key platform-root.crt owner-root.crt
       policy/            admission-policy.json (optional, written by the owner)
       clients/           administrator.* application.*
@@ -20,9 +20,14 @@ machine's node. Clients of such a pool use a separate directory, named "operator
 from __future__ import annotations
 
 import json
+import re
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from hsm_pool import __version__
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.limits import PARTITIONS
 from security_domain.versions import other_version
 
@@ -36,6 +41,13 @@ Since format 5, each MAC in the hash chain of transactions is tied to one versio
 """
 MACHINE_FORMAT = 6
 """Format of one machine's directory in a three-machine pool; otherwise the same as format 5."""
+LAST_VERSION = "last-version"
+"""One line with the version that last started the pool. Every later release must keep this name and format.
+
+It is a separate file so that a program can read it even if it does not support the format of pool.json.
+"""
+_VERSION = re.compile(r"[0-9][0-9A-Za-z.+!-]*")
+_VERSION_BYTES_MAX = 100
 
 
 class DirectoryRefused(Exception):
@@ -44,6 +56,30 @@ class DirectoryRefused(Exception):
 
 def is_pool(directory: Path) -> bool:
     return (directory / "pool.json").is_file()
+
+
+def last_version(directory: Path) -> str | None:
+    """Return the version that last started the pool, or None if the record is missing or damaged."""
+    try:
+        text = read_own_file(directory / LAST_VERSION, _VERSION_BYTES_MAX).decode("utf-8-sig").strip()
+    except (OSError, ValueError):
+        return None
+    return text if _VERSION.fullmatch(text) else None
+
+
+def record_version(directory: Path) -> None:
+    """Record that this version runs the pool. Errors are ignored, so that a full disk does not stop it."""
+    if last_version(directory) != __version__:
+        with suppress(OSError):
+            write_atomically(directory / LAST_VERSION, f"{__version__}\n".encode())
+
+
+def version_note(directory: Path) -> str:
+    """Return a suffix for an error message if another version last started the pool, and otherwise ""."""
+    version = last_version(directory)
+    if version in (None, __version__):
+        return ""
+    return f" (mhsm {version} last ran this pool; this is mhsm {__version__})"
 
 
 def pool_settings(directory: Path) -> dict[str, Any]:
@@ -64,7 +100,9 @@ def pool_settings(directory: Path) -> dict[str, Any]:
     if form not in (POOL_FORMAT, MACHINE_FORMAT):
         newest = MACHINE_FORMAT if isinstance(form, int) and form > MACHINE_FORMAT else POOL_FORMAT
         other = other_version(form, newest) or "created in an unsupported format"
-        raise DirectoryRefused(f"incompatible data format: the pool in {directory} was {other}")
+        raise DirectoryRefused(
+            f"incompatible data format: the pool in {directory} was {other}{version_note(directory)}"
+        )
     if form == MACHINE_FORMAT and settings.get("machine") not in (None, *range(PARTITIONS)):
         raise DirectoryRefused(f'{file} is damaged: the "machine" field must be 0, 1, 2 or null')
     return settings

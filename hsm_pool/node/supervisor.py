@@ -29,7 +29,13 @@ import structlog
 from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import CONNECTION_FORMAT, SUPERVISOR_LOCK
-from hsm_pool.client.data_directory import POOL_FORMAT, DirectoryRefused, local_nodes, pool_settings
+from hsm_pool.client.data_directory import (
+    POOL_FORMAT,
+    DirectoryRefused,
+    local_nodes,
+    pool_settings,
+    record_version,
+)
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
@@ -253,6 +259,7 @@ class Supervisor:
 
         While they are starting, test whether the controller's sandbox works on this machine.
         """
+        record_version(self._directory)
         if self._partitions[0].store.member_peer_urls:
             stores = (self._node(index) / "store" for index in self._indexes)
             self._start_order = StartOrder(zip(stores, self._agents, strict=True))

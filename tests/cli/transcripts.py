@@ -36,6 +36,7 @@ from typing import Any
 
 from shamir_mnemonic.wordlist import WORDLIST
 
+from hsm_pool import __version__
 from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from security_domain.officers import certificate_pem, save_private_key
 from tests.support.retries import report_retry
@@ -70,6 +71,7 @@ RULES: tuple[tuple[str, str], ...] = (
     ("<thumbprint>", r"(?<![\w-])[\w-]{43}(?![\w-])"),
     ("<time>", r"\b\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|\+00:00)"),
     ("store: etcd <version>", r"store: etcd .*"),
+    (r"\1<mhsm version>", rf'(version: mhsm |"version": "){re.escape(__version__)}'),
     ("localhost:<port>", r"\blocalhost:\d{4,5}\b"),
     (r"(<size> bytes)", r"\([\d,]+ bytes\)"),
     (r"(<process id>)", r"\(\d{2,}\)"),

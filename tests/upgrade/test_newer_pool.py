@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool import __version__
 from tests.upgrade.released import CURRENT, RELEASES
 
 NEWEST = max(release.pool_format for release in RELEASES)
@@ -26,3 +27,14 @@ def test_a_pool_in_a_newer_format_is_rejected_with_its_format_number(
         assert f"made by a newer version: format {NEWEST + 90}, this program knows up to" in ended.errors
         assert "Traceback" not in ended.errors
     assert list(pool.parent.iterdir()) == [pool]
+
+
+def test_the_error_names_the_version_that_last_ran_the_pool(tmp_path: Path) -> None:
+    data = tmp_path / "mhsm"
+    data.mkdir()
+    for name in ("pool.json", "connection.json"):
+        (data / name).write_text(json.dumps({"format": NEWEST + 90}))
+    (data / "last-version").write_text("99.1.0\n")
+    for ended in CURRENT.commands("1 mhsm up", "5 mhsm status", home=tmp_path):
+        assert f"(mhsm 99.1.0 last ran this pool; this is mhsm {__version__})" in ended.errors
+    assert (data / "last-version").read_text() == "99.1.0\n"

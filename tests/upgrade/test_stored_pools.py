@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import pkcs12
 from google.protobuf.json_format import MessageToDict
 
+from hsm_pool import __version__
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.payment import PaymentHost
 from hsm_pool.client.pool import Pool
@@ -120,6 +121,7 @@ def test_the_current_version_starts_the_pool(created: StoredPool) -> None:
     created.upgrade()
     with created.client() as pool:
         pool.sign("keys/p-256", "ES256", bytes(32))
+    assert (created.data / "last-version").read_text() == f"{__version__}\n"
 
 
 @all_pools

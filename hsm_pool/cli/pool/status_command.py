@@ -18,6 +18,7 @@ from rich.measure import Measurement
 from rich.table import Table
 from rich.text import Text
 
+from hsm_pool import __version__
 from hsm_pool.cli.backup import restore_progress
 from hsm_pool.cli.common.exit_codes import LOCKED, UNREACHABLE
 from hsm_pool.cli.common.failures import DOWNLOAD, POLL
@@ -203,6 +204,7 @@ def _document(
     keys = issuer_key_cache.status(Path(connection.data_directory))
     return {
         "pool_id": connection.pool_id,
+        "version": data_directory.last_version(Path(connection.data_directory)),
         "attended": connection.attended,
         "strict_rules": _strict_rules(rows),
         "testing": any(row["testing"] for row in rows),
@@ -235,6 +237,7 @@ def _show(
         echo(process_facts.format_users(process_facts.inspect_users(connection)))
     for line in (
         *store_lines(rows),
+        *version_lines(Path(connection.data_directory)),
         *_testing_lines(rows),
         *strict_options.status_lines(_strict_rules(rows)),
     ):
@@ -530,6 +533,13 @@ def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
         parsed = etcd_versions.parse(version)
         warning = etcd_versions.warning(parsed) if parsed else ""
         yield f"store: etcd {version}" + (f" ({warning})" if warning else "")
+
+
+def version_lines(directory: Path) -> Iterator[str]:
+    """Yield a status line with the version that started the pool, if the pool has recorded it."""
+    if version := data_directory.last_version(directory):
+        this = "" if version == __version__ else f" (this command is mhsm {__version__})"
+        yield f"version: mhsm {version}{this}"
 
 
 def expiry_warning(ca_file: Path) -> str:
