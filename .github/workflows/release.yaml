@@ -1,4 +1,5 @@
-# Publishes the container image for amd64 and arm64 when a version tag is pushed.
+# When a version tag is pushed, builds the source archive, the wheels and the site as artifacts of the run, and
+# publishes the container image for amd64 and arm64.
 # The repository variable REGISTRY names the registry's host; without it, nothing is published. GitHub's own registry
 # needs nothing else. Another one also needs the variable REGISTRY_USER and the secret REGISTRY_TOKEN.
 name: release
@@ -8,12 +9,42 @@ on:
 permissions:
   contents: read
 jobs:
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: ./scripts/setup && ./scripts/setup docs
+      - name: Check that the tag equals the version
+        run: |
+          version=$(.venv/bin/hatchling version)
+          [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "the tag must be v$version" >&2; exit 1; }
+      - name: Build the source archive, the wheel from that archive, and the controller's wheel
+        run: |
+          .venv/bin/hatchling build --target sdist
+          .venv/bin/pip wheel --no-deps --no-build-isolation --wheel-dir dist dist/*.tar.gz ./fabric_controller
+      - name: Build the site
+        run: .programs/docs/bin/mkdocs build --strict
+      - uses: actions/upload-artifact@v4
+        with:
+          name: packages
+          path: dist
+          if-no-files-found: error
+      - uses: actions/upload-artifact@v4
+        with:
+          name: site
+          path: build/site
+          if-no-files-found: error
   full:
+    needs: build
     uses: ./.github/workflows/suite.yaml
     with:
       tier: --full
       shards: "[1, 2, 3, 4]"
-  test:
+  image:
+    needs: build
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
@@ -29,9 +60,10 @@ jobs:
           MHSM_CLIENT_SECRET=$(openssl rand -hex 16)
           export MHSM_CLIENT_SECRET
           docker compose build
+          [ "$(docker run --rm mhsm-pool-simulator mhsm --version)" = "mhsm, version ${GITHUB_REF_NAME#v}" ]
           docker compose run --rm app || { docker compose logs mhsm; exit 1; }
   publish:
-    needs: [full, test]
+    needs: [full, image]
     if: vars.REGISTRY != ''
     runs-on: ubuntu-24.04
     timeout-minutes: 60
@@ -54,8 +86,8 @@ jobs:
         with:
           images: ${{ vars.REGISTRY }}/${{ github.repository }}
           tags: |
-            type=semver,pattern={{version}}
-            type=semver,pattern={{major}}.{{minor}}
+            type=pep440,pattern={{version}}
+            type=pep440,pattern={{major}}.{{minor}}
       - uses: docker/build-push-action@v6
         with:
           context: .
