@@ -1,0 +1,68 @@
+"""The entry points in scripts/, and the paths that earlier releases documented."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.running_pool import ROOT
+
+SCRIPTS = ROOT / "scripts"
+RELEASED = """
+    azure-suites benchmark check check-container check-pkcs11 console-screenshots demo fetch-newest-etcd fuzz
+    generate-cli-reference generate-client generate-compatibility-page generate-payment-reference
+    generate-proto prove-blind rehearse-recovery run-examples sample-text security-domain-download
+    security-domain-upload setup test try-az try-payment-clients try-pkcs11
+"""
+
+
+def test_the_scripts_that_releases_documented_can_be_run() -> None:
+    assert [name for name in RELEASED.split() if not os.access(SCRIPTS / name, os.X_OK)] == []
+
+
+def test_the_readme_lists_every_file() -> None:
+    listed = set(re.findall(r"`(?:scripts/)?([\w.-]+)`", (SCRIPTS / "README.md").read_text()))
+    assert {path.name for path in SCRIPTS.iterdir() if path.is_file()} - listed == {"README.md"}
+
+
+@pytest.fixture
+def run(tmp_path: Path):
+    """Run an entry point in a checkout whose other scripts only print their name and arguments."""
+    for directory in ("scripts", ".venv/bin"):
+        (tmp_path / directory).mkdir(parents=True)
+    (tmp_path / ".venv/bin/python").symlink_to("/bin/sh")
+    for name in RELEASED.split():
+        (tmp_path / "scripts" / name).write_text(f'#!/bin/sh\necho {name} "$@"\n')
+        (tmp_path / "scripts" / name).chmod(0o755)
+
+    def run(name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+        script = shutil.copy(SCRIPTS / name, tmp_path / "scripts")
+        return subprocess.run([script, *arguments], capture_output=True, text=True, check=False)
+
+    return run
+
+
+def test_generate_runs_every_generator_or_the_named_ones(run) -> None:
+    setup, *generators = run("generate").stdout.splitlines()
+    assert (setup, generators[0]) == ("setup test", "generate-proto")
+    assert sorted(generators) == sorted(path.name for path in SCRIPTS.glob("generate-*"))
+    assert run("generate", "client").stdout == "setup test\ngenerate-client\n"
+
+
+def test_try_runs_the_script_that_its_help_names(run) -> None:
+    checks = re.findall(r"(?m)^ +([\w-]+) +scripts/([\w-]+)", run("try").stderr)
+    assert checks
+    for name, script in checks:
+        assert run("try", name, "--json").stdout == f"{script} --json\n"
+
+
+@pytest.mark.parametrize("command", [("generate", "client", "unknown"), ("try", "unknown")])
+def test_an_unknown_name_shows_the_usage_and_runs_nothing(run, command: tuple[str, ...]) -> None:
+    ended = run(*command)
+    assert (ended.returncode, ended.stdout) == (2, "")
+    assert f"scripts/{command[0]} " in ended.stderr
