@@ -48,7 +48,7 @@ def unknown(line: str) -> list[str]:
     words = shlex.split(found[2].replace("`", ""), comments=True)
     words = words[: words.index("--")] if "--" in words else words  # what follows is another program's
     command: click.Command | None = {"mhsm": mhsm, "mhsm-fabric": mhsm_fabric}[found[1]]
-    while words and isinstance(command, click.Group):
+    while words and isinstance(command, click.Group) and not _OPTION.fullmatch(words[0]):
         command = command.get_command(click.Context(command), words.pop(0))
     if command is None:
         return [line]

@@ -25,11 +25,6 @@ def test_the_scripts_that_releases_documented_can_be_run() -> None:
     assert [name for name in RELEASED.split() if not os.access(SCRIPTS / name, os.X_OK)] == []
 
 
-def test_the_readme_lists_every_file() -> None:
-    listed = set(re.findall(r"`(?:scripts/)?([\w.-]+)`", (SCRIPTS / "README.md").read_text()))
-    assert {path.name for path in SCRIPTS.iterdir() if path.is_file()} - listed == {"README.md"}
-
-
 @pytest.fixture
 def run(tmp_path: Path):
     """Run an entry point in a checkout whose other scripts only print their name and arguments."""

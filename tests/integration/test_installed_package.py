@@ -4,13 +4,37 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from tests.support.installed_package import InstalledPackage
+from hsm_pool import __version__
+from tests.support import tutorials
+from tests.support.installed_package import InstalledPackage, git_url, wheel_from_source_archive
+from tests.support.running_pool import ROOT
+from tests.support.unprivileged_machine import unprivileged_machine
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
+
+TEMPLATE = {
+    "$schema": "https://schema.management.azure.com/schemas/2019-04-01/deploymentTemplate.json#",
+    "contentVersion": "1.0.0.0",
+    "resources": [
+        {
+            "type": "Microsoft.KeyVault/vaults",
+            "apiVersion": "2023-07-01",
+            "name": "shop",
+            "location": "[resourceGroup().location]",
+            "properties": {
+                "tenantId": "[tenant().tenantId]",
+                "sku": {"family": "A", "name": "standard"},
+                "enableRbacAuthorization": True,
+            },
+        }
+    ],
+    "outputs": {"uri": {"type": "string", "value": "[reference('shop').vaultUri]"}},
+}
 
 
 @pytest.fixture(scope="module")
@@ -47,3 +71,37 @@ def test_the_help_topics_named_in_hints_are_installed(installed: InstalledPackag
         assert installed.run("mhsm", "help", topic).stdout.startswith("# "), topic
     found = installed.run("mhsm", "setup", "--json")
     assert json.loads(found.stdout)["fetched"] is False, found.stderr
+
+
+@pytest.mark.full
+@pytest.mark.pool
+@pytest.mark.parametrize("source", [wheel_from_source_archive, git_url])
+def test_a_user_without_root_runs_the_readme_deploys_and_reads_help(
+    tmp_path: Path, source: Callable[[Path], str]
+) -> None:
+    package = InstalledPackage(tmp_path, source)
+    package.install_etcd()
+    (package.home / "main.json").write_text(json.dumps(TEMPLATE))
+    with unprivileged_machine() as enter:
+        enter.append(f"--wd={package.home}")
+
+        def run(*command: str) -> str:
+            ended = package.run(*enter, *command)
+            assert ended.returncode == 0, ended.stdout + ended.stderr
+            return ended.stdout
+
+        assert run("id", "-u") != "0\n"
+        assert run("python", "-c", "import hsm_pool; print(hsm_pool.__file__)").startswith(str(tmp_path))
+        for program in ("mhsm", "mhsm-fabric"):
+            assert run(program, "--version") == f"{program}, version {__version__}\n"
+        topics = {line.split()[0] for line in run("mhsm", "help").splitlines()}
+        assert topics == {page.stem for page in ROOT.glob("docs/**/*.md")}
+        assert run("mhsm", "help", "deployments").startswith("# Deployments")
+        try:
+            example = (ROOT / "README.md").read_text().partition("\n## ")[0]
+            tutorials.follow(example, enter, package.environment, package.home)
+            run("mhsm", "up")
+            deployed = run("mhsm", "deploy", "main.json", "--resource-group", "shop")
+            assert deployed == "uri: https://shop.vault.azure.net/\n"
+        finally:
+            package.run(*enter, "mhsm", "down")

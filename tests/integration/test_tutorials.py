@@ -1,4 +1,4 @@
-"""The README's example and the tutorials work as written, from the wheel, without root or a network."""
+"""The tutorials work as written, from the wheel, without root or a network."""
 
 from __future__ import annotations
 
@@ -44,10 +44,6 @@ def follow(installed: InstalledPackage, tmp_path: Path) -> Iterator[Follow]:
 
 def page(name: str) -> str:
     return (ROOT / "docs/getting-started" / f"{name}.md").read_text()
-
-
-def test_the_example_in_the_readme(follow: Follow) -> None:
-    follow((ROOT / "README.md").read_text().partition("\n## ")[0])
 
 
 @pytest.mark.parametrize("name", ["run-a-program", "test-with-pytest", "first-ceremony"])

@@ -1,4 +1,4 @@
-"""An environment with the package installed from its wheel, as users have it, without a checkout."""
+"""An environment with the package installed as users have it, without a checkout."""
 
 from __future__ import annotations
 
@@ -7,32 +7,60 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+from collections.abc import Callable
 from pathlib import Path
 
 from tests.support.running_pool import ROOT
 
 _SECONDS = 300.0
+_PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet")
+_OFFLINE = ("--no-deps", "--no-index", "--no-build-isolation")
+
+
+def wheel_from_checkout(directory: Path) -> str:
+    return _build_wheel(ROOT, directory)
+
+
+def wheel_from_source_archive(directory: Path) -> str:
+    """Build the wheel as the release workflow does."""
+    build = [sys.executable, "-m", "hatchling", "build", "--target", "sdist", "--directory", str(directory)]
+    subprocess.run(build, cwd=ROOT, check=True)
+    (archive,) = directory.glob("*.tar.gz")
+    return _build_wheel(archive, directory)
+
+
+def git_url(directory: Path) -> str:
+    """Commit the working tree to a new repository, so that uncommitted changes are tested too."""
+    repository = directory / "repository.git"
+    git = ["git", f"--git-dir={repository}", f"--work-tree={ROOT}"]
+    variables = {"PATH": os.environ["PATH"], "GIT_CONFIG_NOSYSTEM": "1"}
+    author = ["-c", "user.name=test", "-c", "user.email=test@example.invalid"]
+    subprocess.run(["git", "init", "--quiet", "--bare", repository], env=variables, check=True)
+    for command in (["add", "--all"], [*author, "commit", "--quiet", "--message=Snapshot"]):
+        subprocess.run([*git, *command], cwd=ROOT, env=variables, check=True)
+    return f"git+{repository.as_uri()}"
+
+
+def _build_wheel(source: Path, directory: Path) -> str:
+    subprocess.run([*_PIP, "wheel", *_OFFLINE, "--wheel-dir", directory, source], check=True)
+    (wheel,) = directory.glob("*.whl")
+    return str(wheel)
 
 
 class InstalledPackage:
     """A virtual environment in its own directory, with a home directory for its user."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, source: Callable[[Path], str] = wheel_from_checkout) -> None:
+        """``source`` prepares the package in a directory, and returns the argument for ``pip install``."""
         self.home = directory / "home"
         self.home.mkdir()
         self.programs = directory / "environment" / "bin"
-        pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet"]
-        build = ["wheel", "--no-deps", "--no-index", "--no-build-isolation", "--wheel-dir", str(directory)]
-        subprocess.run([*pip, *build, str(ROOT)], check=True)
-        (wheel,) = directory.glob("*.whl")
         venv = self.programs.parent
         subprocess.run([sys.executable, "-m", "venv", "--without-pip", str(venv)], check=True)
         (site,) = venv.glob("lib/python*/site-packages")
         _share_packages(Path(sysconfig.get_path("purelib")), site)
         python = str(self.programs / "python")
-        subprocess.run(
-            [*pip, "--python", python, "install", "--no-deps", "--no-index", str(wheel)], check=True
-        )
+        subprocess.run([*_PIP, "--python", python, "install", *_OFFLINE, source(directory)], check=True)
         inherited = {name: os.environ[name] for name in ("LANG",) if name in os.environ}
         self.environment = {
             **inherited,
