@@ -33,7 +33,8 @@ def test_deliveries_survive_a_kill_are_shown_and_end_with_a_reset(make_pool, tmp
     tls.load_cert_chain(tmp_path / "hook.crt", tmp_path / "hook.key")
     certificate = (tmp_path / "hook.crt").read_text()
     (tmp_path / "hook.pem").write_text((tmp_path / "hook.key").read_text() + certificate)
-    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "hook.pem"))
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SSL_CERT_FILE", "hook.pem")
     pool = make_pool(attended=False, options=("--activate", "--testing", "--webhook-host", "127.0.0.1"))
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "hook.crt"))
     assert (pool.directory / "trusted-cas.crt").read_text() == certificate

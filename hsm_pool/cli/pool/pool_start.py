@@ -120,8 +120,12 @@ class PoolStart:
                     from hsm_pool.node.supervision import processes  # slow to import
 
                     command = processes.with_parent_death_signal(command)
+                variables = dict(os.environ)
+                if ca_file := variables.get("SSL_CERT_FILE"):  # the supervisor has another working directory
+                    variables["SSL_CERT_FILE"] = str(Path(ca_file).absolute())
                 self._process = subprocess.Popen(
                     command,
+                    env=variables,
                     stdin=subprocess.DEVNULL,
                     stdout=log,
                     stderr=log,
