@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from hsm_pool.tools.openapi.document import openapi_document
+from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import ROOT, RunningPool
 from tests.support.vault_client import VaultClient
@@ -124,12 +125,12 @@ def test_each_answer_is_described(
 @pytest.mark.full
 @pytest.mark.longer_with_soak
 def test_each_response_of_a_vault_is_described(
-    pool: RunningPool, tmp_path: Path, seed: int, soak: bool
+    api_pool: InProcessPool, tmp_path: Path, seed: int, soak: bool
 ) -> None:
     """Boundary values are left to the soak run, because most of them would generate an RSA key."""
     pytest.importorskip("schemathesis", reason="scripts/setup object-store was not run")
-    user = RestClient(pool, name="development")
-    with pool.client("administrator") as administrator:
+    user = RestClient(api_pool, name="development")
+    with api_pool.client("administrator") as administrator:
         administrator.create_vault("described", administrators=[user.principal])
     call = VaultClient(user, "described")
     policy = {"issuer": {"name": "Self"}, "key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=a"}}
@@ -144,11 +145,11 @@ def test_each_response_of_a_vault_is_described(
                 if parameter["name"] == "name":
                     parameter["schema"]["enum"] = [f"{kind}-{'read' if method == 'get' else 'changed'}"]
     examples, phases = (50, "examples,coverage,fuzzing") if soak else (3, "examples,fuzzing")
-    run_schemathesis(pool, user, described, tmp_path, seed, examples, phases, "described.vault.localhost")
+    run_schemathesis(api_pool, user, described, tmp_path, seed, examples, phases, "described.vault.localhost")
 
 
 def run_schemathesis(
-    pool: RunningPool,
+    pool: RunningPool | InProcessPool,
     user: RestClient,
     described: dict[str, Any],
     tmp_path: Path,

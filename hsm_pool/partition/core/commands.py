@@ -99,16 +99,12 @@ class UpdateObjectVersion:
 
 @dataclass(frozen=True, slots=True)
 class DeleteObject:
-    """Soft-deletes a key, secret or certificate."""
-
     time_ms: int
     object_id: ObjectId
 
 
 @dataclass(frozen=True, slots=True)
 class RecoverDeletedObject:
-    """Makes a soft-deleted object usable again."""
-
     time_ms: int
     object_id: ObjectId
 
@@ -230,8 +226,6 @@ class ActivateFirmware:
 
 @dataclass(frozen=True, slots=True)
 class ReportSecurityVersion:
-    """Records the security version of a partition's firmware."""
-
     index: int
     security_version: int
 
@@ -509,8 +503,6 @@ class ChangeExternalKeyManager:
 
 @dataclass(frozen=True, slots=True)
 class CreateVault:
-    """Creates a vault and its initial role assignments."""
-
     vault: VaultRecord
     assignments: tuple[RoleAssignment, ...] = ()
 
@@ -637,8 +629,6 @@ class SetIssuer:
 
 @dataclass(frozen=True, slots=True)
 class ChangeExternalEndpoint:
-    """Creates or deletes a private endpoint to an external key manager."""
-
     change: ExternalEndpointChange
 
 
@@ -717,8 +707,6 @@ Command = (
 
 @dataclass(frozen=True, slots=True)
 class VersionReply:
-    """The reply that contains the key or secret version that a command created or changed."""
-
     version: ObjectVersion
     retention: Retention
     managed: bool = False
@@ -729,8 +717,6 @@ class VersionReply:
 
 @dataclass(frozen=True, slots=True)
 class DeletedObjectReply:
-    """The reply to a soft-delete command. It contains the deleted object and its newest version."""
-
     record: ObjectRecord
     version: ObjectVersion
     retention: Retention
@@ -740,8 +726,6 @@ class DeletedObjectReply:
 
 @dataclass(frozen=True, slots=True)
 class RotationPolicyReply:
-    """The reply to a rotation policy update. It contains the updated key."""
-
     key: ObjectRecord
 
 
@@ -757,29 +741,21 @@ class PurgedObjectReply:
 
 @dataclass(frozen=True, slots=True)
 class RoleDefinitionReply:
-    """The role definition that was created, updated or deleted."""
-
     definition: RoleDefinitionRecord
 
 
 @dataclass(frozen=True, slots=True)
 class RoleAssignmentReply:
-    """The role assignment that was created, updated or deleted."""
-
     assignment: RoleAssignment
 
 
 @dataclass(frozen=True, slots=True)
 class ExternalKeyManagerReply:
-    """The external key manager connection that was created, updated or deleted."""
-
     connection: ExternalKeyManagerRecord
 
 
 @dataclass(frozen=True, slots=True)
 class CertificateReply:
-    """The reply that contains the certificate that a command created or changed."""
-
     record: ObjectRecord
     version: ObjectVersion
     retention: Retention
@@ -796,8 +772,6 @@ class VaultReply:
 
 @dataclass(frozen=True, slots=True)
 class ExternalEndpointReply:
-    """The reply to a command that created or deleted a private endpoint. It describes that change."""
-
     change: ExternalEndpointChange
 
 

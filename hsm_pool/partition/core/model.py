@@ -257,19 +257,16 @@ class ObjectVersion:
 
     @property
     def key(self) -> KeyPayload:
-        """The payload as a KeyPayload. Use it only on a key version."""
         assert isinstance(self.payload, KeyPayload)
         return self.payload
 
     @property
     def secret(self) -> SecretPayload:
-        """The payload as a SecretPayload. Use it only on a secret version."""
         assert isinstance(self.payload, SecretPayload)
         return self.payload
 
     @property
     def certificate(self) -> CertificatePayload:
-        """The payload as a CertificatePayload. Use it only on a certificate version."""
         assert isinstance(self.payload, CertificatePayload)
         return self.payload
 
@@ -293,8 +290,6 @@ class ExternalKeyManagerRecord:
 
 @dataclass(frozen=True, slots=True)
 class ExternalEndpoint:
-    """A private endpoint to an external key manager."""
-
     name: str
     host: str
     """HOST or HOST:PORT of the private link service."""
@@ -302,8 +297,6 @@ class ExternalEndpoint:
 
 @dataclass(frozen=True, slots=True)
 class ExternalEndpointChange:
-    """The creation or deletion of a private endpoint."""
-
     job_id: str
     endpoint: ExternalEndpoint
     deletes: bool
@@ -452,7 +445,6 @@ class PoolRecord:
 
     @property
     def retention(self) -> Retention:
-        """The pool's soft-delete settings."""
         return Retention(self.recoverable_days, self.purge_protection)
 
 
@@ -501,7 +493,6 @@ class VaultRecord:
 
     @property
     def retention(self) -> Retention:
-        """The vault's soft-delete settings."""
         return Retention(self.recoverable_days, self.purge_protection)
 
 
@@ -699,7 +690,6 @@ BASELINE = "baseline"
 
 
 def object_name(object_id: ObjectId) -> RecordName:
-    """Return the name of the record that stores a key, secret or certificate."""
     return ("key", str(object_id))
 
 
@@ -708,7 +698,6 @@ def version_name(object_id: ObjectId, version_id: str) -> RecordName:
 
 
 def request_name(request_key: bytes) -> RecordName:
-    """Return the name of the record that stores a request's response, which is saved for retries."""
     return ("request", request_key.hex())
 
 
@@ -721,7 +710,6 @@ def role_definition_name(role_definition_id: str) -> RecordName:
 
 
 def checkpoint_name(partition_index: int) -> RecordName:
-    """Return the name of the record that stores the latest checkpoint of a partition's audit log."""
     return ("checkpoint", str(partition_index))
 
 

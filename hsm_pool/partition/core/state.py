@@ -133,7 +133,6 @@ class State:
         return self._lazy
 
     def get(self, name: RecordName) -> Record | None:
-        """Return a record, or None when it does not exist."""
         record = self._records.get(name)
         return self._lazy.get(name) if record is None and self._lazy else record
 
@@ -143,11 +142,6 @@ class State:
         return record if isinstance(record, PoolRecord) else PoolRecord()
 
     def object_count(self, vault: str | None = None) -> int:
-        """Return the number of keys, secrets and certificates, including soft-deleted ones.
-
-        ``vault`` selects what to count: the vault with that name, the Managed HSM if it is "", or the whole
-        pool if it is None.
-        """
         return self._counts[vault]
 
     def object_ids_after(self, after: ObjectId | None, count: int) -> list[ObjectId]:
@@ -166,38 +160,30 @@ class State:
         return [found for found in following if found.vault == vault and found.kind is kind]
 
     def oldest_requests(self, count: int) -> list[RequestRecord]:
-        """Return up to ``count`` of the responses stored for idempotent retries, oldest first."""
         loaded = self._lazy.oldest_requests(count) if self._lazy else []
         return [*loaded, *itertools.islice(self._requests.values(), count - len(loaded))]
 
     def request_count(self) -> int:
-        """Return the number of responses stored for idempotent retries."""
         return len(self._requests) + (self._lazy.request_count() if self._lazy else 0)
 
     def bytes_held(self, *kinds: str) -> int:
-        """Return the total stored size in bytes of all records of the given kinds."""
         lazy = sum(self._lazy.bytes_held(kind) for kind in kinds) if self._lazy else 0
         return lazy + sum(self._bytes[kind] for kind in kinds)
 
     def object_ids(self, count: int) -> list[ObjectId]:
-        """Return the first ``count`` object IDs in sort order. Managed HSM keys precede vault objects."""
         return self.object_ids_after(None, count)
 
     def object_ids_of_vault(self, vault: str, count: int) -> list[ObjectId]:
-        """Return the IDs of at most ``count`` objects in the vault."""
         following = itertools.islice(self._object_ids.after((vault,)), count)
         return [found for found in following if found.vault == vault]
 
     def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
-        """Return the sorted IDs of the objects that match ``object_id`` when letter case is ignored."""
         return self._spellings.get(object_id.folded()) or ()
 
     def staged(self, count: int) -> list[StagedRecord]:
-        """Return up to ``count`` backup records from the staging area of a full restore, oldest first."""
         return list(itertools.islice(self._staged.values(), count))
 
     def access_records(self) -> list[AccessRecord]:
-        """Return the access control records: principals' role assignments, custom roles and vaults."""
         return list(self._access_records.values())
 
     def staged_count(self) -> int:
@@ -290,11 +276,6 @@ class Overlay:
         return self._base.get(name)
 
     def object_count(self, vault: str | None = None) -> int:
-        """Return how many keys, secrets and certificates there will be once the changes are committed.
-
-        ``vault`` selects what to count: the vault with that name, the Managed HSM if it is "", or the whole
-        pool if it is None.
-        """
         added = self._counts["key"] if vault is None else self._object_counts[vault]
         return self._base.object_count(vault) + added
 
@@ -308,14 +289,9 @@ class Overlay:
         return [record for record in known if record.request_key.hex() not in changed][:count]
 
     def request_count(self) -> int:
-        """Return the number of responses stored for idempotent retries.
-
-        The count includes the effect of this overlay's uncommitted changes.
-        """
         return self._base.request_count() + self._counts["request"]
 
     def bytes_held(self, *kinds: str) -> int:
-        """Return the stored size in bytes of all records of these kinds, including uncommitted changes."""
         return self._base.bytes_held(*kinds) + sum(self._bytes[kind] for kind in kinds)
 
     def object_ids(self, count: int) -> list[ObjectId]:
@@ -329,10 +305,6 @@ class Overlay:
         return [object_id for object_id in known if object_id not in self._objects][:count]
 
     def spellings(self, object_id: ObjectId) -> Collection[ObjectId]:
-        """Return the sorted IDs of the objects that match ``object_id`` when letter case is ignored.
-
-        The result may include objects that have been deleted.
-        """
         wanted = object_id.folded()
         changed = (other for other, folded in self._objects.items() if folded == wanted)
         return sorted({*self._base.spellings(object_id), *changed})
@@ -346,7 +318,6 @@ class Overlay:
         return [record for record in known if name_of(record) not in self._changes][:count]
 
     def access_records(self) -> list[AccessRecord]:
-        """Return the access control records: principals' role assignments, custom roles and vaults."""
         records = {name_of(record): record for record in self._base.access_records()}
         for name, record in self._changes.items():
             if isinstance(record, AccessRecord):
@@ -356,7 +327,6 @@ class Overlay:
         return list(records.values())
 
     def put(self, changes: Changes) -> None:
-        """Add uncommitted changes to the overlay."""
         for name, record in changes.items():
             before = self._changes[name] if name in self._changes else self._base.get(name)
             added = (record is not None) - (before is not None)

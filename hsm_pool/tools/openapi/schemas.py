@@ -25,7 +25,6 @@ def text(description: str, **more: Any) -> Schema:
 
 
 def base64url(description: str) -> Schema:
-    """Return the schema of base64url-encoded bytes."""
     return text(f"{description}; base64url", pattern="^[A-Za-z0-9_-]*={0,2}$")
 
 
@@ -34,7 +33,6 @@ def number(description: str, **more: Any) -> Schema:
 
 
 def time(description: str) -> Schema:
-    """Return the schema of a Unix timestamp in seconds."""
     return number(f"{description}; seconds since 1970", minimum=0)
 
 
@@ -51,7 +49,6 @@ def items(schema: Schema, **more: Any) -> Schema:
 
 
 def ref(name: str) -> Schema:
-    """Return a reference to a schema in :data:`COMPONENTS`."""
     return {"$ref": f"#/components/schemas/{name}"}
 
 
@@ -105,7 +102,6 @@ _AKP: Final = [found.name for found in ALGORITHMS if found.key_type is KeyType.A
 
 
 def algorithms(*operations: KeyOperation) -> Schema:
-    """Return an enum schema of the algorithms that support any of these operations."""
     names = [found.name for found in ALGORITHMS if not found.operations.isdisjoint(operations)]
     return one_of("Algorithm", names)
 

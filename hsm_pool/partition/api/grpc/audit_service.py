@@ -12,8 +12,6 @@ from mhsm.audit.v1 import audit_pb2
 
 @contract_errors
 class AuditService:
-    """Serves the audit log of this partition."""
-
     def __init__(self, records: AuditRecords) -> None:
         self._records = records
 

@@ -57,8 +57,6 @@ _STATES: Final = {
 
 @contract_errors
 class CertificateService:
-    """The gRPC service for a vault's certificates, certificate contacts and issuers."""
-
     def __init__(self, certificates: Certificates, objects: Objects, backups: Backups) -> None:
         self._certificates = certificates
         self._objects = objects

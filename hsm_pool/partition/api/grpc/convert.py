@@ -334,7 +334,6 @@ def rotation_policy(message: keys_pb2.KeyRotationPolicy) -> RotationPolicy:
 
 
 def rotation_policy_message(policy: RotationPolicy | None) -> keys_pb2.KeyRotationPolicy:
-    """Build the KeyRotationPolicy message, which is empty if the key has no policy."""
     if policy is None:
         return keys_pb2.KeyRotationPolicy()
     message = keys_pb2.KeyRotationPolicy(

@@ -71,7 +71,6 @@ class HealthWatchers:
         self._poller.start()
 
     def __len__(self) -> int:
-        """Return the number of open streams."""
         return len(self._watchers)
 
     def add(self, watcher: Watcher) -> None:

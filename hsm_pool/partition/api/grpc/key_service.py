@@ -215,7 +215,6 @@ def _mutation(call: Call, request: Message, response: type[R]) -> Request[R]:
 
 
 def key_response(reply: Reply, response: type[R]) -> R:
-    """Convert ``reply``, the result of a write to a key, into a message of type ``response``."""
     fields: dict[str, Message] = {}
     match reply:
         case VersionReply():

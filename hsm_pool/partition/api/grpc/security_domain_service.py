@@ -12,8 +12,6 @@ from security_domain import container
 
 @contract_errors
 class SecurityDomainService:
-    """Security domain ceremonies: download, recovery, verification and rotation."""
-
     def __init__(self, partition_index: int, domain: SecurityDomain) -> None:
         self._partition_index = partition_index
         self._domain = domain

@@ -28,8 +28,6 @@ R = TypeVar("R", bound=Message)
 
 @contract_errors
 class VaultService:
-    """Creates, updates, deletes, recovers and purges vaults."""
-
     def __init__(self, vaults: Vaults) -> None:
         self._vaults = vaults
 

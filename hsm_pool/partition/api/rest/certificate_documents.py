@@ -49,7 +49,6 @@ def parse_request(body: JsonFields) -> CertificateOptions:
 
 
 def update(body: JsonFields) -> CertificateUpdate:
-    """Parse the body of a certificate update request into the changes to apply."""
     attributes = body.nested("attributes")
     return CertificateUpdate(
         enabled=attributes.flag("enabled"),
@@ -105,7 +104,6 @@ def item(request: RestCall, found: CertificateVersion, *, with_version: bool) ->
 
 
 def policy(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
-    """Build the CertificatePolicy JSON, including its ID and timestamps."""
     shared, name = found.shared, found.version.object_id.name
     return {
         "id": request.resource(f"/certificates/{name}/policy"),
@@ -119,7 +117,6 @@ def policy(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
 
 
 def operation(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
-    """Build the CertificateOperation JSON for a pending or finished certificate request."""
     pending, name = found.shared.pending, found.version.object_id.name
     assert pending is not None
     document: dict[str, Any] = {

@@ -32,8 +32,6 @@ _PENDING: Final = f"{_CERTIFICATE}/pending"
 
 
 class CertificateRoutes(ObjectRoutes):
-    """Routes for the certificate lifecycle, pending operations, contacts and issuers."""
-
     _kind = ObjectKind.CERTIFICATE
 
     def __init__(self, services: Services) -> None:

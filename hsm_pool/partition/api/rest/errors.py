@@ -43,7 +43,6 @@ _CODE_BY_REASON: Final = {
 
 
 def status_of(error: MHSMError, *, in_vault: bool = False) -> int:
-    """Return the HTTP status code for an MHSMError."""
     return http_status(error.code, error.reason, in_vault=in_vault)
 
 

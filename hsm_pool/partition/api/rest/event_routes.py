@@ -22,8 +22,6 @@ _SUFFIXES: Final = {
 
 
 class EventRoutes:
-    """The routes that watch vaults and read their events."""
-
     def __init__(self, events: VaultEvents) -> None:
         self._events = events
 

@@ -20,8 +20,6 @@ _JOBS: Final = f"{_ENDPOINTS}/operations"
 
 
 class ExternalEndpointRoutes:
-    """Routes that create, get, list and delete private endpoints."""
-
     def __init__(self, services: Services) -> None:
         self._endpoints = services.external_endpoints
 

@@ -23,8 +23,6 @@ Document = dict[str, Any]
 
 
 class ObjectRoutes(ABC):
-    """Base class for the routes of one kind of object: keys, secrets or certificates."""
-
     _kind: ClassVar[ObjectKind]
 
     def __init__(self, services: Services) -> None:

@@ -44,8 +44,6 @@ _NO_SIZE: Final = -1
 
 @dataclass(frozen=True, slots=True)
 class Parent:
-    """The vault or Managed HSM that contains a child resource."""
-
     resource_id: str
     type: str
     url: str

@@ -46,8 +46,6 @@ _Handler = Callable[[RestCall], Response]
 
 
 class ResourceChildRoutes:
-    """Routes for secrets and keys as child resources, and for the secrets that deployments read."""
-
     def __init__(self, services: Services) -> None:
         self._services = services
 
@@ -137,7 +135,6 @@ class ResourceChildRoutes:
         )
 
     def _deployment_secret(self, request: RestCall) -> Response:
-        """Return the secret value that a template's parameter refers to."""
         body, call = request.fields(), request.call
         target = resource_scopes.parse(body.string("vaultId"), "vaultId")
         if target.type.lower() != resource_documents.TYPE.lower() or not resource_scopes.vault_in(target):

@@ -34,7 +34,6 @@ _LOCAL_DOMAIN: Final = "localhost"
 
 
 def is_for_azure_host(request: RestCall) -> bool:
-    """Return whether a request is addressed to Resource Manager's production host name."""
     return request.resource("").lower().removeprefix("https://") in management_actions.HOSTS
 
 

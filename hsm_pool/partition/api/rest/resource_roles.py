@@ -44,8 +44,6 @@ _PRINCIPAL_TYPES: Final = {
 
 
 class ResourceRoleRoutes:
-    """Role definitions and role assignments at Resource Manager scopes."""
-
     def __init__(self, service: Roles) -> None:
         self._roles = service
 

@@ -34,8 +34,6 @@ _DELETED: Final = f"{_PROVIDER}/locations/<location>/deletedVaults/<name>"
 
 
 class ResourceRoutes:
-    """Resource Manager routes for vaults and their role assignments."""
-
     def __init__(self, services: Services) -> None:
         self._vaults = services.vaults
         self._children = ResourceChildRoutes(services)

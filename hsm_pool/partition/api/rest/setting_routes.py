@@ -15,8 +15,6 @@ _VALUES: Final = {"true": True, "false": False}
 
 
 class SettingRoutes:
-    """Routes that list, get and update the Managed HSM's settings."""
-
     def __init__(self, services: Services) -> None:
         self._settings = services.settings
 

@@ -11,8 +11,6 @@ from typing import Final
 
 
 class HostAction(Enum):
-    """A data action of the Payment HSM."""
-
     HOST_COMMANDS = "payment/hostCommands/action"
 
     @property
@@ -23,8 +21,6 @@ class HostAction(Enum):
 
 @dataclass(frozen=True, slots=True)
 class HostRole:
-    """A built-in role of the Payment HSM."""
-
     role_definition_id: str
     role_name: str
     description: str

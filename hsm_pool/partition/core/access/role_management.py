@@ -71,11 +71,7 @@ RoleReply = RoleDefinitionReply | RoleAssignmentReply
 
 
 def apply(command: RoleCommand, view: View) -> tuple[RoleReply, Changes]:
-    """Validate a command that changes roles, and return its response and the records to write or delete.
-
-    Raises:
-        MHSMError: The command is rejected.
-    """
+    """Validate a command that changes roles, and return its response and the records to write or delete."""
     match command:
         case CreateRoleDefinition():
             return _create_definition(command, view)
@@ -118,13 +114,11 @@ def definition(view: View, role_definition_id: str) -> RoleDefinitionRecord:
 
 
 def built_in_record(role: roles.BuiltInRole | VaultRole | HostRole) -> RoleDefinitionRecord:
-    """Convert a built-in role to a RoleDefinitionRecord, the type that also represents custom roles."""
     actions = tuple(sorted(action.value for action in role.data_actions))
     return RoleDefinitionRecord(role.role_definition_id, role.role_name, role.description, actions, ())
 
 
 def is_built_in(role_definition_id: str) -> bool:
-    """Return whether the id is that of a built-in Managed HSM or vault role."""
     return role_definition_id in _BUILT_IN
 
 

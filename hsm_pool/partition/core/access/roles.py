@@ -631,7 +631,6 @@ def actions_of(view: View, role_definition_id: str) -> frozenset[Action]:
 
 
 def object_scope(object_id: ObjectId) -> str:
-    """Return the RBAC scope of a Managed HSM key or a vault object."""
     return (_VAULTS if object_id.vault else _KEYS) + str(object_id)
 
 

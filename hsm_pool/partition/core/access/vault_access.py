@@ -71,7 +71,6 @@ _A = VaultAction
 
 
 def _with_prefix(*prefixes: str) -> frozenset[VaultAction]:
-    """Return all actions whose names start with one of the prefixes."""
     return frozenset(action for action in VaultAction if action.value.startswith(prefixes))
 
 

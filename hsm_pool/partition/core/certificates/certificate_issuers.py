@@ -23,11 +23,7 @@ VAULT_CA_PROVIDER: Final = "Test"
 
 
 def apply(command: SetIssuer, view: View) -> tuple[VaultReply, Changes]:
-    """Create or update a vault's certificate issuer from the fields in ``command``.
-
-    Raises:
-        MHSMError: The command is rejected.
-    """
+    """Create or update a vault's certificate issuer from the fields in ``command``."""
     restore.refuse_while_restoring(view)
     stored = vaults.vault(view, command.vault).issuers.get(command.name.lower(), "")
     if command.must_exist and not stored:
@@ -46,7 +42,6 @@ def _check_size(text: str, field: str) -> None:
 
 
 def given_contacts(body: JsonFields) -> str:
-    """Read the certificate contacts from a request body, and return them as the JSON string to store."""
     entries = [
         {name: text for name in ("email", "name", "phone") if (text := contact.string(name))}
         for contact in body.objects("contacts")

@@ -86,8 +86,6 @@ _OID: Final = re.compile(r"[0-2](\.(0|[1-9][0-9]{0,9})){1,20}")
 
 
 class ActionType(StrEnum):
-    """The action to take when a certificate approaches its expiry."""
-
     AUTO_RENEW = "AutoRenew"
     EMAIL_CONTACTS = "EmailContacts"
 
@@ -121,8 +119,6 @@ class AlternativeNames:
 
 @dataclass(frozen=True, slots=True)
 class X509Properties:
-    """The X.509 fields and extensions of certificates issued under a policy."""
-
     subject: str
     sans: AlternativeNames | None
     ekus: tuple[str, ...]
@@ -204,7 +200,6 @@ def parse_json(text: str) -> CertificatePolicy:
 
 
 def as_json(policy: CertificatePolicy) -> str:
-    """Serialize a certificate policy to the JSON string that the pool stores."""
     return json.dumps(as_document(policy))
 
 

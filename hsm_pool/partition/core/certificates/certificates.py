@@ -83,11 +83,7 @@ def no_operation(object_id: ObjectId) -> CertificateNotFound:
 
 
 def apply(command: StoreCertificate | ChangeCertificate, view: View) -> tuple[CertificateReply, Changes]:
-    """Validate a certificate command and return its reply and record changes.
-
-    Raises:
-        MHSMError: The command is rejected.
-    """
+    """Validate a certificate command and return its reply and record changes."""
     restore.refuse_while_restoring(view)
     if isinstance(command, StoreCertificate):
         return _store(command, view)

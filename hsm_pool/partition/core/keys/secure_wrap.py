@@ -24,7 +24,6 @@ OPERATIONS: Final = frozenset({KeyOperation.SECURE_WRAP_KEY, KeyOperation.SECURE
 
 
 def wraps_securely(operations: Collection[KeyOperation]) -> bool:
-    """Return whether the operations include secureWrapKey or secureUnwrapKey."""
     return not OPERATIONS.isdisjoint(operations)
 
 

@@ -120,7 +120,6 @@ def _reply(view: View, record: ObjectRecord, version: ObjectVersion) -> VersionR
 
 
 def not_found(object_id: ObjectId, version_id: str = "") -> KeyNotFound:
-    """Build the not-found error for a key, secret or certificate, or for one of its versions."""
     kind = object_id.kind.not_found
     if version_id:
         return kind(f"{object_id.label} has no version {version_id}")

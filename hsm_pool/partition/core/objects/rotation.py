@@ -182,7 +182,6 @@ _policy = lru_cache(maxsize=1_024)(certificate_policy.parse_json)
 
 
 def purge_due(key: ObjectRecord, now_ms: int) -> bool:
-    """Return whether a soft-deleted key's retention period has ended."""
     return key.deleted and now_ms >= key.scheduled_purge_time_ms
 
 

@@ -49,11 +49,7 @@ VaultCommand = (
 
 
 def apply(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
-    """Validate a command that changes a vault. Return the response and the record changes to commit.
-
-    Raises:
-        MHSMError: The command is rejected.
-    """
+    """Validate a command that changes a vault. Return the response and the record changes to commit."""
     reply, changes = _dispatch(command, view)
     held = view.object_count(reply.vault.name) if reply.vault else 0
     return replace(reply, object_count=held), changes
@@ -127,7 +123,6 @@ def retention_of(view: View, name: str) -> Retention:
 
 
 def purge_due(found: VaultRecord, now_ms: int) -> bool:
-    """Return whether a soft-deleted vault's retention period has ended."""
     return found.deleted and now_ms >= found.scheduled_purge_time_ms
 
 

@@ -53,8 +53,6 @@ class ConsistencyProof:
 
 
 class AuditRecords:
-    """Reads the records, checkpoints and Merkle proofs of one partition's audit log."""
-
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
         self._trail = partition.audit

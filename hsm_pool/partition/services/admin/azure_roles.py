@@ -34,8 +34,6 @@ Placed = tuple[RoleAssignment, VaultRecord | None]
 
 
 class AzureRoles:
-    """Azure RBAC's custom roles, lists and permissions on one partition."""
-
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
 
@@ -72,11 +70,7 @@ class AzureRoles:
         return self._read(call, decide)
 
     def define(self, call: Call, new: RoleDefinitionRecord, request: Request[A]) -> A:
-        """Create or replace a custom role, whose fields are already validated.
-
-        Raises:
-            MHSMError: The command is rejected.
-        """
+        """Create or replace a custom role, whose fields are already validated."""
         serving = self._partition.serving()
         require_support(serving)
         now_ms = serving.real_time_ms()
@@ -86,11 +80,6 @@ class AzureRoles:
         return self._change(call, new.role_definition_id, scopes, CreateRoleDefinition(new), request)
 
     def delete_definition(self, call: Call, role_definition_id: str, request: Request[A]) -> A:
-        """Delete a custom role.
-
-        Raises:
-            MHSMError: The command is rejected.
-        """
         guid = values.guid(role_definition_id, "role_definition_id")
         return self._change(call, guid, (), DeleteRoleDefinition(guid, azure=True), request)
 

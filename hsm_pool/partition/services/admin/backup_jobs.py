@@ -29,8 +29,6 @@ Kind = Literal["check_backup", "backup", "check_restore", "restore", "restore_ke
 
 @dataclass(frozen=True, slots=True)
 class Storage:
-    """An Azure Blob Storage container and the credential for it."""
-
     url: str
     shared_access_signature: str = field(repr=False)
     managed_identity: bool

@@ -52,8 +52,6 @@ class Stamp:
 
 @dataclass(frozen=True, slots=True)
 class ControllerView:
-    """The partition status that is visible to the fabric controller."""
-
     state: PartitionState
     incarnation: int
     firmware_version: int
@@ -92,7 +90,6 @@ class Commands:
         return self._partition.state
 
     def view(self) -> ControllerView:
-        """Return the partition status that the controller is allowed to see."""
         partition, serving = self._partition, self._partition.holding_keys()
         known = partition.state, partition.state_directory.incarnation, running().version
         if serving is None:

@@ -26,8 +26,6 @@ class Setting:
 
 
 class PoolSettings:
-    """Gets, lists and updates the Managed HSM's settings."""
-
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
 

@@ -68,8 +68,6 @@ class NewAssignment:
 
 
 class Roles:
-    """Role definition and role assignment operations on one partition."""
-
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
         self.azure = azure_roles.AzureRoles(partition)
@@ -79,7 +77,6 @@ class Roles:
 
         Raises:
             InvalidField: The id, name, description or data actions are invalid.
-            MHSMError: The command is rejected.
         """
         record = RoleDefinitionRecord(
             values.new_guid(new.role_definition_id, "role_definition_id"),
@@ -121,11 +118,6 @@ class Roles:
         return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
 
     def delete_definition(self, call: Call, role_definition_id: str, request: Request[A]) -> A:
-        """Delete a custom role.
-
-        Raises:
-            MHSMError: The command is rejected.
-        """
         command = DeleteRoleDefinition(values.guid(role_definition_id, "role_definition_id"))
         call.record.role = RoleChange(command.role_definition_id)
         return mutations.commit(self._partition.serving(), call, call.access(), command, request)
@@ -137,7 +129,6 @@ class Roles:
             InvalidField: The name, scope, principal, role id or condition is malformed.
             VersionsDiffer: The assignment has a condition, and some partition runs an older software version
                 that does not support it.
-            MHSMError: The command is rejected.
         """
         scope = roles.parse_scope(new.scope)
         assignment = RoleAssignment(
@@ -232,11 +223,6 @@ class Roles:
         return replica.read_all(roles.permitted(access, decide), call.deadline)
 
     def delete_assignment(self, call: Call, scope: str, name: str, request: Request[A]) -> A:
-        """Delete a role assignment.
-
-        Raises:
-            MHSMError: The command is rejected.
-        """
         scope = roles.parse_scope(scope)
         command = DeleteRoleAssignment(scope, values.guid(name, "name"))
         call.record.role = RoleChange(assignment=command.name, scope=scope)

@@ -72,7 +72,6 @@ class Compatibility:
         self.transitions = Transitions()
 
     def close(self) -> None:
-        """Close the connections to the other partitions."""
         self._peers.close()
 
     def enforces(self, rule: CompatRule) -> bool:

@@ -80,7 +80,6 @@ class FindingLog:
         return found
 
     def clear(self) -> None:
-        """Remove all recorded rule violations."""
         with self._lock:
             self._by_rule.clear()
             self.discarded = 0

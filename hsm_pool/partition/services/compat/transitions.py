@@ -71,7 +71,6 @@ class Transitions:
         return entry.phase if entry and entry.ends_ms > now_ms else None
 
     def clear(self) -> None:
-        """Forget the pending operations of all objects."""
         with self._lock:
             self._entries.clear()
             self.last_end_ms = 0

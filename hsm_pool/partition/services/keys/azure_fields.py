@@ -22,7 +22,6 @@ RELEASE_POLICY_CONTENT_TYPE: Final = "application/json; charset=utf-8"
 
 
 def recovery_level(retention: Retention) -> str:
-    """Return Azure's ``recoveryLevel`` for the given soft-delete settings."""
     customized = "Customized" if retention.recoverable_days < limits.RECOVERABLE_DAYS_MAX else ""
     return f"{customized}Recoverable" + ("" if retention.purge_protection else "+Purgeable")
 

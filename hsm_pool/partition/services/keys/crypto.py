@@ -79,8 +79,6 @@ class _Usable:
 
 @dataclass(frozen=True, slots=True)
 class Plaintext:
-    """The input to one encrypt operation."""
-
     plaintext: bytes
     additional_data: bytes = b""
     initialization_vector: bytes = b""
@@ -89,15 +87,11 @@ class Plaintext:
 
 @dataclass(frozen=True, slots=True)
 class Ciphertext:
-    """The input to one decrypt operation."""
-
     data: EncryptedData
     additional_data: bytes = b""
 
 
 class Crypto:
-    """Cryptographic operations with the keys of one partition."""
-
     def __init__(self, partition: Partition, external_keys: ExternalKeys | None = None) -> None:
         self._partition = partition
         self._external_keys = external_keys or ExternalKeys(partition)
@@ -150,11 +144,9 @@ class Crypto:
         return self._run(call, use, KeyOperation.DECRYPT, items, decrypt)
 
     def wrap_key(self, call: Call, use: Use, keys: Batch[bytes]) -> BatchResult[bytes]:
-        """Wrap (encrypt) each of ``keys`` with the key that ``use`` names."""
         return self._run(call, use, KeyOperation.WRAP_KEY, keys, operations.wrap_key)
 
     def unwrap_key(self, call: Call, use: Use, wrapped_keys: Batch[bytes]) -> BatchResult[bytes]:
-        """Unwrap (decrypt) each of ``wrapped_keys`` with the key that ``use`` names."""
         return self._run(call, use, KeyOperation.UNWRAP_KEY, wrapped_keys, operations.unwrap_key)
 
     def random_bytes(self, call: Call, count: int) -> bytes:

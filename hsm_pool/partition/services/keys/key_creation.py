@@ -96,8 +96,6 @@ class KeyKind:
 
 
 class Form(Enum):
-    """The format of imported key material."""
-
     PKCS8_DER = auto()
     KEY_BYTES = auto()
     KEY_TRANSFER_BLOB = auto()
@@ -116,8 +114,6 @@ def material_of_jwk(fields: Mapping[str, Any]) -> tuple[Form, bytes]:
 
 
 class KeyCreation:
-    """Creates, imports and rotates keys on one partition."""
-
     def __init__(self, partition: Partition, queues: CallQueues) -> None:
         self._partition = partition
         self._queues = queues
@@ -127,7 +123,6 @@ class KeyCreation:
 
         Raises:
             InvalidField: The key type, size or operations are not supported.
-            MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
         algorithms.check_key_size(kind.key_type, kind.curve, kind.size_bits)
@@ -155,17 +150,12 @@ class KeyCreation:
             InvalidField: The material is invalid, or the request lists a key operation that only keys
                 generated in the pool may have.
             DecryptionFailed: The key transfer blob cannot be decrypted, for any reason.
-            MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
         return commit(serving, call, new, lambda: _imported(serving, call, new, form, data), request)
 
     def rotate(self, call: Call, key: ObjectReference, request: Request[A]) -> A:
-        """Add a key version with new material and the same type and size as the latest version.
-
-        Raises:
-            MHSMError: The command is rejected.
-        """
+        """Add a key version with new material and the same type and size as the latest version."""
         serving, access = self._partition.serving(), call.access_to_object(key)
         previous = mutations.stored_response(serving, call, access, request)
         if previous is not None:
@@ -198,7 +188,6 @@ class KeyCreation:
 def commit(
     serving: Serving, call: Call, new: NewKey, produce: Callable[[], Content], request: Request[A]
 ) -> A:
-    """Commit a new key version; see :func:`versions.create`."""
     policy = new.rotation_policy
     if policy and not mutations.stores_client_details(serving):
         policy = replace(policy, notify_first=False)

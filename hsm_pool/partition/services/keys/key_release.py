@@ -22,8 +22,6 @@ from security_domain.encoding import canonical
 
 
 class KeyReleases:
-    """Handles secure key release requests on one partition."""
-
     def __init__(self, partition: Partition, verifier: AttestationVerifier) -> None:
         self._partition = partition
         self._verifier = verifier

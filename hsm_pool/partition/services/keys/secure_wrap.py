@@ -35,8 +35,6 @@ ENCRYPTION_ALGORITHM: Final = "RSA_AES_KEY_WRAP_256"
 
 
 class SecureWraps:
-    """The secureWrapKey and secureUnwrapKey operations on one partition."""
-
     def __init__(self, partition: Partition, verifier: AttestationVerifier) -> None:
         self._partition = partition
         self._verifier = verifier

@@ -138,7 +138,6 @@ class Objects:
 
         Raises:
             BackupRefused: The backup is invalid, cannot be decrypted by this pool, or is of the wrong kind.
-            MHSMError: The command is rejected.
         """
         serving, access = self._partition.serving(), call.access()
         # The object's name is inside the backup, so check the restore permission before decrypting it.

@@ -22,8 +22,6 @@ _NO_DEADLINE = Deadline(math.inf)
 
 
 class BearerAuthenticator:
-    """Authenticates callers by their bearer tokens."""
-
     def __init__(self, verifier: TokenVerifier | TwoIssuers) -> None:
         self._verifier = verifier
 

@@ -107,7 +107,6 @@ def _test_control(method: str, *, changes: bool, seconds_max: float = limits.MUT
 
 
 def _no_role(method: str, *callers: Kind, polled: bool = False) -> Rule:
-    """Return the operations table entry for a method that requires no RBAC role."""
     return Rule(method, method, Load.CONTROL, callers=frozenset(callers or {Kind.CLIENT}), polled=polled)
 
 

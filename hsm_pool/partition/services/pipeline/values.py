@@ -21,7 +21,6 @@ _TIME_MS_MAX: Final = int(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timesta
 
 
 def object_name(value: str, field: str = "key_id") -> str:
-    """Validate and return the name of a key, secret, certificate or issuer."""
     if not _OBJECT_NAME.fullmatch(value):
         raise InvalidField("a name must be 1-127 characters from 0-9, a-z, A-Z and hyphen", field=field)
     return value
@@ -80,7 +79,6 @@ def text(value: str, field: str, length_min: int, length_max: int) -> str:
 
 
 def tags(given: Mapping[str, str], kind: ObjectKind = ObjectKind.KEY) -> dict[str, str]:
-    """Validate the number and length of tags, and return a copy."""
     length_max = kind.tag_length_max
     if len(given) > limits.TAGS_MAX:
         raise InvalidField(f"at most {limits.TAGS_MAX} tags are allowed", field="tags")
@@ -95,7 +93,6 @@ def tags(given: Mapping[str, str], kind: ObjectKind = ObjectKind.KEY) -> dict[st
 
 
 def time_ms(value: int, field: str) -> int:
-    """Validate the range of a time in Unix milliseconds and return it."""
     if not 0 < value <= _TIME_MS_MAX:
         raise InvalidField(f"{field} must be a time between 1970 and 9999", field=f"attributes.{field}")
     return value

@@ -103,8 +103,6 @@ class FoundCertificate(CertificateVersion):
 
 @dataclass(frozen=True, slots=True)
 class CertificateOptions:
-    """The caller's options for a certificate to create, import or merge."""
-
     policy: Mapping[str, Any] | None = None
     """The policy in Azure's JSON; None to use the existing certificate's policy, if there is one."""
     enabled: bool | None = None
@@ -195,7 +193,6 @@ class Certificates:
 
         Raises:
             InvalidField: The policy is invalid or its issuer is unknown.
-            MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
         generated: dict[KeyProperties, KeyMaterial] = {}
@@ -245,7 +242,6 @@ class Certificates:
 
         Raises:
             InvalidField: The value is not a valid certificate with a private key, or the policy is invalid.
-            MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
         previous = mutations.stored_response(serving, call, call.access_to_object(certificate), request)
@@ -281,7 +277,6 @@ class Certificates:
         Raises:
             CertificateNotFound: No operation is pending.
             InvalidField: The certificate does not match the pending key.
-            MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
 
@@ -321,7 +316,6 @@ class Certificates:
 
         Raises:
             InvalidField: The update is invalid.
-            MHSMError: The command is rejected.
         """
         serving, access = self._partition.serving(), call.access_to_object(certificate)
         names = ("enabled", "tags", "policy")
@@ -352,7 +346,6 @@ class Certificates:
 
         Raises:
             InvalidField: The resulting policy is invalid.
-            MHSMError: The command is rejected.
         """
         serving = self._partition.serving()
         return mutations.transact(
@@ -407,9 +400,6 @@ class Certificates:
         """Change a vault's certificate contacts or issuers, without reading the vault first.
 
         The change is applied to whatever state the vault has when the command is committed.
-
-        Raises:
-            MHSMError: The command is rejected.
         """
         return mutations.commit(self._partition.serving(), call, call.access(), change, request)
 

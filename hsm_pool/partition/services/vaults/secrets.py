@@ -53,7 +53,6 @@ class Secrets:
 
         Raises:
             InvalidField: The value is too long or is not valid UTF-8.
-            MHSMError: The command is rejected.
         """
         _check_value(value)
         content = SecretPayload(new.properties), SecretBytes(value)
@@ -83,7 +82,6 @@ class Secrets:
 
         Raises:
             InvalidField: The value is too long or is not valid UTF-8.
-            MHSMError: The command is rejected.
         """
         _check_value(value)
         serving, replies = self._partition.serving(), list[Reply]()

@@ -130,7 +130,6 @@ class Vaults:
 
         Raises:
             VersionsDiffer: A partition runs a version that does not support vaults.
-            MHSMError: The command is rejected.
         """
         name = call.record.vault = checked_name(new.name)
         serving = self._partition.serving()
@@ -173,11 +172,7 @@ class Vaults:
         return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
 
     def update(self, call: Call, name: str, change: VaultChange, request: Request[A]) -> A:
-        """Update a vault's access model, policies, networks, purge protection or resource properties.
-
-        Raises:
-            MHSMError: The command is rejected.
-        """
+        """Update a vault's access model, policies, networks, purge protection or resource properties."""
         name = call.record.vault = checked_name(name)
         serving = self._partition.serving()
         return mutations.commit(serving, call, call.access(), _update_command(serving, name, change), request)
@@ -234,21 +229,11 @@ class Vaults:
             raise
 
     def delete(self, call: Call, name: str, request: Request[A]) -> A:
-        """Soft-delete a vault.
-
-        Raises:
-            MHSMError: The command is rejected.
-        """
         name = call.record.vault = checked_name(name)
         serving = self._partition.serving()
         return mutations.commit(serving, call, call.access(), DeleteVault(serving.now_ms(), name), request)
 
     def recover(self, call: Call, name: str, request: Request[A]) -> A:
-        """Recover a soft-deleted vault.
-
-        Raises:
-            MHSMError: The command is rejected.
-        """
         name = call.record.vault = checked_name(name)
         return mutations.commit(
             self._partition.serving(), call, call.access(), RecoverDeletedVault(name), request
@@ -267,9 +252,6 @@ class Vaults:
         when the call's deadline is near, a background job deletes them.
 
         ``check`` receives the stored vault within the transaction, and may reject the purge by raising.
-
-        Raises:
-            MHSMError: The command is rejected.
         """
         name = call.record.vault = checked_name(name)
         serving = self._partition.serving()

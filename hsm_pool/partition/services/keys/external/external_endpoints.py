@@ -15,8 +15,6 @@ from hsm_pool.partition.services.pipeline.call import Call
 
 
 class ExternalEndpoints:
-    """Creates, reads and deletes the pool's private endpoints."""
-
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
 
@@ -50,17 +48,11 @@ class ExternalEndpoints:
 
         Raises:
             InvalidField: The private link service is not a host that partitions are allowed to reach.
-            MHSMError: The command is rejected.
         """
         check_reachable(self._partition.settings, private_link_service_id, "privateLinkServiceId")
         return self._change(call, ExternalEndpoint(name, private_link_service_id), deletes=False)
 
     def delete(self, call: Call, name: str) -> ExternalEndpointChange:
-        """Delete a private endpoint.
-
-        Raises:
-            MHSMError: The command is rejected.
-        """
         return self._change(call, ExternalEndpoint(name, ""), deletes=True)
 
     def _change(self, call: Call, endpoint: ExternalEndpoint, *, deletes: bool) -> ExternalEndpointChange:

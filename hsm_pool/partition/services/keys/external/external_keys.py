@@ -233,7 +233,6 @@ class ExternalKeys:
             ExternalKeyManagerMissing: No external key manager is configured.
             ExternalKeyManagerRefused: The external key manager has no such key or denies this pool access.
             ExternalKeyManagerUnavailable: It is unreachable or its response is invalid.
-            MHSMError: The command is rejected.
         """
         if call.vault:
             # Otherwise a vault could unwrap keys that were wrapped for the Managed HSM.
