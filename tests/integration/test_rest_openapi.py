@@ -123,11 +123,8 @@ def test_each_answer_is_described(
 
 
 @pytest.mark.full
-@pytest.mark.longer_with_soak
-def test_each_response_of_a_vault_is_described(
-    api_pool: InProcessPool, tmp_path: Path, seed: int, soak: bool
-) -> None:
-    """Boundary values are left to the soak run, because most of them would generate an RSA key."""
+def test_each_response_of_a_vault_is_described(api_pool: InProcessPool, tmp_path: Path, seed: int) -> None:
+    """Boundary values are left out: there are thousands for a certificate policy, and they take minutes."""
     pytest.importorskip("schemathesis", reason="scripts/setup object-store was not run")
     user = RestClient(api_pool, name="development")
     with api_pool.client("administrator") as administrator:
@@ -144,8 +141,9 @@ def test_each_response_of_a_vault_is_described(
             for parameter in operation["parameters"]:
                 if parameter["name"] == "name":
                     parameter["schema"]["enum"] = [f"{kind}-{'read' if method == 'get' else 'changed'}"]
-    examples, phases = (50, "examples,coverage,fuzzing") if soak else (3, "examples,fuzzing")
-    run_schemathesis(api_pool, user, described, tmp_path, seed, examples, phases, "described.vault.localhost")
+    run_schemathesis(
+        api_pool, user, described, tmp_path, seed, 5, "examples,fuzzing", "described.vault.localhost"
+    )
 
 
 def run_schemathesis(
