@@ -15,7 +15,7 @@ from tests.support.installed_package import InstalledPackage
 from tests.support.running_pool import ROOT
 from tests.support.unprivileged_machine import unprivileged_machine
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(600)]
 
 Follow = Callable[[str], None]
 

@@ -19,7 +19,8 @@ from pathlib import Path
 
 _BLOCK = re.compile(r"(?:`([^`\n]+)`:\n\n)?^```(\w+)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 _END_OF_STEP = "-- end of step --"
-_SECONDS = 200.0
+_SECONDS = 500.0
+"""Terraform's azurerm provider alone waits two minutes for a new vault."""
 _TYPED_BYTES_MAX = 4095
 """The most that a terminal buffers until it is read (termios(3), canonical mode)."""
 _VARYING = re.compile(r"\b[0-9a-f]{32}\b|\(\d+\)|\d+\.\d+s( \(\d+:\d\d:\d\d\))?")
