@@ -64,7 +64,10 @@ def test_each_write_is_authorized_and_audited_on_its_own(pool: InProcessPool) ->
 
 
 def test_a_retried_batch_gets_the_same_results(pool: InProcessPool) -> None:
-    writes = [*set_secrets("kv1", "once"), calls.create_key("once", vault="kv1", key_type="oct", size_bits=256)]
+    writes = [
+        *set_secrets("kv1", "once"),
+        calls.create_key("once", vault="kv1", key_type="oct", size_bits=256),
+    ]
     with pool.client() as client:
         assert list(batch_calls.write_all(client, writes)) == list(batch_calls.write_all(client, writes))
         assert len(list(client.list_secret_versions("vaults/kv1/secrets/once"))) == 1
