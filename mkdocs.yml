@@ -18,6 +18,11 @@ theme:
       scheme: slate
 extra_css: [site.css]
 
+plugins:
+  - search:
+      # With the default of 1000, one word in a heading outranks a section that has all the words.
+      fields: {title: {boost: 2.0}}
+
 markdown_extensions:
   - pymdownx.highlight:
       pygments_lang_class: true
