@@ -9,6 +9,7 @@ import sys
 
 import pytest
 
+from hsm_pool import __version__
 from tests.support.running_pool import ROOT
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(300)]
@@ -35,7 +36,7 @@ def test_the_demo_succeeds_and_its_output_matches_the_docs() -> None:
         re.DOTALL,
     )
     assert shown
-    *documented_progress, documented_last = shown[1].splitlines()
+    *documented_progress, documented_last = shown[1].replace("VERSION", __version__).splitlines()
     assert set(json.loads(documented_last)) == set(summary)
 
     def outline(lines: list[str]) -> list[str]:
