@@ -9,6 +9,7 @@ from dataclasses import MISSING, fields, is_dataclass
 import click
 
 from hsm_pool.cli.main import mhsm
+from hsm_pool.common.secret_properties import PROPERTIES
 
 
 def commands(context: click.Context) -> Iterator[click.Context]:
@@ -22,6 +23,8 @@ def commands(context: click.Context) -> Iterator[click.Context]:
 
 def accepted(name: str, annotation: str, namespace: dict[str, object], *, required: bool) -> dict[str, bool]:
     """Map each option that a parameter stands for to whether the command must have it."""
+    if (name, annotation) == ("properties", "dict[str, Any]"):
+        return {declared.name: True for declared in PROPERTIES}
     group = namespace.get(annotation)
     if not is_dataclass(group):
         return {} if annotation == "click.Context" else {name: required}
