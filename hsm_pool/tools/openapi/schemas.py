@@ -76,7 +76,7 @@ def declared_object(fields: Fields) -> Schema:
 
 
 def declared_fields(fields: Fields) -> dict[str, Schema]:
-    return {name: _declared_field(field) for name, field in fields.items()}
+    return {name: TAGS if name == "tags" else _declared_field(field) for name, field in fields.items()}
 
 
 def _declared_field(field: Field) -> Schema:

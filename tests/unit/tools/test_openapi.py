@@ -161,3 +161,9 @@ def test_an_undescribed_response_is_detected() -> None:
     ):
         with pytest.raises(jsonschema_rs.ValidationError):
             check_response(method, path, status, wrong)
+
+
+@pytest.mark.parametrize("path", ["/secrets/{name}", "/certificates/{name}"])
+def test_tag_values_are_described_as_strings(path: str) -> None:
+    body = DOCUMENT["paths"][path]["patch"]["requestBody"]["content"]["application/json"]["schema"]
+    assert body["properties"]["tags"]["additionalProperties"]["type"] == "string"
