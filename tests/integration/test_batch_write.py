@@ -61,6 +61,8 @@ def test_each_write_is_authorized_and_audited_on_its_own(pool: InProcessPool) ->
     outcomes = {name: record["resultSignature"] for name, record in records.items()}
     assert outcomes == {"mine": "OK", "other": "PERMISSION_DENIED"}
     assert all(record["identity"].endswith("/client/application") for record in records.values())
+    batch = audited(pool, "BatchWrite", "")[""]  # the newest: a batch's record has no object name
+    assert batch["properties"]["items"] == 2
 
 
 def test_a_retried_batch_gets_the_same_results(pool: InProcessPool) -> None:

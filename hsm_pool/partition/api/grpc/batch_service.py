@@ -47,6 +47,7 @@ class BatchService:
 
     def BatchWrite(self, request: batch_pb2.BatchWriteRequest, call: Call) -> batch_pb2.BatchWriteResponse:
         writes = request.writes
+        call.record.items = len(writes)
         if len(writes) > limits.BATCH_WRITES_MAX:
             message = f"a batch must have at most {limits.BATCH_WRITES_MAX} writes, got {len(writes)}"
             raise PayloadTooLarge(message, field="writes")
