@@ -22,14 +22,11 @@ _SHARED_BY_DEFAULT = (
         "tests/integration/test_hardening.py",
         "tests/integration/test_roles.py",
         "tests/integration/test_backup.py",
-        "tests/integration/test_object_store_backup.py",
         "tests/integration/test_grpc_failover.py",
         "tests/integration/test_replace.py",
     ),
     (
         "tests/integration/test_certificates.py",
-        "tests/integration/test_expensive_input.py",
-        "tests/integration/test_external_store.py",
         "tests/integration/test_ceremonies.py",
     ),
 )

@@ -35,7 +35,7 @@ from security_domain.encoding import decode, encode
 from tests.support.released_keys import unwrap_released_key
 from tests.support.running_pool import SECONDS_MIN, RunningPool, TestOfficer, mhsm
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow]
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 
 ENVIRONMENT = rsa.generate_private_key(65_537, 2048)
 KEYS_MAX = 20

@@ -15,7 +15,7 @@ from tests.support.gateway_client import GatewayClient
 from tests.support.rest_client import DOWNLOAD, SUCCESS, download_body
 from tests.support.running_pool import mhsm, until
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow]
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 
 FIRST = "https://first.managedhsm.azure.net"
 SECOND = "https://secondhsm.managedhsm.azure.net"
@@ -91,7 +91,6 @@ def test_a_created_hsm_is_a_separate_pool_that_only_its_administrators_can_use(s
         second.alice.call("GET", f"{SECOND}/settings")
 
 
-@pytest.mark.full
 def test_a_created_hsm_keeps_its_data_across_a_restart_and_a_recovery(second, officers):
     second.activate(officers)
     assignments = f"{SECOND}/providers/Microsoft.Authorization/roleAssignments"
@@ -109,7 +108,6 @@ def test_a_created_hsm_keeps_its_data_across_a_restart_and_a_recovery(second, of
     assert second.alice.call("GET", assignments).value == before
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("killed", [False, True])
 def test_a_temporary_pool_is_removed(killed):
     script = '"$0" -m hsm_pool.cli key list >/dev/null && echo "$AZURE_MANAGEDHSM_URL $MHSM_DATA_DIR"'

@@ -17,12 +17,17 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE
 from hsm_pool.client.locations import open_location
 from hsm_pool.errors import KeyExists
 from mhsm.keys.v1 import keys_pb2
-from tests.selection import default_cases
 from tests.support import object_stores
 from tests.support.object_stores import ObjectStore
 from tests.support.running_pool import RunningPool
 
-pytestmark = [pytest.mark.needs("azurite"), pytest.mark.pool, pytest.mark.in_process, pytest.mark.slow]
+pytestmark = [
+    pytest.mark.needs("azurite"),
+    pytest.mark.pool,
+    pytest.mark.in_process,
+    pytest.mark.slow,
+    pytest.mark.full,
+]
 
 EC = {"key_type": keys_pb2.KEY_TYPE_EC, "curve": keys_pb2.CURVE_P256}
 LARGE = {f"tag-{number}": "x" * 250 for number in range(15)}
@@ -39,7 +44,7 @@ def filled(pool: RunningPool) -> RunningPool:
     return pool
 
 
-@pytest.fixture(scope="module", params=default_cases(["s3", "azure"], "s3"))
+@pytest.fixture(scope="module", params=["s3", "azure"])
 def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[ObjectStore]:
     """A running object store."""
     home = tmp_path_factory.mktemp("store") / "home"
@@ -108,7 +113,6 @@ def test_a_backup_in_a_store_is_taken_checked_and_restored(operator: Operator) -
         assert {key.name for key in user.list_keys()} == names
 
 
-@pytest.mark.full
 def test_a_backup_modified_in_the_store_is_rejected(operator: Operator) -> None:
     """G6, G8: a truncated, modified or missing part or manifest leaves the pool unchanged."""
     location, store = operator.store.place(), operator.store
@@ -142,7 +146,6 @@ def write(target: str, name: str, content: bytes, both: threading.Barrier, refus
         refused.append(content)
 
 
-@pytest.mark.full
 def test_only_one_of_two_writers_writes_an_object(
     store: ObjectStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -169,7 +172,6 @@ def test_only_one_of_two_writers_writes_an_object(
 
 
 @pytest.mark.parametrize("store", ["s3"], indirect=True)  # whose server can stop in the middle of a request
-@pytest.mark.full
 def test_a_killed_upload_can_be_resumed(operator: Operator) -> None:
     """G8: kill -9 halfway through a part leaves no partial object or complete backup; a retry finishes."""
     store, location = operator.store, operator.store.place()
@@ -189,7 +191,6 @@ def test_a_killed_upload_can_be_resumed(operator: Operator) -> None:
     operator.run("restore", "--yes", "--from", location)
 
 
-@pytest.mark.full
 def test_the_error_names_a_missing_bucket(operator: Operator) -> None:
     """G8: no traceback."""
     nowhere = operator.store.url.replace(object_stores.BUCKET, "no-such-bucket") + "/place"
@@ -197,7 +198,6 @@ def test_the_error_names_a_missing_bucket(operator: Operator) -> None:
 
 
 @pytest.mark.parametrize("store", ["s3"], indirect=True)  # Azure's driver tries again for more than a minute
-@pytest.mark.full
 def test_an_unreachable_store_gives_a_readable_error(operator: Operator) -> None:
     """G3, G8: no traceback, no credentials in what is printed."""
     config = operator.store.home / ".aws" / "config"

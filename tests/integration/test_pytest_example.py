@@ -78,11 +78,10 @@ def check_passed_with_one_finding(output: str) -> None:
 
 
 @pytest.mark.pool
+@pytest.mark.full
 @pytest.mark.slow
-def test_the_example_passes(project: Path, developer_variables: dict[str, str], full: bool) -> None:
-    """Without --full, only the tests from the docs and the one with a finding run."""
-    tests = () if full else ("tests/test_documented.py", _MISTAKE)
-    output = run_pytest(sys.executable, project, {**os.environ, **developer_variables}, *tests)
+def test_the_example_passes(project: Path, developer_variables: dict[str, str]) -> None:
+    output = run_pytest(sys.executable, project, {**os.environ, **developer_variables})
     check_passed_with_one_finding(output)
 
 

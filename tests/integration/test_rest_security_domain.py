@@ -37,7 +37,7 @@ from tests.support.rest_client import (
 from tests.support.retries import report_retry
 from tests.support.running_pool import RunningPool, TestOfficer, until
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow]
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 
 ROUTES = (
     ("POST", DOWNLOAD),
@@ -146,7 +146,6 @@ def test_an_invalid_request_is_rejected_and_changes_nothing(
     assert new_pool.states() == ["PROVISIONED"] * 3
 
 
-@pytest.mark.full
 def test_malformed_http_closes_only_its_own_connection(new_pool: RunningPool) -> None:
     """G8: junk, plain HTTP, half a request and a silent client; others are served meanwhile."""
     connection, port = new_pool.connection, port_of(new_pool)
@@ -357,7 +356,6 @@ def test_the_routes_are_audited_as_their_underlying_calls(new_pool: RunningPool)
     } <= seen
 
 
-@pytest.mark.full
 def test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], others: list[TestOfficer]
 ) -> None:
