@@ -129,15 +129,15 @@ def patched(before: Mapping[str, Any], body: JsonFields) -> JsonFields:
     ``properties`` and the objects in it are merged field by field. Lists and ``tags`` are replaced whole, as
     in Azure.
     """
-    properties = _merged(before["properties"], body.nested("properties").value)
+    properties = _apply_patch(before["properties"], body.nested("properties").value)
     return JsonFields({**before, **body.value, "properties": properties})
 
 
-def _merged(before: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:
+def _apply_patch(before: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:
     merged = dict(before)
     for name, value in patch.items():
         if isinstance(value, dict) and isinstance(before.get(name), dict):
-            merged[name] = _merged(before[name], value)
+            merged[name] = _apply_patch(before[name], value)
         elif value != "":
             merged[name] = value
     return merged

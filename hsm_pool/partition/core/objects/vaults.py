@@ -69,12 +69,12 @@ def _dispatch(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
             # Its endpoints can be deleted in the meantime, so a recovered vault has no connections.
             record = replace(record, resource=private_endpoints.resource_with(record, {}))
             purge_ms = command.time_ms + record.recoverable_days * rotation.DAY_MS
-            return _changed(
+            return _store_vault(
                 replace(record, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)
             )
         case RecoverDeletedVault():
             record = deleted_vault(view, command.name)
-            return _changed(replace(record, deleted_time_ms=0, scheduled_purge_time_ms=0))
+            return _store_vault(replace(record, deleted_time_ms=0, scheduled_purge_time_ms=0))
         case PurgeDeletedVault():
             record = deleted_vault(view, command.name)
             if record.purge_protection and not purge_due(record, command.time_ms):
@@ -82,7 +82,7 @@ def _dispatch(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
                     f"purge protection is on: vault {record.name} cannot be purged before its scheduled "
                     "purge date"
                 )
-            return _changed(replace(record, purging=True))
+            return _store_vault(replace(record, purging=True))
 
 
 def vault(view: View, name: str) -> VaultRecord:
@@ -172,7 +172,7 @@ def with_policies(
     return (*result, *pending.values())
 
 
-def _changed(record: VaultRecord) -> tuple[VaultReply, Changes]:
+def _store_vault(record: VaultRecord) -> tuple[VaultReply, Changes]:
     return VaultReply(record), {vault_name(record.name): record}
 
 
@@ -216,7 +216,7 @@ def _update(command: UpdateVault, view: View) -> tuple[VaultReply, Changes]:
         given["issuers"] = {name: text for name, text in known.items() if text}
     if "addresses" in given:
         given["addresses"] = given["addresses"].networks
-    return _changed(replace(record, **given))
+    return _store_vault(replace(record, **given))
 
 
 def _advance(command: AdvanceVaultPurge, view: View) -> tuple[VaultReply, Changes]:
