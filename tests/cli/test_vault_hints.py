@@ -48,7 +48,8 @@ def test_a_denial_is_explained_alike_whether_or_not_the_vault_exists(
 ) -> None:
     missing = explanation(pool, "kv1", capsys)
     assert missing[0].startswith("mhsm: a request to vault kv1 was denied: the vault does not exist, ")
-    assert missing[1] == "next: mhsm vault create kv1"
+    assert missing[1] == "next: mhsm role assignment create --help"
+    assert missing[2] == "next: mhsm vault create kv1"
     assert "--network private" in missing[-1]
     run(pool, "vault create kv1")
     assert explanation(pool, "kv1", capsys) == missing

@@ -84,7 +84,7 @@ def explain_denials(connection: Connection, since_ms: int, *, temporary: bool) -
                 cause, next_steps = f"its firewall does not allow {address}", firewall_hints(vault, address)
             else:
                 cause = "the vault does not exist, the caller has no permission, or no network is allowed"
-                next_steps = f"mhsm vault create {vault}\nmhsm role assignment create --help"
+                next_steps = f"mhsm role assignment create --help\nmhsm vault create {vault}"
             if temporary:  # the pool is gone before the user can run a command
                 next_steps = "set up a temporary pool's vaults and roles with --seed-file\nmhsm help seed"
             next_steps += "\nif the vault has a private endpoint, the run needs --network private"
