@@ -170,7 +170,7 @@ def query(
         ]
         for index, record in merge(*logs, key=lambda entry: entry[1]["time"]):
             if not remaining:
-                echo(f"mhsm: more than {limit} records; narrow the filters or raise --limit", err=True)
+                echo("mhsm: more records match; narrow the filters or raise --limit", err=True)
                 return
             remaining -= 1
             _show(index, record, as_json=common.as_json)
