@@ -3,7 +3,7 @@ site_name: Managed HSM pool simulator
 site_description: A local simulator of Azure Key Vault and Managed HSM
 site_dir: build/site
 use_directory_urls: false # links then also work without a web server
-hooks: [scripts/site_links.py, scripts/site_markdown.py]
+hooks: [scripts/site_links.py, scripts/site_markdown.py, scripts/site_search.py]
 
 theme:
   name: material
@@ -21,7 +21,9 @@ extra_css: [site.css]
 plugins:
   - search:
       # With the default of 1000, one word in a heading outranks a section that has all the words.
-      fields: {title: {boost: 2.0}}
+      fields: {title: {boost: 5.0}}
+      # Without punctuation here, "key," and "key." count as rare words that a search for "key" ranks first.
+      separator: '[\s\-,;:!?=\[\]()"''`/]+|\.(?!\d)|&[lg]t;'
 
 markdown_extensions:
   - pymdownx.highlight:
