@@ -48,10 +48,15 @@ class _Observer:
     """Tracks the provisioning status of a Managed HSM while its pool is starting.
 
     The status is derived from the partition states that the pool's fabric controller writes to a file.
+
+    Args:
+        directory: The pool's data directory.
+        while_starting: The status to report until the controller has observed the pool.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, while_starting: routes.Status = "starting") -> None:
         self._directory = directory
+        self._while_starting = while_starting
         self._since = time.time()
         self._status: routes.Status = "starting"
 
@@ -65,7 +70,21 @@ class _Observer:
             self._status = "inactive"
         elif self._status == "starting" and time.time() - self._since > _PROVISIONING_SECONDS_MAX:
             self._status = "failed"
-        return self._status
+        return self._while_starting if self._status == "starting" else self._status
+
+
+def _status_before_restart(directory: Path) -> routes.Status:
+    """Return the first pool's status in the previous routing table, or "starting" if it was not provisioned.
+
+    ``mhsm up`` returns before the controller has observed the pool. Without this status, Resource Manager
+    would report an existing Managed HSM as still being created.
+    """
+    try:
+        previous = routes.read(directory / routes.FILE)
+        status = previous.hsms[previous.first_pool.name.lower()].status
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        return "starting"
+    return status if status in {"active", "inactive"} else "starting"
 
 
 class _HostedPool:
@@ -156,7 +175,7 @@ class LocalCloud:
             loopback_webhooks=not (settings.webhook_hosts or settings.is_exposed),
         )
         self._ports = {first_pool.port, *ports.own_ports(directory)}
-        self._observer = _Observer(directory)
+        self._observer = _Observer(directory, _status_before_restart(directory))
         self._hosted: dict[str, _HostedPool] = {}
         self._wanted = state.Resources()
         self._wanted_version: object = None
