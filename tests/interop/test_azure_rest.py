@@ -2,6 +2,8 @@
 
 ``azure-keyvault-securitydomain`` is the client that az uses; the functions are those behind
 ``az keyvault security-domain``. Both are unmodified; only az's login is left out.
+
+The tests run in file order, because each one uses the files that earlier ones wrote.
 """
 
 from __future__ import annotations
