@@ -7,6 +7,7 @@ import gc
 import itertools
 import os
 import random
+import shutil
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -114,9 +115,12 @@ def other_officers() -> list[TestOfficer]:
 
 @pytest.fixture(scope="module")
 def make_pool(
-    tmp_path_factory: pytest.TempPathFactory,
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Callable[..., RunningPool]]:
-    """Create pools that stop with the module at the latest, because idle pools slow down other tests."""
+    """Create pools that stop with the module at the latest, because idle pools slow down other tests.
+
+    Their etcd data, about 250 MB for each pool, is then deleted, unless a test has failed.
+    """
     pools: list[RunningPool] = []
 
     def make(**options: object) -> RunningPool:
@@ -127,6 +131,10 @@ def make_pool(
     yield make
     for pool in pools:
         pool.down()
+    if not request.session.testsfailed:
+        for pool in pools:
+            for member in pool.directory.glob("nodes/*/store/member"):
+                shutil.rmtree(member, ignore_errors=True)
 
 
 @pytest.fixture(scope="module")
