@@ -3,7 +3,7 @@
 ``azure-keyvault-securitydomain`` is the client that az uses; the functions are those behind
 ``az keyvault security-domain``. Both are unmodified; only az's login is left out.
 
-The tests run in file order, because each one uses the files that earlier ones wrote.
+The tests run in file order, because the restore tests read files that earlier tests wrote.
 """
 
 from __future__ import annotations
