@@ -19,36 +19,36 @@ import pytest
 
 _SHARED_BY_DEFAULT = (
     (
-        "tests/integration/test_hardening.py",
-        "tests/integration/test_roles.py",
-        "tests/integration/test_backup.py",
-        "tests/integration/test_grpc_failover.py",
-        "tests/integration/test_replace.py",
+        "tests/integration/partition/test_hardening.py",
+        "tests/integration/access/test_roles.py",
+        "tests/integration/backup/test_backup.py",
+        "tests/integration/grpc/test_grpc_failover.py",
+        "tests/integration/fabric_controller/test_replace.py",
     ),
     (
-        "tests/integration/test_certificates.py",
-        "tests/integration/test_ceremonies.py",
+        "tests/integration/vaults/test_certificates.py",
+        "tests/integration/ceremony/test_ceremonies.py",
     ),
 )
 SHARED_POOLS = (
     (
-        "tests/integration/test_audit.py",
-        "tests/integration/test_authorization.py",
-        "tests/integration/test_ceremony_refusals.py",
-        "tests/integration/test_key_transfer.py",
-        "tests/integration/test_tokens.py",
-        "tests/integration/test_attestation.py",
+        "tests/integration/partition/test_audit.py",
+        "tests/integration/access/test_authorization.py",
+        "tests/integration/ceremony/test_ceremony_refusals.py",
+        "tests/integration/keys/test_key_transfer.py",
+        "tests/integration/access/test_tokens.py",
+        "tests/integration/partition/test_attestation.py",
         "tests/cli/test_commands.py",
-        "tests/integration/test_paused_partition.py",
-        "tests/integration/test_enclave.py",
+        "tests/integration/grpc/test_paused_partition.py",
+        "tests/integration/fabric_controller/test_enclave.py",
     ),
     (
-        "tests/integration/test_bad_input.py",
-        "tests/integration/test_keys_and_crypto.py",
-        "tests/integration/test_rest_keys.py",
-        "tests/integration/test_pkcs11.py",
-        "tests/integration/test_run.py",
-        "tests/integration/test_guarantees.py",
+        "tests/integration/grpc/test_bad_input.py",
+        "tests/integration/keys/test_keys_and_crypto.py",
+        "tests/integration/rest/test_rest_keys.py",
+        "tests/integration/keys/test_pkcs11.py",
+        "tests/integration/cloud/test_run.py",
+        "tests/integration/partition/test_guarantees.py",
     ),
     (
         "tests/interop/test_azure_sdk.py",
@@ -56,20 +56,22 @@ SHARED_POOLS = (
         "tests/interop/test_javascript.py",
         "tests/interop/test_examples.py",
         "tests/interop/test_pkcs11_programs.py",
-        "tests/integration/test_hostile_controller.py",
+        "tests/integration/fabric_controller/test_hostile_controller.py",
     ),
     (
-        "tests/integration/test_fabric_controller.py",
-        "tests/integration/test_vaults.py",
-        "tests/integration/test_rest_backup.py",
-        "tests/integration/test_shared_port.py",
-        "tests/integration/test_overload.py",
+        "tests/integration/fabric_controller/test_fabric_controller.py",
+        "tests/integration/vaults/test_vaults.py",
+        "tests/integration/backup/test_rest_backup.py",
+        "tests/integration/cloud/test_shared_port.py",
+        "tests/integration/partition/test_overload.py",
     ),
     *_SHARED_BY_DEFAULT,
 )
 """The modules of a group run in this order on one pool, cleared of keys and ceremonies in between."""
 
-OWN_POOL_WITH_FULL = frozenset({"tests/integration/test_hostile_controller.py"}).union(*_SHARED_BY_DEFAULT)
+OWN_POOL_WITH_FULL = frozenset({"tests/integration/fabric_controller/test_hostile_controller.py"}).union(
+    *_SHARED_BY_DEFAULT
+)
 """Modules that leave their group with --full, because their other tests are long or damage the pool."""
 
 INDEPENDENT_TESTS = (

@@ -26,7 +26,7 @@ _WORKERS = 2
 
 _SHORT_RUN = (
     "pytest",
-    "tests/integration/test_blindness.py::test_the_controller_sees_no_secret_in_a_short_run",
+    "tests/integration/fabric_controller/test_blindness.py::test_the_controller_sees_no_secret_in_a_short_run",
 )
 _CONTRACT = (
     "pytest",

@@ -11,6 +11,6 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/api/grpc/call_streams.py",
         "        self._pipeline.flush(audit_batch)\n",
         "",
-        ("tests/integration/test_call_streams.py::test_calls_have_their_own_outcome_record_and_metric",),
+        ("tests/integration/grpc/test_call_streams.py::test_calls_have_their_own_outcome_record_and_metric",),
     ),
 )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant
 
-_CONTROLS = "tests/integration/test_test_controls.py"
+_CONTROLS = "tests/integration/testing/test_test_controls.py"
 
 MUTANTS = (
     Mutant(
@@ -29,6 +29,8 @@ MUTANTS = (
         "hsm_pool/partition/services/testing/reset.py",
         "Mutation(command, call.access(), operation, read_set",
         "Mutation(command, call.access(), read_set",
-        ("tests/integration/test_reset.py::test_an_interrupted_reset_leaves_whole_objects_and_can_continue",),
+        (
+            "tests/integration/testing/test_reset.py::test_an_interrupted_reset_leaves_whole_objects_and_can_continue",
+        ),
     ),
 )

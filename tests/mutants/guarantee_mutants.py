@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant
 
-_BACKUP = "tests/integration/test_backup.py"
-_CEREMONIES = "tests/integration/test_ceremonies.py"
-_CEREMONY_KILL = "tests/integration/test_ceremony_kill.py"
-_CEREMONY_REFUSALS = "tests/integration/test_ceremony_refusals.py"
+_BACKUP = "tests/integration/backup/test_backup.py"
+_CEREMONIES = "tests/integration/ceremony/test_ceremonies.py"
+_CEREMONY_KILL = "tests/integration/ceremony/test_ceremony_kill.py"
+_CEREMONY_REFUSALS = "tests/integration/ceremony/test_ceremony_refusals.py"
 _RESTORE_AND_EPOCHS = "tests/unit/partition/core/cluster/test_restore_and_epochs.py"
 _KEY_PROPOSED = "new-generation-the new key-encryption key is proposed and not in force-partition"
 _DUE = "tests/unit/partition/core/objects/test_rotation.py"
@@ -17,8 +17,8 @@ _STORE_SPACE = "tests/unit/partition/core/cluster/test_store_space.py"
 _KEY_TRANSFER = "tests/unit/partition/core/keys/test_key_transfer.py"
 _PARTITION_FIRMWARE = "tests/unit/partition/firmware/test_partition_firmware.py"
 _REVOKED = "tests/unit/partition/store/test_revoked_epochs.py"
-_ROTATION = "tests/integration/test_share_rotation.py"
-_REST = "tests/integration/test_rest_security_domain.py"
+_ROTATION = "tests/integration/ceremony/test_share_rotation.py"
+_REST = "tests/integration/ceremony/test_rest_security_domain.py"
 _REPLACED = f"{_REST}::test_a_download_can_be_retried_and_replaced_until_its_first_poll"
 _NOT_QUARANTINED = r"not within .*'QUARANTINED'\], now \[.*'SERVING'\]"
 """A partition still serves when the wait for its quarantine ends."""
@@ -32,7 +32,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        for submission, reply in accepted:\n            submission.finish(0, reply)\n"
         "        try:\n            committed = self._settle(head, transaction)\n",
         (
-            "tests/integration/test_guarantees.py::test_nothing_is_acknowledged_without_a_majority_of_the_store",
+            "tests/integration/partition/test_guarantees.py::test_nothing_is_acknowledged_without_a_majority_of_the_store",
         ),
     ),
     Mutant(
@@ -41,7 +41,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/committer.py",
         "        committed = self._replica.transaction_at(transaction.sequence) == transaction.transaction_id\n",
         "        committed = True\n",
-        ("tests/integration/test_guarantees.py::test_concurrent_writers_on_all_partitions_lose_no_write",),
+        (
+            "tests/integration/partition/test_guarantees.py::test_concurrent_writers_on_all_partitions_lose_no_write",
+        ),
     ),
     Mutant(
         "the total size of stored responses is not limited",
@@ -81,7 +83,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/runtime/jobs/store_maintenance.py",
         "            self._store.disarm()\n",
         "",
-        ("tests/integration/test_full_store.py::test_a_restart_heals_a_pool_whose_store_hit_its_quota",),
+        (
+            "tests/integration/store/test_full_store.py::test_a_restart_heals_a_pool_whose_store_hit_its_quota",
+        ),
         fails_with="not within .*: the end of the quota alarm",
     ),
     Mutant(
@@ -91,7 +95,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        return max(0.0, self._fresh_until - boot_time())\n",
         "        return limits.LEASE_SECONDS\n",
         (
-            "tests/integration/test_guarantees.py::test_a_paused_partition_never_uses_a_key_under_its_old_state",
+            "tests/integration/partition/test_guarantees.py::test_a_paused_partition_never_uses_a_key_under_its_old_state",
         ),
     ),
     Mutant(
@@ -136,7 +140,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            if not shown and self._holds_on(hold) and now < hold.until:\n",
         "            if False:\n",
         (
-            "tests/integration/test_guarantees.py::test_a_paused_partition_never_uses_a_key_under_its_old_state",
+            "tests/integration/partition/test_guarantees.py::test_a_paused_partition_never_uses_a_key_under_its_old_state",
         ),
     ),
     Mutant(
@@ -147,7 +151,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        result.complete = True\n"
         "        if not self._open.give_keys:\n"
         "            result.pool_keys_secret = recovery.opened().root.reveal()\n",
-        ("tests/integration/test_secrecy.py::test_no_security_domain_secret_stays_in_a_partition",),
+        ("tests/integration/partition/test_secrecy.py::test_no_security_domain_secret_stays_in_a_partition",),
         (
             (
                 "hsm_pool/partition/ceremony/ceremonies.py",
@@ -162,7 +166,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "security_domain/submission.py",
         "    if committed != entry.share_commitment:\n        raise ShareRefused(WhyRefused.OTHER_SHARE, officer)\n",
         "    del committed\n",
-        ("tests/integration/test_guarantees.py::test_a_forged_share_is_rejected_and_its_officer_named",),
+        (
+            "tests/integration/partition/test_guarantees.py::test_a_forged_share_is_rejected_and_its_officer_named",
+        ),
     ),
     Mutant(
         "the minimum of two serving partitions is not enforced",
@@ -245,7 +251,7 @@ MUTANTS: tuple[Mutant, ...] = (
         '    return _binding("mhsm/record/v1", pool_id, epoch, record_type, opaque_id, sequence, previous_digest)\n',
         "    del opaque_id\n"
         '    return _binding("mhsm/record/v1", pool_id, epoch, record_type, sequence, previous_digest)\n',
-        ("tests/integration/test_guarantees.py::test_a_sealed_record_opens_under_its_own_id_only",),
+        ("tests/integration/partition/test_guarantees.py::test_a_sealed_record_opens_under_its_own_id_only",),
     ),
     Mutant(
         "the table digest is not compared with the hash chain",
@@ -253,7 +259,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/loading.py",
         "    if last.table_digest != table.root():\n",
         "    if False:\n",
-        ("tests/integration/test_guarantees.py::test_a_record_replayed_while_the_pool_is_down_is_detected",),
+        (
+            "tests/integration/partition/test_guarantees.py::test_a_record_replayed_while_the_pool_is_down_is_detected",
+        ),
         fails_with=_NOT_QUARANTINED,
     ),
     Mutant(
@@ -306,7 +314,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        saved = self._state.read_head(self._replica.keys)\n",
         "        saved = None\n",
         (
-            "tests/integration/test_guarantees.py::test_a_store_rolled_back_while_the_pool_is_down_is_detected",
+            "tests/integration/partition/test_guarantees.py::test_a_store_rolled_back_while_the_pool_is_down_is_detected",
         ),
     ),
     Mutant(
@@ -315,7 +323,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/services/pipeline/error_translation.py",
         '    return InternalError(f"internal error, correlation id {correlation_id}")\n',
         '    return InternalError(f"internal error {error}, correlation id {correlation_id}")\n',
-        ("tests/integration/test_guarantees.py::test_an_unhandled_exception_shows_a_correlation_id_only",),
+        (
+            "tests/integration/partition/test_guarantees.py::test_an_unhandled_exception_shows_a_correlation_id_only",
+        ),
     ),
     Mutant(
         "the pool is activated before all officers have proved their shares",
@@ -350,7 +360,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/core/cluster/restore.py",
         "    if restore and not restore.phase.over:\n",
         "    if False:\n",
-        ("tests/integration/test_backup.py::test_a_restore_is_all_or_nothing",),
+        ("tests/integration/backup/test_backup.py::test_a_restore_is_all_or_nothing",),
     ),
     Mutant(
         "a key-encryption key is used before every serving partition holds it",
@@ -416,7 +426,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/attestation/verifier.py",
         "            release_policy.require(self._policy, admission.AUTHORITY, claims.as_dict())\n",
         "            pass\n",
-        ("tests/integration/test_attestation.py::test_a_stolen_peer_tls_identity_cannot_obtain_pool_keys",),
+        (
+            "tests/integration/partition/test_attestation.py::test_a_stolen_peer_tls_identity_cannot_obtain_pool_keys",
+        ),
     ),
     Mutant(
         "a share is decrypted for an unattested exchange key",
@@ -425,7 +437,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        require_evidence(attempt_file, attempt, anchors, attempt.exchange_public_key)\n",
         "",
         (
-            "tests/integration/test_attestation.py::test_a_share_is_decrypted_only_for_an_attested_exchange_key",
+            "tests/integration/partition/test_attestation.py::test_a_share_is_decrypted_only_for_an_attested_exchange_key",
         ),
     ),
     Mutant(
@@ -434,7 +446,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/applied.py",
         "        if known is None:\n",
         "        if False:\n",
-        ("tests/integration/test_replace.py::test_a_partition_that_lost_its_disk_is_replaced",),
+        (
+            "tests/integration/fabric_controller/test_replace.py::test_a_partition_that_lost_its_disk_is_replaced",
+        ),
         fails_with=_NOT_QUARANTINED,
     ),
     Mutant(
@@ -542,7 +556,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/services/keys/crypto.py",
         "            roles.check(view, call.access_to_object(use.key, operation))\n",
         "",
-        ("tests/integration/test_roles.py::test_a_role_at_a_key_holds_for_that_key_only",),
+        ("tests/integration/access/test_roles.py::test_a_role_at_a_key_holds_for_that_key_only",),
     ),
     Mutant(
         "a custom role grants its excluded data actions",
@@ -566,7 +580,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/services/pipeline/operations.py",
         '        replace(_crypto("GetRandomBytes", _A.RANDOM), scoped=False),\n',
         "",
-        ("tests/integration/test_authorization.py::test_the_table_names_every_method_and_no_other",),
+        ("tests/integration/access/test_authorization.py::test_the_table_names_every_method_and_no_other",),
     ),
     Mutant(
         "permission to read one key's role assignments allows listing all assignments",
@@ -574,7 +588,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/services/admin/roles.py",
         "read_all(roles.permitted(access, decide), call.deadline)",
         "read_all(decide, call.deadline)",
-        ("tests/integration/test_roles.py::test_the_command_manages_roles",),
+        ("tests/integration/access/test_roles.py::test_the_command_manages_roles",),
     ),
     Mutant(
         "firmware below the pool's security version is activated",
@@ -653,7 +667,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            self._audit_log.append(call.record.record())\n",
         "            late = lambda: self._audit_log.append(call.record.record())\n"
         '            __import__("threading").Timer(0.3, late).start()\n',
-        ("tests/integration/test_audit.py::test_every_operation_is_audited_before_its_response",),
+        ("tests/integration/partition/test_audit.py::test_every_operation_is_audited_before_its_response",),
     ),
     Mutant(
         "a mutation is committed without its audit record",
@@ -661,7 +675,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/partition/store/committer.py",
         "snapshot.keys, replica.index, head, snapshot.table, changes, records, header\n",
         "snapshot.keys, replica.index, head, snapshot.table, changes, [], header\n",
-        ("tests/integration/test_audit.py::test_every_operation_is_audited_before_its_response",),
+        ("tests/integration/partition/test_audit.py::test_every_operation_is_audited_before_its_response",),
     ),
     Mutant(
         "a disabled key still decrypts",
@@ -677,7 +691,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/client/backups.py",
         "        elif location.read(_part(index), BACKUP_PART_BYTES_MAX) != content:\n",
         "        elif False:\n",
-        ("tests/integration/test_backup.py::test_a_backup_does_not_resume_with_a_part_of_another_snapshot",),
+        (
+            "tests/integration/backup/test_backup.py::test_a_backup_does_not_resume_with_a_part_of_another_snapshot",
+        ),
     ),
     Mutant(
         "an admission does not raise the boot count",
@@ -693,7 +709,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/node/supervision/users.py",
         "    return users\n\n\ndef recreate",
         '    raise NotSeparated("")\n\n\ndef recreate',
-        ("tests/integration/test_hardening.py::test_each_user_can_access_only_its_own_files_and_processes",),
+        (
+            "tests/integration/partition/test_hardening.py::test_each_user_can_access_only_its_own_files_and_processes",
+        ),
     ),
     Mutant(
         "a partition's files are readable by other users",
@@ -702,7 +720,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "                _chown_tree(path, users.partition)\n",
         "                _chown_tree(path, users.partition)\n"
         '                subprocess.run(["chmod", "-R", "go+rX", path], check=True)\n',
-        ("tests/integration/test_hardening.py::test_each_user_can_access_only_its_own_files_and_processes",),
+        (
+            "tests/integration/partition/test_hardening.py::test_each_user_can_access_only_its_own_files_and_processes",
+        ),
     ),
     Mutant(
         "the controller's sandbox exposes the whole file system",
@@ -710,7 +730,9 @@ MUTANTS: tuple[Mutant, ...] = (
         "hsm_pool/node/supervision/sandbox.py",
         'return [*options, "--bind", str(data_directory), str(data_directory)]',
         'return [*options, "--bind", "/", "/"]',
-        ("tests/integration/test_hardening.py::test_the_controller_sees_no_other_process_and_no_other_file",),
+        (
+            "tests/integration/partition/test_hardening.py::test_the_controller_sees_no_other_process_and_no_other_file",
+        ),
     ),
     Mutant(
         "restarts let a replaced partition reach its successor's incarnation",
@@ -761,7 +783,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "        confine(settings)\n",
         "        pass\n",
         (
-            "tests/integration/test_hardening.py::test_the_controller_reaches_its_own_files_and_the_enclave_interface_only",
+            "tests/integration/partition/test_hardening.py::test_the_controller_reaches_its_own_files_and_the_enclave_interface_only",
         ),
     ),
     Mutant(
@@ -771,7 +793,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "    hardening.harden_process()\n",
         "",
         (
-            "tests/integration/test_hardening.py::test_controller_and_agents_write_no_core_files_and_are_not_dumpable",
+            "tests/integration/partition/test_hardening.py::test_controller_and_agents_write_no_core_files_and_are_not_dumpable",
         ),
     ),
     Mutant(
@@ -846,7 +868,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            )\n",
         "",
         (
-            "tests/integration/test_key_release.py::test_a_secure_unwrap_requires_a_token_that_meets_the_policy",
+            "tests/integration/keys/test_key_release.py::test_a_secure_unwrap_requires_a_token_that_meets_the_policy",
         ),
     ),
     Mutant(

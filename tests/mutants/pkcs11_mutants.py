@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant
 
-_PROGRAMS = "tests/integration/test_pkcs11.py"
+_PROGRAMS = "tests/integration/keys/test_pkcs11.py"
 
 MUTANTS = (
     Mutant(

@@ -5,8 +5,10 @@ from __future__ import annotations
 from tests.mutants.mutant import Mutant
 
 _ENGINE = "hsm_pool/cloud/resource_manager/engine.py"
-_STATEFUL = ("tests/integration/consistency/test_stateful.py::test_the_stores_stay_consistent",)
-_POLICY = "tests/integration/policy_enforcement/test_partitions.py"
+_STATEFUL = (
+    "tests/integration/resource_manager/consistency/test_stateful.py::test_the_stores_stay_consistent",
+)
+_POLICY = "tests/integration/policy/test_partitions.py"
 _DELETE_ROLES = "self._first_pool.delete_role_assignments(call.request, target, call.permissions.caller)"
 
 MUTANTS = (

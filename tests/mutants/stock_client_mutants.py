@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.mutants.mutant import Mutant
 
-_BURSTS = "tests/integration/test_grpc_bursts.py"
+_BURSTS = "tests/integration/grpc/test_grpc_bursts.py"
 
 MUTANTS: tuple[Mutant, ...] = (
     Mutant(

@@ -73,7 +73,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "            return self._lifecycle.flush_seal()\n",
         "            return True\n",
         (
-            "tests/integration/test_full_disk_rotation.py::test_a_partition_confirms_a_new_key_only_after_it_is_sealed",
+            "tests/integration/store/test_full_disk_rotation.py::test_a_partition_confirms_a_new_key_only_after_it_is_sealed",
         ),
     ),
     Mutant(

@@ -31,7 +31,7 @@ MUTANTS = (
         "roles.permitted(call.access(), lambda view: vaults.vault(view, call.vault))",
         "(lambda view: vaults.vault(view, call.vault))",
         (
-            "tests/integration/test_vaults.py::test_another_tenants_vault_looks_like_a_missing_vault_over_grpc",
+            "tests/integration/vaults/test_vaults.py::test_another_tenants_vault_looks_like_a_missing_vault_over_grpc",
         ),
     ),
     Mutant(
@@ -40,7 +40,9 @@ MUTANTS = (
         "hsm_pool/partition/core/certificates/certificates.py",
         "        _check_pending_key(shared, command.policy)\n",
         "",
-        ("tests/integration/test_certificate_requests.py::test_a_pending_key_does_not_become_exportable",),
+        (
+            "tests/integration/vaults/test_certificate_requests.py::test_a_pending_key_does_not_become_exportable",
+        ),
     ),
     Mutant(
         "the committer does not validate the read set",
@@ -49,7 +51,7 @@ MUTANTS = (
         "read_sets.validate(scratch, mutation.read_set)",
         "pass",
         (
-            "tests/integration/test_certificate_requests.py::test_a_cancel_does_not_overwrite_a_completed_merge",
+            "tests/integration/vaults/test_certificate_requests.py::test_a_cancel_does_not_overwrite_a_completed_merge",
         ),
     ),
 )

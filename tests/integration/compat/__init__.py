@@ -1,0 +1,1 @@
+"""Compatibility findings and strict mode."""

@@ -1,7 +1,7 @@
 """G4: the response to a download without proofs when another download replaces it.
 
 The race is between the commit and the response. A real pool cannot be paused there, so the partition
-is a stub. tests/integration/test_rest_security_domain.py has the end-to-end tests.
+is a stub. tests/integration/ceremony/test_rest_security_domain.py has the end-to-end tests.
 """
 
 from __future__ import annotations

@@ -10,7 +10,15 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.partition.core.testing import reset
-from tests.integration.consistency.harness import HSM, IDENTITY_TYPE, PIPELINE, PLACE, VAULT, VAULT_TYPE, fail
+from tests.integration.resource_manager.consistency.harness import (
+    HSM,
+    IDENTITY_TYPE,
+    PIPELINE,
+    PLACE,
+    VAULT,
+    VAULT_TYPE,
+    fail,
+)
 from tests.support.azure_rbac import DEFINITIONS, SUBSCRIPTION
 from tests.unit.cloud.deployments import WAIT_SECONDS
 

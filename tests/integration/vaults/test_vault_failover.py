@@ -18,7 +18,7 @@ from hsm_pool.partition.services.pipeline.operations import audit_name
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.tools.openapi.document import StubServices
 from tests.in_process.pool import InProcessPool
-from tests.integration.rejected_requests.cases import CASES, VAULT, Context, RouteKey, Valid
+from tests.integration.rest.rejected_requests.cases import CASES, VAULT, Context, RouteKey, Valid
 from tests.support.azure_rbac import CONTRIBUTOR, SECRETS_USER, TENANT, Principal, new_group, vault_in
 from tests.support.rest_client import Reply, token_of
 from tests.support.rest_session import API_VERSION, RestSession

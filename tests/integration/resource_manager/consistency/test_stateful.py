@@ -15,7 +15,7 @@ from functools import partial
 import pytest
 
 from hsm_pool.common.resource_ids import ResourceId
-from tests.integration.consistency.harness import (
+from tests.integration.resource_manager.consistency.harness import (
     HSM,
     IDENTITY_TYPE,
     OWNER,

@@ -15,7 +15,7 @@ from hsm_pool.partition.api.rest.server import all_routes, all_vault_routes
 from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.services.registry import Services
 from hsm_pool.tools.openapi.document import StubServices
-from tests.integration.rejected_requests.cases import (
+from tests.integration.rest.rejected_requests.cases import (
     CASES,
     EKM_HOST,
     VAULT,

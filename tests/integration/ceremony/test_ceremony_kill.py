@@ -2,7 +2,7 @@
 
 After each kill the pool is unchanged, the old attempt is reported as ended, and the ceremony can be run
 again. The last step is killed while in progress, and takes effect either fully or not at all.
-tests/integration/test_operator_kill.py kills the operator's command.
+tests/integration/ceremony/test_operator_kill.py kills the operator's command.
 """
 
 from __future__ import annotations

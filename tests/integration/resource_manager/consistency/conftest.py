@@ -10,7 +10,7 @@ import pytest
 
 from hsm_pool.cloud.resource_manager.deployments.history import Run
 from hsm_pool.cloud.resource_manager.scope_guard import ScopeGuard
-from tests.integration.consistency.harness import HookedCloud
+from tests.integration.resource_manager.consistency.harness import HookedCloud
 from tests.unit.cloud.deployments import WAIT_SECONDS
 
 

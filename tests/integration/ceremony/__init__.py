@@ -1,0 +1,1 @@
+"""The security domain and its ceremonies."""

@@ -1,0 +1,1 @@
+"""The gateway, ``mhsm run``, blob endpoints and diagnostic logs."""

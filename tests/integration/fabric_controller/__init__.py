@@ -1,0 +1,1 @@
+"""The fabric controller, and the limits of what it can do."""

@@ -1,0 +1,1 @@
+"""The wheel, the container image, the tutorials and the demo."""

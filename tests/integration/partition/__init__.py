@@ -1,0 +1,1 @@
+"""Attestation, audit, hardening, observability and admission control."""

@@ -1,0 +1,1 @@
+"""Azure Policy: enforcement, presets and reports."""

@@ -1,1 +1,0 @@
-"""How pools receive and enforce Azure Policy assignments."""

@@ -1,0 +1,1 @@
+"""Resource Manager, its providers and deployments."""

@@ -1,0 +1,1 @@
+"""The replicated store: external, full and tampered with."""

@@ -1,0 +1,1 @@
+"""Test controls, seeds, resets and the pytest plugin."""
