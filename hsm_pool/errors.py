@@ -361,7 +361,7 @@ class BackupJobNotFound(StateError):
 
 
 class CourierMissing(StateError):
-    """Backups to Azure Blob Storage are unavailable, because the development token issuer is not running."""
+    """Backups to Azure Blob Storage are unavailable, because the cloud process is not running."""
 
     reason = "COURIER_MISSING"
 

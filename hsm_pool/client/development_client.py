@@ -1,7 +1,7 @@
 """The development client: the credentials that programs present to the built-in token issuer.
 
 It plays the role of an Entra ID application. Its secret is stored in the data directory and is known to the
-issuer and to anyone who can read the connection file.
+cloud process and to anyone who can read the connection file.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def chosen_client_id(directory: Path) -> str:
 
 
 def client_secret(directory: Path) -> str:
-    """Return the development client's secret, which is stored in the token issuer's ``directory``.
+    """Return the development client's secret, which is stored in the cloud process's ``directory``.
 
     A pool that an older version created may have no secret yet. In that case, one is generated and saved.
     """

@@ -48,7 +48,7 @@ def principal_credentials(connection: Connection, name: str) -> dict[str, Any]:
     The result has the fields "client_id", "client_secret", "federated_token" and "selecting_token".
 
     Raises:
-        NoIssuer: There is no issuer, it does not respond, or it rejects the name.
+        NoIssuer: There is no cloud process, it does not respond, or it rejects the name.
     """
     issued = _post(connection, "/credentials", {"name": name})
     principal_names.record(connection, name)
@@ -63,7 +63,7 @@ def identity_credentials(connection: Connection, name: str, *, as_app: bool = Fa
     valid only at the managed identity endpoint.
 
     Raises:
-        NoIssuer: There is no issuer, or it does not respond.
+        NoIssuer: There is no cloud process, or it does not respond.
         UnknownIdentity: The name matches no managed identity, or several.
     """
     issued = _post(connection, "/identity-credentials", {"name": name, "as_app": as_app})
@@ -78,7 +78,7 @@ def recorded_types(connection: Connection, since_ms: int) -> list[str]:
     """Return the resource types without effect that were written since ``since_ms`` (Unix time).
 
     Raises:
-        NoIssuer: There is no issuer, or it does not respond.
+        NoIssuer: There is no cloud process, or it does not respond.
     """
     return list(_post(connection, "/recorded-types", {"since_ms": since_ms}, _NOTICE_SECONDS)["types"])
 
@@ -87,7 +87,7 @@ def may_have_dropped_selector(connection: Connection, since_ms: int, run_id: str
     """Return whether a run may have got the development client instead of a user-assigned identity.
 
     Raises:
-        NoIssuer: There is no issuer, or it does not respond.
+        NoIssuer: There is no cloud process, or it does not respond.
     """
     run = {"since_ms": since_ms, "run_id": run_id, "client_id": client_id}
     return bool(_post(connection, "/dropped-selector", run, _NOTICE_SECONDS)["possible"])
@@ -136,7 +136,7 @@ def _post(
         with issuer_server.opener(ca_file, identity).open(request, timeout=seconds) as response:
             result: dict[str, Any] = json.loads(response.read(_BYTES_MAX))
     except urllib.error.HTTPError as error:
-        raise NoIssuer(f"the token issuer rejected the request (HTTP {error.code})") from None
+        raise NoIssuer(f"the cloud process rejected the request (HTTP {error.code})") from None
     except (OSError, ValueError):
-        raise NoIssuer("the token issuer did not respond") from None
+        raise NoIssuer("the cloud process did not respond") from None
     return result

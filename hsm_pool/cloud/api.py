@@ -1,4 +1,4 @@
-"""Serves the simulated Entra ID, Resource Manager and Graph APIs from the token issuer's process.
+"""Serves the simulated Entra ID, Resource Manager and Graph APIs from the cloud process.
 
 This module selects the API by the Host header and authenticates the caller.
 """
@@ -62,7 +62,7 @@ from hsm_pool.errors import InvalidField
 _IDENTITY_CREDENTIALS_PATH: Final = "/identity-credentials"
 _DROPPED_SELECTOR_PATH: Final = "/dropped-selector"
 RUN_PATHS: Final = (_IDENTITY_CREDENTIALS_PATH, _DROPPED_SELECTOR_PATH, "/recorded-types")
-"""The paths, at the token issuer's own URL, that ``mhsm run`` calls with the administrator's certificate."""
+"""The paths, at the cloud process's own URL, that ``mhsm run`` calls with the administrator's certificate."""
 _OWN_NAME: Final = "resource-manager"
 """The principal that asks the pool for its latest reset, which needs no role."""
 _SECRET_KEY_FILE: Final = "principal-secret"  # noqa: S105 - a file name
@@ -73,8 +73,8 @@ class CloudApi:
     """Serves sign-in, Resource Manager and Graph requests. Thread-safe.
 
     Args:
-        directory: The token issuer's directory.
-        settings: The token issuer's settings.
+        directory: The cloud process's directory.
+        settings: The cloud process's settings.
         signing_key: Signs tokens.
         pool_url: The REST URL of the pool that ``mhsm up`` started.
         testing: Whether that pool is a testing pool, which can be reset.

@@ -44,7 +44,7 @@ Warn = Callable[[str], None]
 
 @dataclass(frozen=True, slots=True, repr=False)
 class AppSettings:
-    """An app's environment, as the token issuer sends it to ``mhsm run --app``."""
+    """An app's environment, as the cloud process sends it to ``mhsm run --app``."""
 
     app_id: str
     values: dict[str, str] = field(default_factory=dict)

@@ -148,7 +148,7 @@ def sign_in(
 
 
 def _credentials(connection: Connection, name: str) -> Mapping[str, str]:
-    """Wait for the token issuer, which may still be starting when ``mhsm up`` returns."""
+    """Wait for the cloud process, which may still be starting when ``mhsm up`` returns."""
     deadline = time.monotonic() + limits.GATEWAY_CONNECT_SECONDS
     while True:
         try:

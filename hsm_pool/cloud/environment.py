@@ -93,7 +93,7 @@ def prepare(
         as_app: Whether ``identity`` is an app whose settings are wanted.
 
     Raises:
-        NoIssuer: The token issuer does not respond, or rejects the name.
+        NoIssuer: The cloud process does not respond, or rejects the name.
         UnknownIdentity: ``identity`` matches no managed identity, or several.
     """
     directory = Path(connection.data_directory) / _DIRECTORY
@@ -218,7 +218,7 @@ def _sign_in(
         endpoint = urlsplit(gateway.identity_endpoint)
         variables["AZURE_POD_IDENTITY_AUTHORITY_HOST"] = f"{endpoint.scheme}://{endpoint.netloc}"
     if credential in {"all", "workload-identity"}:
-        # A token issuer that was started by release 1.0 issues no selecting token.
+        # A cloud process that was started by release 1.0 issues no selecting token.
         kind = "selecting" if credential == "all" and "selecting_token" in issued else "federated"
         write_atomically(own / f"{kind}-token", issued[f"{kind}_token"].encode())
         variables["AZURE_FEDERATED_TOKEN_FILE"] = str(own / f"{kind}-token")

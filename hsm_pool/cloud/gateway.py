@@ -68,7 +68,7 @@ class _Destination:
     grpc: bool = False
 
 
-def _issuer(table: routes.Routes) -> _Destination:
+def _cloud_process(table: routes.Routes) -> _Destination:
     return _Destination((LOOPBACK, table.api_port))
 
 
@@ -205,14 +205,14 @@ class Gateway:
             partitions = table.partitions_at(target[1]) if is_pool else ()
             self._open(client, _Destination(target, partitions, is_pool), early, _ESTABLISHED)
 
-    def relay_to_issuer(self, client: asyncio.Transport, early: bytes) -> None:
-        """Forward a plain HTTP connection, of which ``early`` was already received, to the token issuer."""
+    def relay_to_cloud(self, client: asyncio.Transport, early: bytes) -> None:
+        """Forward a plain HTTP connection, of which ``early`` was already received, to the cloud process."""
         try:
             early = self._sign_in_preamble(client) + early
         except OSError:
             _respond(client, HTTPStatus.BAD_GATEWAY, "the pool is not running")
         else:
-            self.relay(client, _issuer, early)
+            self.relay(client, _cloud_process, early)
 
     def _sign_in_preamble(self, client: asyncio.Transport) -> bytes:
         ends = client.get_extra_info("peername"), client.get_extra_info("sockname")
@@ -358,7 +358,7 @@ class _Request(asyncio.Protocol):
         elif (self._gateway.exposed and _MANAGED_IDENTITY.match(line)) or (
             self._gateway.origin and line.startswith(b"GET /")
         ):
-            self._gateway.relay_to_issuer(self._transport, head + early)
+            self._gateway.relay_to_cloud(self._transport, head + early)
         else:
             self.reject(HTTPStatus.BAD_REQUEST, "the request must be CONNECT HOST:PORT")
 

@@ -30,7 +30,7 @@ def register(directory: Path, patterns: Sequence[str]) -> Iterator[str]:
     file = _file(directory, address)
     try:
         file.write_text("\n".join(patterns), encoding="ascii")
-        file.chmod(0o644)  # the token issuer may run as another user
+        file.chmod(0o644)  # the cloud process may run as another user
         yield address
     finally:
         file.unlink(missing_ok=True)

@@ -1,8 +1,8 @@
 """The credential of ``mhsm run --network``, and the side of that command which presents it.
 
-TLS ends in the token issuer, so the run's gateway cannot add a header to a sign-in request. Instead it sends
-a preamble with the credential at the start of each connection to the issuer. This covers every way to sign
-in, and the program never sees the credential. :mod:`private_sign_in` verifies the preamble.
+TLS ends in the cloud process, so the run's gateway cannot add a header to a sign-in request. Instead it sends
+a preamble with the credential at the start of each connection to the cloud process. This covers every way to
+sign in, and the program never sees the credential. :mod:`private_sign_in` verifies the preamble.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 FILE_NAME: Final = "private-network"
-"""The credential's file in the token issuer's directory."""
+"""The credential's file in the cloud process's directory."""
 MARK: Final = b"\x01"
 """The first byte of the preamble. Neither TLS nor HTTP starts with it."""
 PUBLIC_MARK: Final = b"\x02"
@@ -40,7 +40,7 @@ class Origin:
     public_address: str = ""
 
     def preamble(self) -> bytes:
-        """Return the bytes that prove the origin to the token issuer.
+        """Return the bytes that prove the origin to the cloud process.
 
         Raises:
             OSError: The credential cannot be read.

@@ -26,10 +26,10 @@ _ALGORITHMS: Final = ["ES256"]
 
 
 class PrivateSignIn:
-    """The token issuer's side of the private network. Thread-safe.
+    """The cloud process's side of the private network. Thread-safe.
 
     Args:
-        directory: The token issuer's directory, in which the credential is created.
+        directory: The cloud process's directory, in which the credential is created.
         signing_key: The key that signs access tokens.
     """
 

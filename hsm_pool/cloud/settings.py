@@ -19,7 +19,7 @@ LAST_PURGE_FILE: Final = "last-hsm-purge"
 CA_CERTIFICATE: Final = "pki/cloud-ca.crt"
 """The path, in the first pool's data directory, of the CA that signs certificates for Azure's host names."""
 API_CERTIFICATE: Final = "cloud.pem"
-"""The token issuer's file with the certificate and key for sign-in, Resource Manager and Graph."""
+"""The cloud process's file with the certificate and key for sign-in, Resource Manager and Graph."""
 PROBE_DOMAINS: Final = tuple(f"{service}.core.windows.net" for service in ("dfs", "file", "queue", "table"))
 """The storage services that are not simulated. Their hosts respond, so that clients do not wait for them."""
 PROBE_CA_CERTIFICATE: Final = "pki/storage-services-ca.crt"
@@ -31,7 +31,7 @@ BLOB_CA_CERTIFICATE: Final = "pki/storage-ca.crt"
 constraints exclude them.
 """
 BLOB_CERTIFICATE: Final = "storage.pem"
-"""The token issuer's file with the certificate and key for the blob endpoints."""
+"""The cloud process's file with the certificate and key for the blob endpoints."""
 DEFAULT_NAME: Final = "mhsm"
 LOOPBACK: Final = "127.0.0.1"
 ALL_ADDRESSES: Final = "0.0.0.0"  # noqa: S104

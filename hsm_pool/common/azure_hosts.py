@@ -12,7 +12,7 @@ HSM_DOMAIN: Final = "managedhsm.azure.net"
 VAULT_DOMAIN: Final = "vault.azure.net"
 
 API_HOSTS: Final = (LOGIN, RESOURCE_MANAGER, GRAPH)
-"""The hosts that the token issuer's process serves, outside the HSM boundary."""
+"""The hosts that the cloud process serves, outside the HSM boundary."""
 DATA_PLANE_DOMAINS: Final = (HSM_DOMAIN, VAULT_DOMAIN)
 """The domains whose subdomains the partitions serve."""
 DOMAINS: Final = (*API_HOSTS, *DATA_PLANE_DOMAINS)

@@ -1,6 +1,6 @@
 """The pool's tenant and subscription, as Azure Resource Manager describes them.
 
-Both the partitions and the token issuer serve these objects, because the Azure CLI may be configured to use
+Both the partitions and the cloud process serve these objects, because the Azure CLI may be configured to use
 either one as its Resource Manager endpoint.
 """
 

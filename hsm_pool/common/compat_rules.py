@@ -14,7 +14,7 @@ from typing import Final
 
 FINDINGS_PATH: Final = "/_mhsm/compat/findings"
 REPORTER: Final = "compatibility reporter"
-"""The named principal that may add findings. Because of the space, only the token issuer can act as it."""
+"""The named principal that may add findings. Because of the space, only the cloud process can act as it."""
 RESOURCE_MANAGER: Final = "Resource Manager"
 VAULT_SETTINGS: Final = "the vault's settings"
 """What an Azure Policy finding names instead of an object."""

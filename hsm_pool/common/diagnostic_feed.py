@@ -20,7 +20,7 @@ PATH: Final = "/_mhsm/diagnostics"
 READER: Final = "diagnostic logs"
 """The named principal that may read the feed and do nothing else. It needs no role assignment.
 
-The space makes it an invalid name in every request for credentials, so only the token issuer can act as it.
+The space makes it an invalid name in every request for credentials, so only the cloud process can act as it.
 """
 _KEY_OPERATIONS: Final = frozenset(
     {"GetKeyAttestation", "GetRandomBytes", "EncryptWithIv", "DecryptWithIv", "SecureWrapKey"}

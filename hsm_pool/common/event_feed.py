@@ -37,5 +37,5 @@ WATCHERS_PATH: Final = PATH + "/watchers"
 READER: Final = "event feed"
 """The named principal that may read all events and do nothing else.
 
-The space makes it an invalid name in every request for credentials, so only the token issuer can act as it.
+The space makes it an invalid name in every request for credentials, so only the cloud process can act as it.
 """

@@ -1,7 +1,7 @@
 """HTTP/1.1 request handling shared by the product's servers.
 
-The REST API has its own asynchronous server and uses only :func:`split_target`. The token issuer, the metrics
-listener and the external key manager subclass :class:`RequestHandler`.
+The REST API has its own asynchronous server and uses only :func:`split_target`. The cloud process, the
+metrics listener and the external key manager subclass :class:`RequestHandler`.
 """
 
 from __future__ import annotations

@@ -42,13 +42,13 @@ def _original_directory(settings: Any) -> Path | None:
             return Path(file).parent
         case {"client_plane": _, "data_directory": str(directory)}:  # a partition's
             return Path(directory).parent
-        case {"audience": _, "identity": {"certificate_file": str(file)}}:  # the token issuer's
+        case {"audience": _, "identity": {"certificate_file": str(file)}}:  # the cloud process's
             return Path(file).parent
     return None
 
 
 def _root(home: Path) -> Path | None:
-    """Return the pool's data directory, given the subdirectory of a node or of the token issuer.
+    """Return the pool's data directory, given the subdirectory of a node or of the cloud process.
 
     Return None if ``home`` is neither of these subdirectories.
     """

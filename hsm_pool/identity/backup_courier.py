@@ -24,7 +24,7 @@ JOB_SECONDS_MAX: Final = 3_000.0
 reported as failed immediately, and stops when its current step ends.
 """
 DOWNLOADS: Final = "downloads"
-"""The token issuer's subdirectory for the backups that are being restored."""
+"""The cloud process's subdirectory for the backups that are being restored."""
 _RUNNING_MAX: Final = 4
 _RETAINED_JOBS_MAX: Final = 256
 _SHORTEST_SECONDS: Final = 2.0

@@ -28,7 +28,7 @@ from hsm_pool.limits import PARTITIONS
 from mhsm.enclave.v1 import enclave_pb2
 
 _BACKED_UP_FILE: Final = "backed-up"
-"""An empty file in the token issuer's directory, which exists once a backup job has succeeded."""
+"""An empty file in the cloud process's directory, which exists once a backup job has succeeded."""
 
 
 class BackupWork:
@@ -38,7 +38,7 @@ class BackupWork:
         pool_id: Names the backup folders if the pool has no ``hsm_name``.
         token_endpoints: The partitions' endpoints that accept bearer tokens, as host:port.
         ca_file: The CA certificate that verifies the partitions.
-        directory: The token issuer's directory, where the CA bundle for blob storage is written.
+        directory: The cloud process's directory, where the CA bundle for blob storage is written.
         identity: Returns the managed identity's token for an outside store, and its expiry time.
         first_pool: The data directory of the pool that runs the simulated cloud, if there is one.
         hsm_name: The Managed HSM's name in that cloud.

@@ -1,7 +1,7 @@
-"""The token issuer of the development profile: ``python -m hsm_pool.identity.issuer --settings FILE``.
+"""The cloud process and its token issuer: ``python -m hsm_pool.identity.issuer --settings FILE``.
 
-It stands in for Microsoft Entra ID, runs on the pool's first machine, and publishes its key set. Its signing
-keys are stored in its own directory, so tokens stay valid when the pool restarts.
+The process runs on the pool's first machine. The issuer stands in for Microsoft Entra ID and publishes its
+key set. The signing keys are stored in the process's directory, so tokens stay valid when the pool restarts.
 
 A caller with the administrator's client certificate can get a token for any name. Azure's clients use the
 client credentials flow (RFC 6749, 4.4). In that flow, the built-in development client authenticates with its
@@ -473,7 +473,7 @@ def main() -> int:
     if arguments.cloud:
         cloud = CloudApi(directory, settings, keys[0], arguments.pool_url, testing=arguments.testing)
     server = _Server(issuer, BackupCourier(work), arguments.pool_url, cloud)
-    thread = threading.Thread(target=server.serve_forever, name="token-issuer")
+    thread = threading.Thread(target=server.serve_forever, name="cloud-listener")
     thread.start()
     signal.sigwait({signal.SIGTERM, signal.SIGINT})
     server.shutdown()

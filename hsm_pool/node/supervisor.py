@@ -1,4 +1,4 @@
-"""Runs a pool's processes on one machine: node agents, fabric controller, token issuer and gateway.
+"""Runs a pool's processes on one machine: node agents, fabric controller, cloud process and gateway.
 
 ``python -m hsm_pool.node.supervisor --data-dir D`` restarts processes that exit and keeps connection.json up
 to date. If it is killed, all its descendants are killed too. In a three-machine pool, each machine has its
@@ -145,10 +145,10 @@ class Supervisor:
         self._partitions = [settings_module.load(PartitionSettings, file) for file in files]
         for path in (self._node(index) / name for index in self._indexes for name in _RECREATED_DIRECTORIES):
             ownership.create_if_missing(path, 0o700, None)
-        issuer_settings = directory / "token-issuer" / "token-issuer.json"
-        if issuer_settings.is_file():
-            development_client.client_secret(issuer_settings.parent)  # create it before owners are assigned
-        has_pin = issuer_settings.is_file() and self._pool["format"] == POOL_FORMAT
+        cloud_file = directory / "token-issuer" / "token-issuer.json"
+        if cloud_file.is_file():
+            development_client.client_secret(cloud_file.parent)  # create it before owners are assigned
+        has_pin = cloud_file.is_file() and self._pool["format"] == POOL_FORMAT
         self._pin = pins.development_pin(directory) if has_pin else None
         # Also before _separate, which assigns the files' owners.
         cloud = cloud_settings.load(directory)
@@ -160,7 +160,7 @@ class Supervisor:
         key_source = stored_source(directory)
         # Before _separate, whose mounts can also hide the issuer's CA file.
         fetcher_command = KeyCache(directory).prepare(key_source) if key_source else None
-        trusting = _pass_on_trusted_cas(directory / "trusted-cas.crt") if issuer_settings.is_file() else []
+        trusting = _pass_on_trusted_cas(directory / "trusted-cas.crt") if cloud_file.is_file() else []
         self._users, self._not_separated = self._separate()
         users = self._users
         if self._cloud and users:
@@ -185,9 +185,9 @@ class Supervisor:
         self._controller: Child | None = None
         self._not_sandboxed = ""
         self._controller_process_id: int | None = None
-        self._issuer: list[Child] = []
-        if issuer_settings.is_file():
-            command = [sys.executable, "-m", "hsm_pool.identity.issuer", "--settings", str(issuer_settings)]
+        self._cloud_process: list[Child] = []
+        if cloud_file.is_file():
+            command = [sys.executable, "-m", "hsm_pool.identity.issuer", "--settings", str(cloud_file)]
             for partition in self._entries():
                 if partition["token_endpoint"]:
                     command += ["--partition", partition["token_endpoint"]]
@@ -200,7 +200,9 @@ class Supervisor:
                 command += [f"--first-pool={first_pool}", f"--hsm-name={cloud.hsm_name}"]
             runs_as = RunAs(users.token_issuer) if users else None
             logs = directory / "token-issuer"
-            self._issuer = [Child("token-issuer", trusting + command, logs, _BACKOFF_SECONDS, run_as=runs_as)]
+            self._cloud_process = [
+                Child("token-issuer", trusting + command, logs, _BACKOFF_SECONDS, run_as=runs_as)
+            ]
         self._key_fetcher = [self._create_key_fetcher(fetcher_command)] if fetcher_command else []
         self._buffers: dict[int, bytes] = {}
         self._signals = SignalPipe()
@@ -324,7 +326,7 @@ class Supervisor:
     def _children(self) -> list[Child]:
         controller = [self._controller] if self._controller else []
         cloud = self._cloud.children() if self._cloud else ()
-        return [*self._agents, *controller, *self._issuer, *self._key_fetcher, *cloud]
+        return [*self._agents, *controller, *self._cloud_process, *self._key_fetcher, *cloud]
 
     def _start(self, child: Child) -> None:
         self._prepare(child)
@@ -410,17 +412,17 @@ class Supervisor:
         return True
 
     def _token_issuer(self, tokens: TokenSettings | None) -> dict[str, Any] | None:
-        if tokens is None or not self._issuer:
+        if tokens is None or not self._cloud_process:
             return None
         return {
             "issuer": tokens.issuer,
             "audience": tokens.audience,
-            "process_id": self._issuer[0].process_id,
+            "process_id": self._cloud_process[0].process_id,
         }
 
     def _rest(self, settings: PartitionSettings) -> dict[str, str] | None:
         """Return the connection file's ``rest`` object: the URL and credentials for Azure SDK clients."""
-        if settings.rest is None or settings.tokens is None or not self._issuer:
+        if settings.rest is None or settings.tokens is None or not self._cloud_process:
             return None
         return {
             "url": self._pool_url(settings.rest),

@@ -1,4 +1,4 @@
-"""Deliveries on a real testing pool: a killed token issuer, a reset, and the console's page."""
+"""Deliveries on a real testing pool: a killed cloud process, a reset, and the console's page."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_deliveries_survive_a_kill_are_shown_and_end_with_a_reset(make_pool, tmp
         assert webhook.next().body == first.body
         assert webhook.next().event["subject"] == "second"
 
-        body_of(owner.call("GET", topic))  # the gateway waits until the issuer listens
+        body_of(owner.call("GET", topic))  # the gateway waits until the cloud process listens
         page = until(
             lambda: (text := console.text("/events")).count("HTTP 503") > 1 and text, SECONDS, "both"
         )

@@ -1,4 +1,4 @@
-"""Three partitions as threads of the test process, with the token issuer as a child process."""
+"""Three partitions as threads of the test process, with the cloud process as a child process."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class InProcessPool(PoolAccess):
         ]
         self._admit_unhardened_partitions()
         self._write_connection_file()
-        self._issuer = self._start_issuer()
+        self._cloud = self._start_cloud()
         try:
             store = cast("Any", MemoryStore())
             for chosen in self._settings:
@@ -67,32 +67,32 @@ class InProcessPool(PoolAccess):
             raise
 
     def down(self) -> None:
-        """Stop the partitions and the issuer."""
+        """Stop the partitions and the cloud process."""
         servers, self.servers = self.servers, []
-        self._issuer.kill()
+        self._cloud.kill()
         with ThreadPoolExecutor(3) as closing:
             list(closing.map(PartitionServer.close, servers))
-        self._issuer.wait()
+        self._cloud.wait()
 
     def records(self) -> dict[RecordName, Record | None]:
         """Return the replicated state, without the audit checkpoints that change by themselves."""
         state = self.servers[0].partition.serving().replica.snapshot.state
         return {name: state.get(name) for name in state.names() if name[0] != checkpoint_name(0)[0]}
 
-    def _start_issuer(self) -> subprocess.Popen[bytes]:
+    def _start_cloud(self) -> subprocess.Popen[bytes]:
         file = self.directory / "token-issuer/token-issuer.json"
         options = ["--settings", str(file), "--pool-url", self.connection.rest.url]
         options += [f"--partition={chosen.tokens.endpoint}" for chosen in self._settings]
-        issuer = subprocess.Popen([sys.executable, "-m", "hsm_pool.identity.issuer", *options])
+        cloud = subprocess.Popen([sys.executable, "-m", "hsm_pool.identity.issuer", *options])
 
         def listens() -> bool:
-            assert issuer.poll() is None, "the token issuer exited"
+            assert cloud.poll() is None, "the cloud process exited"
             with socket.socket() as probe:
                 port = int(self._settings[0].tokens.issuer.rpartition(":")[2])
                 return probe.connect_ex(("127.0.0.1", port)) == 0
 
-        until(listens, 60, "the token issuer")
-        return issuer
+        until(listens, 60, "the cloud process")
+        return cloud
 
     def _admit_unhardened_partitions(self) -> None:
         """Drop the debug status from the admission policy: a debugger can attach to the test process."""

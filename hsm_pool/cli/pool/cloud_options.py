@@ -165,7 +165,7 @@ def prepare_environment(
 ) -> Environment:
     """Return the environment variables that route a program through the gateway proxy, or exit on error.
 
-    The pool's token issuer may still be starting, because ``mhsm up`` waits only for the partitions. In that
+    The pool's cloud process may still be starting, because ``mhsm up`` waits only for the partitions. In that
     case, this function retries.
     """
     from hsm_pool.client.tokens import NoIssuer, UnknownIdentity

@@ -218,7 +218,7 @@ def _check_payment_ports(directory: Path, chosen: PaymentSettings, current: Paym
 def store_credentials(directory: Path, chosen: dict[str, str]) -> None:
     """Save the client id and secret that the user chose, or exit if the pool cannot use them.
 
-    ``chosen`` maps the names of the token issuer's files to their contents.
+    ``chosen`` maps the names of the cloud process's files to their contents.
     """
     issuer = directory / "token-issuer"
     if chosen and not (issuer.is_dir() and (directory / "clients" / "administrator.crt").is_file()):

@@ -142,7 +142,7 @@ def _chosen_credentials(
 ) -> dict[str, str]:
     """Return the OAuth client ID and secret that the user chose for the pool's development client.
 
-    The token issuer stores each of the two values in its own file, so the result maps file names to file
+    The cloud process stores each of the two values in its own file, so the result maps file names to file
     contents. Exit with an error if the secret is invalid.
     """
     source, secret = SECRET_VARIABLE, up_options.take_secret(context, SECRET_VARIABLE)

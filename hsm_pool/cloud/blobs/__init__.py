@@ -1,4 +1,4 @@
-"""Serves ``https://NAME.blob.core.windows.net`` of simulated storage accounts, in the token issuer's process.
+"""Serves ``https://NAME.blob.core.windows.net`` of simulated storage accounts, in the cloud process.
 
 ==============  =====================================================================================
 lookup          Tells the gateway whether a host belongs to a simulated account, and on which port.

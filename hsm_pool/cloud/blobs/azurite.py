@@ -178,7 +178,7 @@ def _run(
 ) -> None:
     """Run a process, and report when it has started, when it listens, and (with None) when it has ended.
 
-    The kernel kills the process when this thread ends, so it cannot outlive the token issuer.
+    The kernel kills the process when this thread ends, so it cannot outlive the cloud process.
     """
     pipe = subprocess.PIPE
     try:

@@ -40,7 +40,7 @@ from hsm_pool.common.json_fields import JsonFields
 
 PATH: Final = "/backup-route?"
 _CREDENTIAL_FILE: Final = "token-issuer/courier-credential"
-"""In the first pool's data directory. The token issuers of all its Managed HSMs run as one user."""
+"""In the first pool's data directory. The cloud processes of all its Managed HSMs run as one user."""
 _STORAGE_HOST: Final = re.compile(r"([a-z0-9]+)(-[a-z]+)?\.[a-z0-9.]+\.core\.windows\.net")
 """Any endpoint of an account, such as that of another service, its secondary region or its private link."""
 
@@ -85,9 +85,9 @@ def request_route(directory: Path, job: Job) -> Route:
     try:
         port = routes.read(directory / routes.FILE).api_port
         headers = {"Authorization": (directory / _CREDENTIAL_FILE).read_bytes()}
-        with closing(http.client.HTTPConnection(LOOPBACK, port, limits.BLOB_LOOKUP_SECONDS)) as issuer:
-            issuer.request("GET", PATH + urlencode({"job": json.dumps(asdict(job))}), headers=headers)
-            response = issuer.getresponse()
+        with closing(http.client.HTTPConnection(LOOPBACK, port, limits.BLOB_LOOKUP_SECONDS)) as cloud:
+            cloud.request("GET", PATH + urlencode({"job": json.dumps(asdict(job))}), headers=headers)
+            response = cloud.getresponse()
             return Route(**Response(response.status, json.load(response)).result())
     except ApiError as error:
         raise OSError(str(error)) from None

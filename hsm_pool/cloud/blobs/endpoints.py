@@ -24,7 +24,7 @@ from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, ResourceId
 
 
 class BlobEndpoints:
-    """The blob endpoints of all storage accounts. Thread-safe. ``directory`` is the token issuer's."""
+    """The blob endpoints of all storage accounts. Thread-safe. ``directory`` is the cloud process's."""
 
     def __init__(
         self,

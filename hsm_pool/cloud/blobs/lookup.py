@@ -1,4 +1,4 @@
-"""Asks the token issuer whether a host is an endpoint of a simulated storage account.
+"""Asks the cloud process whether a host is an endpoint of a simulated storage account.
 
 Real accounts share the domain, and an account must be reachable as soon as it is created, so the routing
 table cannot answer this.
@@ -34,13 +34,13 @@ def target(table: routes.Routes, host: str, port: int = _HTTPS_PORT) -> tuple[st
 
     Raises:
         routes.Rejected: The account is simulated, but the port is not served.
-        OSError: The token issuer does not respond.
+        OSError: The cloud process does not respond.
     """
     if not (name := account_name(host)):
         return None
-    with socket.create_connection((LOOPBACK, table.api_port), limits.BLOB_LOOKUP_SECONDS) as issuer:
-        issuer.sendall(f"GET {PATH}{name} HTTP/1.1\r\nHost: {LOOPBACK}\r\nConnection: close\r\n\r\n".encode())
-        with issuer.makefile("rb") as stream:
+    with socket.create_connection((LOOPBACK, table.api_port), limits.BLOB_LOOKUP_SECONDS) as cloud:
+        cloud.sendall(f"GET {PATH}{name} HTTP/1.1\r\nHost: {LOOPBACK}\r\nConnection: close\r\n\r\n".encode())
+        with cloud.makefile("rb") as stream:
             response = stream.read(_RESPONSE_BYTES_MAX)
     if match := _PORT.search(response):
         if port != _HTTPS_PORT:

@@ -48,7 +48,7 @@ class BlobServer(ThreadingTCPServer):
     """Listens on a free loopback port, and serves from its own threads until :meth:`close`.
 
     Args:
-        directory: The token issuer's directory.
+        directory: The cloud process's directory.
         access: Decides which requests are forwarded.
     """
 

@@ -31,7 +31,7 @@ from hsm_pool.cloud.resource_manager.providers.diagnostic_settings import ALIAS,
 from hsm_pool.common import logs
 
 FILE: Final = "diagnostics.db"
-"""The positions, in the token issuer's directory. It is created with the first setting that delivers."""
+"""The positions, in the cloud process's directory. It is created with the first setting that delivers."""
 _POLL_SECONDS: Final = 2.0
 _BACKLOG_PAUSE_SECONDS: Final = 0.05
 """The pause between full pages, which leaves the partitions time for requests."""

@@ -39,7 +39,7 @@ class PolicyPools:
     """Thread-safe. Its methods must not be called in a transaction of the document store.
 
     Args:
-        directory: The token issuer's directory.
+        directory: The cloud process's directory.
         documents: Stores the assignments.
         assigned: Reads them from a document store.
         store: Stores the Managed HSMs.

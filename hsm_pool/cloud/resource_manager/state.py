@@ -20,7 +20,7 @@ from hsm_pool.common.regular_files import read_own_file
 from security_domain.versions import other_version
 
 FILE: Final = "resources.json"
-"""The name of the state file, in the token issuer's directory."""
+"""The name of the state file, in the cloud process's directory."""
 FIRST_POOL_GROUP: Final = "mhsm"
 _FORMAT: Final = 1
 _FILE_BYTES_MAX: Final = 64 * 1024 * 1024

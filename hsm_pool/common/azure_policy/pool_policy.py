@@ -24,11 +24,11 @@ from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, contains
 _DEFINITIONS: Final = {**OBJECT_DEFINITIONS, **RESOURCE_DEFINITIONS}
 PATH: Final = "/_mhsm/azurePolicy"
 FILE: Final = "azure-policy.json"
-"""Resource Manager's file in the token issuer's directory, and each pool's copy in ``policy/``."""
+"""Resource Manager's file in the cloud process's directory, and each pool's copy in ``policy/``."""
 WRITER: Final = "azure policy"
 """The named principal that may replace a pool's policy record and do nothing else.
 
-The space makes it an invalid name in every request for credentials, so only the token issuer can act as it.
+The space makes it an invalid name in every request for credentials, so only the cloud process can act as it.
 """
 
 

@@ -224,17 +224,17 @@ class _Builder:
         if machines:
             self._hosts = machines.addresses
             self._ports = [machines.ports(index) for index in range(PARTITIONS)]
-            issuer_port = machines.issuer_port
+            cloud_port = machines.cloud_port
         else:
             self._hosts = ("127.0.0.1",) * PARTITIONS
             count = len(Ports._fields)
-            *ports, issuer_port, rest_port = reserve_new(
+            *ports, cloud_port, rest_port = reserve_new(
                 final, building, count * PARTITIONS + 1, new.rest_port
             )
             if new.tokens:
                 self._write(REST_PORT_FILE, str(rest_port).encode())
             self._ports = [Ports(*ports[i * count : (i + 1) * count]) for i in range(PARTITIONS)]
-        self._issuer = f"{self._hosts[0]}:{issuer_port}"
+        self._issuer = f"{self._hosts[0]}:{cloud_port}"
         self._signing_key, self._attestation_key = new_key(), new_key()
 
     def build(self) -> str:

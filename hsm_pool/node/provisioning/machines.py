@@ -35,7 +35,7 @@ class Ports(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Machines:
-    """The machines of a pool. Each runs one node; the first also runs the controller and token issuer."""
+    """The machines of a pool. Each runs one node; the first also runs the controller and cloud process."""
 
     addresses: tuple[str, ...]
     """The IPv4 address or DNS name at which the other machines reach each machine."""
@@ -61,11 +61,11 @@ class Machines:
             self.first_port, self.first_port + 8
         )
         # Metrics listen on loopback, which is shared when all three nodes are tested on one host.
-        metrics = self.issuer_port + 1 + index
+        metrics = self.cloud_port + 1 + index
         return Ports(client, peer, enclave, node, store_client, store_peer, tokens, metrics, rest)
 
     @property
-    def issuer_port(self) -> int:
+    def cloud_port(self) -> int:
         return self.first_port + 8
 
     def names(self, index: int) -> tuple[str, ...]:

@@ -167,7 +167,7 @@ class LocalCloud:
         self._settings = settings = cloud_settings.load(directory)
         self._tenant_id = tenant_id_of(directory)
         issuer = settings_module.load(TokenIssuerSettings, directory / "token-issuer/token-issuer.json")
-        self._issuer_endpoint = issuer.endpoint
+        self._api_endpoint = issuer.endpoint
         cloud_certificates.issue_for_first_pool(directory, settings.hsm_name)
         first_pool = routes.FirstPool(
             settings.hsm_name,
@@ -247,7 +247,7 @@ class LocalCloud:
             "subscription_id": self._tenant_id,
             "hsm_name": self._settings.hsm_name,
             "hsm_url": f"https://{self._settings.hsm_name.lower()}.{azure_hosts.HSM_DOMAIN}",
-            "identity_endpoint": f"http://{self._issuer_endpoint}{routes.MANAGED_IDENTITY_PATH}",
+            "identity_endpoint": f"http://{self._api_endpoint}{routes.MANAGED_IDENTITY_PATH}",
             "process_id": self._gateway.process_id,
         }
 

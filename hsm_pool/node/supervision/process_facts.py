@@ -19,7 +19,7 @@ _KINDS = {
     "partition": "partitions",
     "store_member": "store members",
     "fabric_controller": "fabric controller",
-    "token_issuer": "token issuer",
+    "token_issuer": "cloud process",
     "gateway": "gateway",
 }
 

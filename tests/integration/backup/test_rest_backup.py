@@ -189,7 +189,7 @@ def test_a_job_needs_the_matching_role(pool: RunningPool, user: RestClient) -> N
 
 
 def test_only_a_partition_can_submit_jobs_to_the_courier(pool: RunningPool) -> None:
-    """Any local process can reach the issuer's port, so its job API requires a partition's certificate."""
+    """Any local process can reach the cloud process, so its job API requires a partition's certificate."""
     import json
     import ssl
     import urllib.error

@@ -75,7 +75,7 @@ def test_blobs_follow_their_account_and_their_pool(make_pool):
     mhsm("reset", "--yes", *here)
     assert status(owner, "HEAD", BLOB) == 404
 
-    issuer = pool.connection.token_issuer["process_id"]
-    child = azurite_of(issuer)
-    os.kill(issuer, signal.SIGKILL)
+    cloud_process = pool.connection.token_issuer["process_id"]
+    child = azurite_of(cloud_process)
+    os.kill(cloud_process, signal.SIGKILL)
     until(lambda: not is_running(child), 30, "the end of Azurite")

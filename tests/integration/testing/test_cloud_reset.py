@@ -34,8 +34,8 @@ class CountedPool(FirstPool):
         return super().forward(request)
 
 
-class Issuer:
-    """The documents of a token issuer, whose caller has no role in the pool."""
+class CloudProcess:
+    """The documents of a cloud process, whose caller has no role in the pool."""
 
     def __init__(self, directory: Path, pool: InProcessPool, url: str = "") -> None:
         self.documents = DocumentStore(directory / "documents.db", bytes(32))
@@ -83,84 +83,84 @@ def administrator(pool: InProcessPool) -> Iterator[Pool]:
 
 
 @pytest.fixture
-def issuer(pool: InProcessPool, tmp_path: Path) -> Iterator[Issuer]:
-    with closing(Issuer(tmp_path, pool)) as opened:
+def cloud(pool: InProcessPool, tmp_path: Path) -> Iterator[CloudProcess]:
+    with closing(CloudProcess(tmp_path, pool)) as opened:
         yield opened
 
 
 def test_the_first_request_after_a_reset_sees_no_documents(
-    pool: InProcessPool, administrator: Pool, issuer: Issuer
+    pool: InProcessPool, administrator: Pool, cloud: CloudProcess
 ) -> None:
-    issuer.put("a")
-    assert (issuer.names(), issuer.signs_in("a")) == (["a"], True)
+    cloud.put("a")
+    assert (cloud.names(), cloud.signs_in("a")) == (["a"], True)
     administrator.reset()
-    assert issuer.names() == []
-    issuer.put("a")
+    assert cloud.names() == []
+    cloud.put("a")
     assert RestClient(pool).call("POST", "/_mhsm/reset", version="").status == 200
-    assert not issuer.signs_in("a")
+    assert not cloud.signs_in("a")
 
 
-def test_an_earlier_reset_does_not_undo_a_write(administrator: Pool, issuer: Issuer) -> None:
+def test_an_earlier_reset_does_not_undo_a_write(administrator: Pool, cloud: CloudProcess) -> None:
     request_id = str(uuid.uuid4())
     administrator.reset(request_id)
-    issuer.put("a")
+    cloud.put("a")
     administrator.reset(request_id)
-    assert issuer.names() == ["a"]
+    assert cloud.names() == ["a"]
 
 
-def test_a_fault_does_not_hide_a_reset(administrator: Pool, issuer: Issuer) -> None:
-    issuer.put("a")
+def test_a_fault_does_not_hide_a_reset(administrator: Pool, cloud: CloudProcess) -> None:
+    cloud.put("a")
     administrator.reset()
     administrator.add_fault(status=500)
-    assert issuer.names() == []
+    assert cloud.names() == []
     administrator.clear_faults()
 
 
-def test_a_restarted_issuer_applies_only_new_resets(
-    pool: InProcessPool, administrator: Pool, issuer: Issuer, tmp_path: Path
+def test_a_restarted_cloud_process_applies_only_new_resets(
+    pool: InProcessPool, administrator: Pool, cloud: CloudProcess, tmp_path: Path
 ) -> None:
     administrator.reset()
-    issuer.put("a")
-    issuer.close()
-    with closing(Issuer(tmp_path, pool)) as restarted:
+    cloud.put("a")
+    cloud.close()
+    with closing(CloudProcess(tmp_path, pool)) as restarted:
         assert restarted.names() == ["a"]
     administrator.reset()
-    with closing(Issuer(tmp_path, pool)) as restarted:
+    with closing(CloudProcess(tmp_path, pool)) as restarted:
         assert restarted.names() == []
 
 
-def test_a_reset_restores_the_baseline(administrator: Pool, issuer: Issuer) -> None:
-    issuer.put("stale")
+def test_a_reset_restores_the_baseline(administrator: Pool, cloud: CloudProcess) -> None:
+    cloud.put("stale")
     administrator.reset()
-    issuer.put("seeded")
-    issuer.baseline("POST")
-    issuer.put("later")
+    cloud.put("seeded")
+    cloud.baseline("POST")
+    cloud.put("later")
     administrator.reset()
-    assert issuer.names() == ["seeded"]
-    for restored in (issuer.names, lambda: issuer.signs_in("seeded")):
-        issuer.delete("seeded")
+    assert cloud.names() == ["seeded"]
+    for restored in (cloud.names, lambda: cloud.signs_in("seeded")):
+        cloud.delete("seeded")
         administrator.reset()
         assert restored()
-    issuer.baseline("DELETE")
-    assert issuer.names() == ["seeded"]
+    cloud.baseline("DELETE")
+    assert cloud.names() == ["seeded"]
     administrator.reset()
-    assert issuer.names() == []
+    assert cloud.names() == []
 
 
-def test_resources_are_added_to_the_baseline_by_id(administrator: Pool, issuer: Issuer) -> None:
+def test_resources_are_added_to_the_baseline_by_id(administrator: Pool, cloud: CloudProcess) -> None:
     sites = "/subscription/resourcegroups/g/providers/microsoft.web/sites"
     identity = "a/providers/microsoft.managedidentity/identities/default"
 
     def saved(name: str, *, replace: bool) -> list[str]:
         for key in ("a", identity, "a/slots/test", "b"):
-            issuer.documents.put(f"{sites}/{key}", "kind", {"name": key}, [key])
+            cloud.documents.put(f"{sites}/{key}", "kind", {"name": key}, [key])
         resource = f"/subscriptions/s/resourceGroups/G/providers/Microsoft.Web/sites/{name}"
-        issuer.baseline("POST", body=json.dumps({"resources": [resource], "replace": replace}).encode())
+        cloud.baseline("POST", body=json.dumps({"resources": [resource], "replace": replace}).encode())
         administrator.reset()
-        issuer.names()
-        return [found["name"] for found in issuer.documents.below(sites) if issuer.signs_in(found["name"])]
+        cloud.names()
+        return [found["name"] for found in cloud.documents.below(sites) if cloud.signs_in(found["name"])]
 
-    issuer.put("applies-earlier-resets")
+    cloud.put("applies-earlier-resets")
     assert saved("a", replace=False) == ["a", identity]
     assert saved("b", replace=False) == ["a", identity, "b"]
     assert saved("b", replace=True) == ["b"]
@@ -175,29 +175,31 @@ def test_resources_are_added_to_the_baseline_by_id(administrator: Pool, issuer: 
     ],
 )
 def test_invalid_baseline_requests(
-    issuer: Issuer, method: str, caller: Caller, body: bytes, code: str
+    cloud: CloudProcess, method: str, caller: Caller, body: bytes, code: str
 ) -> None:
-    issuer.put("a")
+    cloud.put("a")
     with pytest.raises(ApiError) as raised:
-        issuer.baseline(method, caller, body)
-    assert (raised.value.code, issuer.documents.has_baseline()) == (code, False)
+        cloud.baseline(method, caller, body)
+    assert (raised.value.code, cloud.documents.has_baseline()) == (code, False)
 
 
-def test_the_pool_is_not_asked_if_a_reset_cannot_matter(issuer: Issuer) -> None:
-    assert (issuer.names(), issuer.pool.requests) == ([], 0)
-    issuer.put("a")
-    before = issuer.pool.requests
-    assert (issuer.signs_in("development"), issuer.pool.requests) == (False, before)
+def test_the_pool_is_not_asked_if_a_reset_cannot_matter(cloud: CloudProcess) -> None:
+    assert (cloud.names(), cloud.pool.requests) == ([], 0)
+    cloud.put("a")
+    before = cloud.pool.requests
+    assert (cloud.signs_in("development"), cloud.pool.requests) == (False, before)
 
 
 def test_documents_are_read_only_while_the_pool_is_down(
-    pool: InProcessPool, issuer: Issuer, tmp_path: Path
+    pool: InProcessPool, cloud: CloudProcess, tmp_path: Path
 ) -> None:
-    issuer.put("a")
-    issuer.close()
+    cloud.put("a")
+    cloud.close()
     with socket.socket() as refusing:
         refusing.bind(("127.0.0.1", 0))
-        with closing(Issuer(tmp_path, pool, f"https://127.0.0.1:{refusing.getsockname()[1]}")) as cut_off:
+        with closing(
+            CloudProcess(tmp_path, pool, f"https://127.0.0.1:{refusing.getsockname()[1]}")
+        ) as cut_off:
             for change in (lambda: cut_off.put("b"), lambda: cut_off.delete("a")):
                 with pytest.raises(ApiError, match="stopped or locked"):
                     change()
@@ -208,14 +210,14 @@ def test_documents_are_read_only_while_the_pool_is_down(
 def test_documents_can_be_written_before_activation(
     make_api_pool: Callable[..., InProcessPool], tmp_path: Path
 ) -> None:
-    with closing(Issuer(tmp_path, make_api_pool(testing=True))) as issuer:
-        issuer.put("a")
-        assert issuer.names() == ["a"]
+    with closing(CloudProcess(tmp_path, make_api_pool(testing=True))) as cloud:
+        cloud.put("a")
+        assert cloud.names() == ["a"]
 
 
-def test_another_pool_has_no_baseline(issuer: Issuer) -> None:
-    issuer.resets = Resets(issuer.documents, None, lambda: pytest.fail("a token was requested"))
-    issuer.put("a")
-    assert (issuer.names(), issuer.signs_in("a")) == (["a"], True)
+def test_another_pool_has_no_baseline(cloud: CloudProcess) -> None:
+    cloud.resets = Resets(cloud.documents, None, lambda: pytest.fail("a token was requested"))
+    cloud.put("a")
+    assert (cloud.names(), cloud.signs_in("a")) == (["a"], True)
     with pytest.raises(ApiError, match="--testing"):
-        issuer.baseline("POST")
+        cloud.baseline("POST")

@@ -1,4 +1,4 @@
-"""The request handler of the token issuer, the metrics listener and the external key manager (G8)."""
+"""The request handler of the cloud process, the metrics listener and the external key manager (G8)."""
 
 from __future__ import annotations
 

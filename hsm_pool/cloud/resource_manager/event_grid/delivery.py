@@ -32,7 +32,7 @@ from hsm_pool.common import event_feed, logs
 from hsm_pool.common.resource_ids import ResourceId
 
 FILE: Final = "deliveries.db"
-"""The queues, in the token issuer's directory. They are apart from the resources, so that saving them delays
+"""The queues, in the cloud process's directory. They are apart from the resources, so that saving them delays
 no request and a baseline does not contain them.
 """
 _WAIT_SECONDS: Final = min(20, limits.EVENT_WAIT_SECONDS_MAX)

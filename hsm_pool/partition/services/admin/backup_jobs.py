@@ -2,9 +2,8 @@
 
 A partition has no outbound network access. A separate service, the backup courier, therefore transfers
 backups between the pool and Blob Storage, and calls the pool with the requesting client's token. The courier
-runs in the same process as the pool's built-in (development) token issuer. It never sees plaintext keys,
-because backups are encrypted to the security domain. The courier tracks all of the pool's jobs, so any
-partition can report on any job.
+runs in the cloud process. It never sees plaintext keys, because backups are encrypted to the security domain.
+The courier tracks all of the pool's jobs, so any partition can report on any job.
 """
 
 from __future__ import annotations
@@ -61,7 +60,7 @@ class BackupJobs:
             host: The request's Host header.
 
         Raises:
-            CourierMissing: The pool does not run the development token issuer, which hosts the courier.
+            CourierMissing: The pool does not run the cloud process, which hosts the courier.
             CourierUnavailable: The courier is unreachable or rejected the request.
             Overloaded: The courier has reached its job limit.
         """
@@ -99,10 +98,12 @@ class BackupJobs:
                 ) from None
             if error.code == 429:
                 raise Overloaded(
-                    "the token issuer, which transfers backups, has reached its job limit"
+                    "the cloud process, which transfers backups, has reached its job limit"
                 ) from None
             raise CourierUnavailable(
-                f"the token issuer, which transfers backups, rejected the request (HTTP {error.code})"
+                f"the cloud process, which transfers backups, rejected the request (HTTP {error.code})"
             ) from None
         except (OSError, ValueError, TypeError):
-            raise CourierUnavailable("the token issuer, which transfers backups, is not responding") from None
+            raise CourierUnavailable(
+                "the cloud process, which transfers backups, is not responding"
+            ) from None

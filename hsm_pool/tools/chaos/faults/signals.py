@@ -133,7 +133,7 @@ SIGNALS = (
         "kill -9 of the fabric controller",
         partial(_service, "fabric controller", signal.SIGKILL),
     ),
-    Fault("kill-issuer", "kill -9 of the token issuer", partial(_service, "token issuer", signal.SIGKILL)),
+    Fault("kill-issuer", "kill -9 of the cloud process", partial(_service, "token issuer", signal.SIGKILL)),
     Fault("kill-pool", "kill -9 of every process, then mhsm up", _kill_pool, _cannot_start),
     Fault("pause-partition", "a partition is paused for a while", partial(_pause, _on_one_node("partition"))),
     Fault(
@@ -150,7 +150,7 @@ SIGNALS = (
         "the fabric controller is paused",
         partial(_service, "fabric controller", signal.SIGSTOP),
     ),
-    Fault("pause-issuer", "the token issuer is paused", partial(_service, "token issuer", signal.SIGSTOP)),
+    Fault("pause-issuer", "the cloud process is paused", partial(_service, "token issuer", signal.SIGSTOP)),
     Fault("pause-agent", "a node agent is paused", partial(_pause, _on_one_node("node_agent"))),
     Fault(
         "pause-supervisor",

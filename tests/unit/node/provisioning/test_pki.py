@@ -167,7 +167,7 @@ def test_a_pool_has_eight_cas_and_each_identity_chains_to_one(directory: Path) -
     assert len(roots) == 8
     assert len({root.subject for root in roots.values()}) == 8
     identities = identities_in(directory)
-    # 2 clients, controller, token issuer; a node: 4 planes, agent, platform, owner, 3 of the store.
+    # 2 clients, controller, cloud process; a node: 4 planes, agent, platform, owner, 3 of the store.
     assert len(identities) == 4 + 3 * 10
     for path, certificate in identities.items():
         issuers = [root for root in roots.values() if signed_by(certificate, root)]
