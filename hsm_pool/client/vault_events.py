@@ -46,7 +46,9 @@ class EventReader:
     def __init__(self, connection: Connection, vault: str, watcher: str, token: str = "") -> None:
         self._connection, self._vault, self._token = connection, vault, token
         self._watcher = f"{event_feed.WATCHERS_PATH}/{quote(vault, safe='')}/{quote(watcher, safe='')}"
-        self._endpoints = [one.rest_endpoint for one in connection.partitions if one.rest_endpoint]
+        self._endpoints = [
+            partition.rest_endpoint for partition in connection.partitions if partition.rest_endpoint
+        ]
         if not self._endpoints:
             raise EventsUnavailable("events require the REST API, and this pool has no token issuer")
         if not token and connection.token_issuer is None:

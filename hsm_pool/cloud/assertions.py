@@ -78,14 +78,14 @@ class Assertion:
             raise InvalidClient(
                 700021, "The iss and sub claims of a certificate's assertion must be client_id."
             )
-        matching = [one for one in credentials if self._has_thumbprint(base64.b64decode(one["key"]))]
+        matching = [entry for entry in credentials if self._has_thumbprint(base64.b64decode(entry["key"]))]
         if not matching:
             raise InvalidClient(
                 700027,
                 f"The certificate that signed the client assertion is not registered on application "
                 f"'{client_id}'. Register it with: az ad app credential reset --append --cert",
             )
-        credential = max(matching, key=lambda one: one["endDateTime"])
+        credential = max(matching, key=lambda entry: entry["endDateTime"])
         public_key = x509.load_der_x509_certificate(base64.b64decode(credential["key"])).public_key()
         pem = public_key.public_bytes(
             serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
@@ -100,8 +100,9 @@ class Assertion:
         """Raise OAuthError unless the assertion is valid and matches a federated credential."""
         issuer, subject, audiences = self._claims.get("iss"), self._claims.get("sub"), self._audiences()
         if not any(
-            (one["issuer"], one["subject"]) == (issuer, subject) and set(one["audiences"]) & set(audiences)
-            for one in directory.federated_credentials(principal)
+            (credential["issuer"], credential["subject"]) == (issuer, subject)
+            and set(credential["audiences"]) & set(audiences)
+            for credential in directory.federated_credentials(principal)
         ):
             quoted = {"Issuer": issuer, "Subject": subject, "Audience": ", ".join(audiences)}
             details = " ".join(
@@ -130,7 +131,11 @@ class Assertion:
 
     def _audiences(self) -> list[str]:
         claim = self._claims.get("aud")
-        return [one for one in (claim if isinstance(claim, list) else [claim]) if isinstance(one, str)]
+        return [
+            audience
+            for audience in (claim if isinstance(claim, list) else [claim])
+            if isinstance(audience, str)
+        ]
 
     def _verify(self, keys: Sequence[RSAKey], algorithms: list[str], signer: str) -> None:
         registry = _Registry(algorithms=algorithms, strict_check_header=False)
@@ -144,7 +149,7 @@ class Assertion:
             )
         start, end, skew = self._claims.get("nbf", 0), self._claims.get("exp", 0), limits.TOKEN_SKEW_SECONDS
         are_numbers = all(
-            type(one) in {int, float} and abs(one) <= sys.float_info.max for one in (start, end)
+            type(moment) in {int, float} and abs(moment) <= sys.float_info.max for moment in (start, end)
         )
         if not (are_numbers and start - skew <= self._now < end + skew):
             raise InvalidClient(

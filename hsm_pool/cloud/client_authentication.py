@@ -19,7 +19,7 @@ def by_secret(principals: Principals, client_id: str, secret: str) -> Principal:
     principal, passwords = _find_credentials(principals, client_id, credentials.PASSWORDS)
     if principal is None:
         raise InvalidClient(7000215, _advice("AZURE_CLIENT_SECRET"))
-    password = next((one for one in passwords if credentials.has_password(one, secret)), None)
+    password = next((entry for entry in passwords if credentials.has_password(entry, secret)), None)
     if password is None:
         raise InvalidClient(7000215, f"Invalid client secret for application '{principal.client_id}'.")
     if not credentials.is_current(password, principals.now()):

@@ -60,7 +60,7 @@ def certificate(fields: JsonFields, stored: list[Document]) -> Document:
         InvalidField: A field is invalid.
     """
     key_id = fields.string("keyId").lower() or str(uuid.uuid4())
-    text = fields.string("key") or next((one["key"] for one in stored if one["keyId"] == key_id), "")
+    text = fields.string("key") or next((entry["key"] for entry in stored if entry["keyId"] == key_id), "")
     for name, supported in (("type", "AsymmetricX509Cert"), ("usage", "Verify")):
         fields.choice(name, {supported: supported}, supported)
     try:

@@ -151,8 +151,8 @@ def _wait(
 
 def _finished_operations(client: CloudClient, path: str) -> Iterator[tuple[str, str]]:
     with suppress(CloudError):  # reading operations needs a permission of its own
-        operations = [one["properties"] for one in client.items(f"{path}/operations{QUERY}")]
-        for properties in sorted(operations, key=lambda one: one.get("timestamp", "")):
+        operations = [operation["properties"] for operation in client.items(f"{path}/operations{QUERY}")]
+        for properties in sorted(operations, key=lambda entry: entry.get("timestamp", "")):
             if properties.get("targetResource") and properties["provisioningState"] in _FINAL_STATES:
                 yield properties["targetResource"]["id"], properties["provisioningState"]
 

@@ -162,7 +162,9 @@ class DocumentStore:
                 message = f"At most {count} resources and directory objects can be stored. Delete some."
                 raise ApiError(409, "QuotaExceeded", message)
             database.execute("INSERT INTO documents VALUES (?, ?, ?)", (key, kind.lower(), body))
-            database.executemany("INSERT INTO aliases VALUES (?, ?)", [(key, one) for one in set(aliases)])
+            database.executemany(
+                "INSERT INTO aliases VALUES (?, ?)", [(key, alias) for alias in set(aliases)]
+            )
 
     def delete(self, key: str) -> None:
         """Delete a document, if it exists, and all documents below it."""

@@ -110,7 +110,7 @@ class Resets:
             self._documents.set_baseline(empty=request.method == "DELETE")
         elif request.method == "POST" and "resources" in body and set(body.value) <= {"resources", "replace"}:
             ids = [ResourceId.parse(text, "resources") for text in body.strings("resources") or ()]
-            keys = [one.key for resource in ids for one in (resource, system_identity_id(resource))]
+            keys = [target.key for resource in ids for target in (resource, system_identity_id(resource))]
             keys += [other.key for resource in ids for other in companion_ids(self._documents, resource)]
             keys += map(marks.key, ids)
             self._documents.extend_baseline(keys, replace=bool(body.flag("replace")))

@@ -177,7 +177,9 @@ class Routes:
 
 def is_allowed(host: str, port: int, patterns: Sequence[str]) -> bool:
     """Return whether a normalized host name and a port match one of the ``--allow-host`` patterns."""
-    return any(fnmatchcase(f"{host}:{port}" if ":" in one else host, one.lower()) for one in patterns)
+    return any(
+        fnmatchcase(f"{host}:{port}" if ":" in pattern else host, pattern.lower()) for pattern in patterns
+    )
 
 
 def reason_not_allowed(host: str, *, exposed: bool = False) -> str:

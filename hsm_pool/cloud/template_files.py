@@ -110,7 +110,7 @@ class TemplateFile:
 
     def _declared_name(self, name: str, subject: str) -> str:
         declared = self._section("parameters")
-        spelling = next((one for one in declared if one.lower() == name.lower()), None)
+        spelling = next((key for key in declared if key.lower() == name.lower()), None)
         if spelling is None:
             raise UnreadableFile(
                 f"{subject} is not in the template, which has: {', '.join(declared) or 'none'}"

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 def allows(patterns: Iterable[str], excluded: Iterable[str], action: str) -> bool:
     """Return whether ``action`` matches one of ``patterns`` and none of ``excluded``, ignoring case."""
     action = action.lower()
-    return any(_matches(one, action) for one in patterns) and not any(
-        _matches(one, action) for one in excluded
+    return any(_matches(pattern, action) for pattern in patterns) and not any(
+        _matches(pattern, action) for pattern in excluded
     )
 
 

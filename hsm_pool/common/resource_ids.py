@@ -112,7 +112,9 @@ class ResourceId:
     @property
     def root(self) -> ResourceId | None:
         """The top-level resource in a group that this id names or is below, if there is one."""
-        return next((one for one in self.lineage() if one.name and one.parent.type == GROUP_TYPE), None)
+        return next(
+            (scope for scope in self.lineage() if scope.name and scope.parent.type == GROUP_TYPE), None
+        )
 
     def lineage(self) -> Iterator[ResourceId]:
         """Yield this id and then each of its ancestors, up to the subscription."""

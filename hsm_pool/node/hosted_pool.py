@@ -36,7 +36,7 @@ def provision(first_pool: Path, directory: Path, hsm: state.ManagedHsm) -> None:
         shutil.rmtree(interrupted)
     pool = data_directory.pool_settings(first_pool)
     member = settings_module.load(NodeSettings, first_pool / "nodes/0/node.json").store_member
-    administrators = tuple(dict.fromkeys(one.lower() for one in hsm.administrators))
+    administrators = tuple(dict.fromkeys(object_id.lower() for object_id in hsm.administrators))
     development = development_client.object_id(pool["pool_id"], development_client.NAME)
     partition = settings_module.load(PartitionSettings, first_pool / "nodes/0/partition.json")
     new = layout.NewPool(

@@ -20,7 +20,7 @@ _CODE: Final = re.compile(r"[af].\*?|.")
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class Prototype:
     """Describes one PKCS #11 function in p11-kit's RPC protocol: its number, name and value types."""
 
     number: int
@@ -111,12 +111,12 @@ SessionCancel uu -
 """
 
 
-def _calls() -> dict[int, Call]:
+def _calls() -> dict[int, Prototype]:
     calls = {}
     for number, line in enumerate(_TABLE.split("\n")[1:-1], start=1):
         name, request, response = line.replace("-", "").split(" ")
         sent = request.replace("*", "")
-        calls[number] = Call(number, name, sent, response, _codes(request), _codes(response))
+        calls[number] = Prototype(number, name, sent, response, _codes(request), _codes(response))
     return calls
 
 

@@ -30,7 +30,7 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import DisallowedByPolicy, MHSMError, PermissionDenied
 from hsm_pool.pkcs11 import crypto_calls, object_calls, session_calls, slot_calls
 from hsm_pool.pkcs11.application import Application
-from hsm_pool.pkcs11.calls import CALLS, ERROR, Call
+from hsm_pool.pkcs11.calls import CALLS, ERROR, Prototype
 from hsm_pool.pkcs11.constants import ReturnValue
 from hsm_pool.pkcs11.encoding import Malformed, Reader, encode, length_prefixed
 from hsm_pool.pkcs11.refusals import Refused, return_value
@@ -150,7 +150,7 @@ def handle_request(application: Application, request: SecretBytes) -> bytes:
     return _LENGTH.pack(call.number) + length_prefixed(call.response.encode()) + response
 
 
-def _read(data: bytes, *, version: int) -> tuple[Call, list[Any]]:
+def _read(data: bytes, *, version: int) -> tuple[Prototype, list[Any]]:
     if len(data) < 2 * _LENGTH.size:
         raise Malformed("the request is truncated")
     number, length = struct.unpack_from(">II", data)

@@ -353,7 +353,9 @@ def _set_baseline(pool: Pool, seed: Seed, deployed: BaselineNames, *, replace: b
     for who in default_administrators(pool.connection) if vaults else ():
         found = pool.list_role_assignments("", who)
         grants += (
-            (who, role, one.scope) for one in found if one.role_definition_id == role and one.scope in scopes
+            (who, role, entry.scope)
+            for entry in found
+            if entry.role_definition_id == role and entry.scope in scopes
         )
     for start in range(0, max(1, len(names), len(grants), len(deployed.role_definitions)), ITEMS_MAX):
         chunk = slice(start, start + ITEMS_MAX)

@@ -62,7 +62,7 @@ class SeededDeployments:
     @property
     def outputs(self) -> dict[str, dict[str, Any]]:
         """The output values of each deployment. Those of secure outputs are None."""
-        found = {one.name: state["properties"].get("outputs") or {} for one, state in self._done}
+        found = {template.name: state["properties"].get("outputs") or {} for template, state in self._done}
         return {name: {key: item.get("value") for key, item in found[name].items()} for name in found}
 
     def converge(self, seed: Seed) -> tuple[list[Change], Seed]:
@@ -80,15 +80,15 @@ class SeededDeployments:
             for entry in (item.entry for item in seed.objects if isinstance(item, Secret))
         )
         self.warnings = [text for text in self.warnings if not text.lower().endswith(supplied)]
-        for vault in {one.key: one for one in map(ResourceId.parse, self._resource_ids())}.values():
+        for vault in {target.key: target for target in map(ResourceId.parse, self._resource_ids())}.values():
             if vault.type.lower() != _VAULT_TYPE.lower():
                 continue
             name = vault.name.lower()
-            found = [one for one in seed.objects if isinstance(one, Secret) and one.entry.vault == name]
+            found = [item for item in seed.objects if isinstance(item, Secret) and item.entry.vault == name]
             if found and _has_firewall(self._get(vault.url_path)):
                 self._converge_secrets(name, _secrets_template(vault, found))
                 moved = set(map(id, found))
-                seed = replace(seed, objects=tuple(one for one in seed.objects if id(one) not in moved))
+                seed = replace(seed, objects=tuple(item for item in seed.objects if id(item) not in moved))
         return self._changes, seed
 
     def _converge_secrets(self, vault: str, template: Template) -> None:
@@ -161,7 +161,7 @@ class SeededDeployments:
             self._client.call("POST", "/_mhsm/baseline", body)
 
     def _resource_ids(self) -> list[str]:
-        return [one for _, state in self._done for one in _written_ids(state)]
+        return [resource_id for _, state in self._done for resource_id in _written_ids(state)]
 
     def _is_current(self, deployment: Deployment, state: Document) -> bool:
         with suppress(FileNotFoundError):
@@ -173,7 +173,7 @@ class SeededDeployments:
         if not key_file.is_file():
             self._directory.mkdir(mode=0o700, exist_ok=True)
             write_atomically(key_file, secrets.token_bytes())
-        resources = [self._get(ResourceId.parse(one).url_path) for one in _written_ids(state)]
+        resources = [self._get(ResourceId.parse(text).url_path) for text in _written_ids(state)]
         content = [deployment.file.template, deployment.file.parameters, state, resources]
         if deployment.file.is_azd:
             content.append(azd.inherited_variables(deployment.file))
@@ -189,9 +189,9 @@ class SeededDeployments:
 def _written_ids(state: Document) -> list[str]:
     """Return the resources that a deployment wrote. An access policy is read as part of its vault."""
     return [
-        str(found.parent) if found.type.lower() == f"{_VAULT_TYPE}/accessPolicies".lower() else one
-        for one in deploying.resource_ids(state)
-        for found in [ResourceId.parse(one)]
+        str(found.parent) if found.type.lower() == f"{_VAULT_TYPE}/accessPolicies".lower() else resource_id
+        for resource_id in deploying.resource_ids(state)
+        for found in [ResourceId.parse(resource_id)]
     ]
 
 

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, utils
 from cryptography.hazmat.primitives.serialization import Encoding, load_der_public_key
 
-from hsm_pool.pkcs11.calls import CALLS, ERROR, Call
+from hsm_pool.pkcs11.calls import CALLS, ERROR, Prototype
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ReturnValue
 from hsm_pool.pkcs11.encoding import Reader, RequestedMechanism, Space, Template, encode, length_prefixed
 
@@ -135,7 +135,7 @@ def verify(call: Caller, session: int, public: int, signature: bytes, text: byte
     key.verify(utils.encode_dss_signature(r, s), text, ec.ECDSA(hashes.SHA256()))
 
 
-def encode_request(call: Call, values: Sequence[Any], *, marked: bool = False) -> bytes:
+def encode_request(call: Prototype, values: Sequence[Any], *, marked: bool = False) -> bytes:
     """Encode a request; with ``marked``, in the format that clients use since p11-kit 0.25.6."""
     parts = [
         _mechanism(value, marked=marked) if code == "M" else _WRITE[code](value)
@@ -144,7 +144,7 @@ def encode_request(call: Call, values: Sequence[Any], *, marked: bool = False) -
     return struct.pack(">I", call.number) + length_prefixed(call.request.encode()) + b"".join(parts)
 
 
-def read(call: Call, data: bytes) -> list[Any]:
+def read(call: Prototype, data: bytes) -> list[Any]:
     """Decode the values of a response.
 
     Raises:

@@ -137,13 +137,13 @@ class Emulators:
 
     def _make_room(self) -> None:
         live = self._live_ids()
-        for data_id in [one for one in self._running if one not in live]:
+        for data_id in [key for key in self._running if key not in live]:
             self._running.pop(data_id).stop()
         for directory in self._directory.glob("*"):
             if directory.name not in live:
                 shutil.rmtree(directory, ignore_errors=True)
         if len(self._running) >= limits.AZURITE_PROCESSES_MAX:
-            idle = next((key for key, one in self._running.items() if not one.requests), None)
+            idle = next((key for key, instance in self._running.items() if not instance.requests), None)
             if idle is None:
                 message = f"At most {limits.AZURITE_PROCESSES_MAX} storage accounts can be in use at once."
                 raise ApiError(503, "ServerBusy", message)

@@ -102,7 +102,9 @@ class Graph:
                 return lists.filtered_page(request, filter(None, members))
             case "GET", ["memberof"]:
                 groups = self._directory.direct_groups(object_id())
-                return lists.filtered_page(request, (self._lookups.get(GROUP, one) for one in groups))
+                return lists.filtered_page(
+                    request, (self._lookups.get(GROUP, group_id) for group_id in groups)
+                )
             case "GET", ["federatedidentitycredentials", *names] if collection == "applications":
                 return federation.application_credentials(
                     self._directory, object_id(), request, method, names
@@ -112,7 +114,9 @@ class Graph:
             case "POST", ["checkmembergroups"]:
                 groups = self._directory.groups(object_id())
                 wanted = JsonFields(request.json()).strings("groupIds") or []
-                return Response(200, {"value": [one for one in wanted if one.lower() in groups]})
+                return Response(
+                    200, {"value": [group_id for group_id in wanted if group_id.lower() in groups]}
+                )
         return None
 
     def _write(self, request: Request, method: str, path: list[str]) -> Response | None:

@@ -41,7 +41,7 @@ def application_credentials(
         created = _credential(str(uuid.uuid4()), JsonFields(request.json()), stored)
         directory.put_application_credential(application_id, created)
         return Response(201, created)
-    credential = next((one for one in stored if names in ([one["id"]], [one["name"].lower()])), None)
+    credential = next((entry for entry in stored if names in ([entry["id"]], [entry["name"].lower()])), None)
     if credential is None:
         raise not_found(request.parts[-1])
     if method == "GET":
@@ -52,7 +52,7 @@ def application_credentials(
         body = JsonFields(credential | request.json())
         if body.string("name") != credential["name"]:
             raise body.field_error("cannot be changed", "name")
-        others = [one for one in stored if one is not credential]
+        others = [entry for entry in stored if entry is not credential]
         directory.put_application_credential(application_id, _credential(credential["id"], body, others))
     else:
         raise _method_not_allowed("DELETE, GET, PATCH")
@@ -63,7 +63,9 @@ def issuers(directory: Directory, request: Request, method: str) -> Response:
     """Handle a request to list the external issuers, or to replace or remove the keys of one."""
     issuer = request.query.get("issuer", "")
     if method == "GET":
-        return Response(200, {"value": [one for one in directory.issuers() if issuer in {"", one["issuer"]}]})
+        return Response(
+            200, {"value": [entry for entry in directory.issuers() if issuer in {"", entry["issuer"]}]}
+        )
     if method not in {"PUT", "DELETE"}:
         raise _method_not_allowed("DELETE, GET, PUT")
     keys = _public_keys(JsonFields(request.json())) if method == "PUT" else []
@@ -83,10 +85,10 @@ def _credential(credential_id: str, body: JsonFields, others: list[Document]) ->
         raise body.field_error("is required", "subject")
     if len(audiences) != 1:
         raise body.field_error("must have exactly one item", "audiences")
-    if any(one["name"].lower() == name.lower() for one in others):
+    if any(other["name"].lower() == name.lower() for other in others):
         message = f"The application already has a federated credential named '{name}'."
         raise ApiError(409, "Request_MultipleObjectsWithSameKeyValue", message)
-    if any((one["issuer"], one["subject"]) == (issuer, subject) for one in others):
+    if any((other["issuer"], other["subject"]) == (issuer, subject) for other in others):
         raise bad_request("The combination of issuer and subject must be unique for the application.")
     return {
         "id": credential_id,

@@ -40,7 +40,7 @@ class Lookups:
     def search(self, kind: str, request: Request) -> list[Document]:
         """Return the objects of a kind that match the request's filter."""
         wanted = Filter(request)
-        stored = [self.render(kind, one) for one in self._directory.objects(kind)]
+        stored = [self.render(kind, document) for document in self._directory.objects(kind)]
         if kind == SERVICE_PRINCIPAL:
             stored += map(_managed_identity, self._directory.managed_identities())
         matches = list(filter(wanted.matches, stored))
@@ -77,7 +77,7 @@ class Lookups:
         shown.pop(OWNERS, None)
         if kind != GROUP:
             for field in (credentials.PASSWORDS, credentials.CERTIFICATES):
-                shown[field] = [credentials.public_fields(one) for one in stored[field]]
+                shown[field] = [credentials.public_fields(credential) for credential in stored[field]]
         if kind == SERVICE_PRINCIPAL:
             application = self._directory.application(stored["appId"]) or {}
             shown["servicePrincipalNames"] = [stored["appId"], *application.get("identifierUris", [])]

@@ -93,7 +93,7 @@ class Objects:
     def remove_password(self, kind: str, object_id: str, body: JsonFields) -> None:
         """Remove the password whose ``keyId`` the body contains."""
         document = self.require(kind, object_id)
-        remaining = [one for one in document[PASSWORDS] if one["keyId"] != body.string("keyId").lower()]
+        remaining = [entry for entry in document[PASSWORDS] if entry["keyId"] != body.string("keyId").lower()]
         if remaining == document[PASSWORDS]:
             raise body.field_error("must be the id of one of the object's passwords", "keyId")
         self._put(kind, document | {PASSWORDS: remaining})
@@ -149,8 +149,8 @@ class Objects:
 
     def _save(self, kind: str, stored: Document, body: JsonFields) -> Document:
         _check(kind, body)
-        sent = {one.string("keyId") for one in body.objects(PASSWORDS)}
-        if PASSWORDS in body and sent != {one["keyId"] for one in stored.get(PASSWORDS, [])}:
+        sent = {password.string("keyId") for password in body.objects(PASSWORDS)}
+        if PASSWORDS in body and sent != {password["keyId"] for password in stored.get(PASSWORDS, [])}:
             raise body.field_error("must be changed with addPassword and removePassword", PASSWORDS)
         changed = {
             name: value
@@ -165,7 +165,7 @@ class Objects:
         if kind != GROUP and CERTIFICATES in body:
             known = stored[CERTIFICATES]
             document[CERTIFICATES] = [
-                credentials.certificate(one, known) for one in body.objects(CERTIFICATES)
+                credentials.certificate(entry, known) for entry in body.objects(CERTIFICATES)
             ]
         if kind == APPLICATION and "identifierUris" in body:
             self._check_uris(document, body)
@@ -182,8 +182,8 @@ class Objects:
     def _check_uris(self, application: Document, body: JsonFields) -> None:
         """An identifier URI names a service principal in lookups, so it must not name anything else."""
         uris = {uri.casefold() for uri in application["identifierUris"]}
-        others = (one for one in self._directory.objects(APPLICATION) if one["id"] != application["id"])
-        taken = {uri.casefold() for one in others for uri in one["identifierUris"]}
+        others = (other for other in self._directory.objects(APPLICATION) if other["id"] != application["id"])
+        taken = {uri.casefold() for other in others for uri in other["identifierUris"]}
         if uris & taken or not all(":" in uri and uri.isprintable() for uri in uris):
             raise body.field_error("must be URIs that no other application has", "identifierUris")
 

@@ -60,9 +60,11 @@ class Destinations:
         """Return the allowed IPv4 addresses that must be assigned to the namespace to be reachable."""
         addresses = filter(None, {_address(pattern.partition(":")[0]) for pattern in self._allowed})
         return [
-            str(one)
-            for one in sorted(addresses)
-            if not (one.is_loopback or one.is_link_local or one.is_multicast or one.is_unspecified)
+            str(address)
+            for address in sorted(addresses)
+            if not (
+                address.is_loopback or address.is_link_local or address.is_multicast or address.is_unspecified
+            )
         ]
 
     def resolve(self, host: str) -> str:
@@ -117,7 +119,10 @@ class Destinations:
                 return [(LOOPBACK, port)]
             if any(routes.is_allowed(name, port, self._allowed) for name in _LOOPBACK_NAMES):
                 # The resolver inside may prefer the address family that the server outside does not use.
-                return [(one, port) for one in sorted(_LOOPBACKS, key=lambda one: one != address)]
+                return [
+                    (loopback, port)
+                    for loopback in sorted(_LOOPBACKS, key=lambda loopback: loopback != address)
+                ]
         elif routes.is_allowed(host, port, self._allowed):
             return [(host, port)]
         raise routes.Rejected(f"the port is not allowed; to allow it, add --allow-host {host}:{port}")

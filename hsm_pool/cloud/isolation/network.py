@@ -114,8 +114,13 @@ def _client_ports(connection: Connection) -> set[int]:
     """Return a pool's ports for clients, which exclude those of its store, peers and node agents."""
     urls: list[object] = [connection.grpc, connection.token_issuer, connection.payment]
     urls += [connection.rest and connection.rest.url, connection.gateway and connection.gateway.proxy_url]
-    for one in connection.partitions:
-        urls += [one.endpoint, one.token_endpoint, one.rest_endpoint, one.metrics_endpoint]
+    for partition in connection.partitions:
+        urls += [
+            partition.endpoint,
+            partition.token_endpoint,
+            partition.rest_endpoint,
+            partition.metrics_endpoint,
+        ]
     return _ports_in(str(urls))
 
 

@@ -22,7 +22,7 @@ from hsm_pool.cloud.principals import Principals
 from hsm_pool.cloud.resource_manager import apps
 from hsm_pool.cloud.resource_manager.apps import App, Reference
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
+from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import identities
 from hsm_pool.cloud.resource_manager.recorded_types import field_at
 from hsm_pool.cloud.templates.values import is_secure
@@ -55,7 +55,7 @@ class AppReferences:
     pool: FirstPool
 
     def check_deployed(
-        self, call: Call, written: Iterable[str], send: _Send, warn: Callable[[str, ResourceId, str], None]
+        self, call: ArmCall, written: Iterable[str], send: _Send, warn: Callable[[str, ResourceId, str], None]
     ) -> None:
         """Warn about the apps that are, or contain, the written resources.
 
@@ -85,7 +85,7 @@ class AppReferences:
         assert kind.put and kind.patch
         return replace(kind, put=partial(self._write, kind.put), patch=partial(self._write, kind.patch))
 
-    def _write(self, handle: Handler, call: Call) -> Response:
+    def _write(self, handle: Handler, call: ArmCall) -> Response:
         app = self._requested_app(call)
         kinds = str(field_at(call.request.json(), "identity", "type")).lower()
         is_new = "systemassigned" in kinds and not app.system_identity()
@@ -99,7 +99,7 @@ class AppReferences:
         _report(call, app, problems)
         return handle(call)
 
-    def _requested_app(self, call: Call) -> App:
+    def _requested_app(self, call: ArmCall) -> App:
         """Return an app with the secrets in the request, and the existing identities that it would have."""
         body, stored = call.request.json(), self.documents.get(call.id.key) or {}
         retained = stored if call.request.method == "PATCH" else {}
@@ -122,7 +122,7 @@ class AppReferences:
 class _Probe:
     """The vault requests of one check. The secrets that they return are discarded."""
 
-    def __init__(self, principals: Principals, pool: FirstPool, call: Call, send: _Send) -> None:
+    def __init__(self, principals: Principals, pool: FirstPool, call: ArmCall, send: _Send) -> None:
         self._principals, self._pool, self._call, self._send = principals, pool, call, send
         self._results: dict[tuple[Principal, str, str, bool], _Problem | None] = {}
         self._outage: _Problem | None = None
@@ -193,7 +193,7 @@ def _network_problem(vault: Document | None, is_private: bool) -> _Problem:
     return _Problem(f"the vault denies public access, and {missing}")
 
 
-def _report(call: Call, app: App, problems: list[tuple[Reference, _Problem]]) -> None:
+def _report(call: ArmCall, app: App, problems: list[tuple[Reference, _Problem]]) -> None:
     causes = [f"{reference.label}: {problem.cause}" for reference, problem in problems if problem.is_certain]
     if causes and app.is_container_app:
         message = "Field 'configuration.secrets' is invalid: Unable to get value using Managed identity."

@@ -9,7 +9,13 @@ from typing import Final, Protocol
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType, group_not_found, not_found
+from hsm_pool.cloud.resource_manager.provider import (
+    ArmCall,
+    Handler,
+    ResourceType,
+    group_not_found,
+    not_found,
+)
 from hsm_pool.cloud.resource_manager.recorded_types import with_computed
 from hsm_pool.cloud.resource_manager.root_keys import KeyChoice, RootKey, RootKeys, Service
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, returned_fields
@@ -65,7 +71,7 @@ class EncryptedResources:
     def recorded(
         self,
         name: str,
-        build: Callable[[Call, JsonFields, Document | None], Document],
+        build: Callable[[ArmCall, JsonFields, Document | None], Document],
         restrictions: Restrictions,
         aliases: Callable[[Document], Iterable[str]] = lambda _: (),
     ) -> ResourceType:
@@ -78,7 +84,7 @@ class EncryptedResources:
     def with_key(self, kind: ResourceType, encryption: Encryption) -> ResourceType:
         """Return a type whose writes set up the key, and whose responses show its state."""
 
-        def show(_: Call, resource: Document) -> Document:
+        def show(_: ArmCall, resource: Document) -> Document:
             if state := self.state(ResourceId.parse(resource["id"]), encryption):
                 encryption.show(resource["properties"], state)
             return resource
@@ -108,7 +114,7 @@ class EncryptedResources:
         if self._choice(resource, encryption) != choice:
             raise ApiError(409, "Conflict", "Another request changed the resource's key or identity.")
 
-    def _write(self, encryption: Encryption, handle: Handler | None, call: Call) -> Response:
+    def _write(self, encryption: Encryption, handle: Handler | None, call: ArmCall) -> Response:
         assert handle
         try:
             with self.documents.transaction():
@@ -130,7 +136,7 @@ class EncryptedResources:
             self.root_keys.save(call.id, root_key)
         return response
 
-    def _report(self, restrictions: Restrictions, handle: Handler | None, call: Call) -> Response:
+    def _report(self, restrictions: Restrictions, handle: Handler | None, call: ArmCall) -> Response:
         assert handle
         response = handle(call)
         given = folded(JsonFields(call.request.json()), "properties")
@@ -143,25 +149,25 @@ class EncryptedResources:
         )
 
 
-def with_view(kind: ResourceType, view: Callable[[Call, Document], Document]) -> ResourceType:
+def with_view(kind: ResourceType, view: Callable[[ArmCall, Document], Document]) -> ResourceType:
     """Return a type whose responses pass through ``view``, which may send requests."""
     find, list_all = kind.find, kind.list
     assert find and list_all
 
-    def get(call: Call) -> Response:
+    def get(call: ArmCall) -> Response:
         if resource := find(call):
             return Response(200, view(call, resource))
         has_group = not call.id.group or call.engine.find(call.to(ResourceId(call.id.pairs[:2])))
         raise not_found(call.id) if has_group else group_not_found(call.id)
 
-    def write(handle: Handler, call: Call) -> Response:
+    def write(handle: Handler, call: ArmCall) -> Response:
         response = handle(call)
         return replace(response, value=view(call, response.result()))
 
     return replace(
         kind,
         get=get,
-        list=lambda call: [view(call, one) for one in list_all(call)],
+        list=lambda call: [view(call, resource) for resource in list_all(call)],
         put=kind.put and partial(write, kind.put),
         patch=kind.patch and partial(write, kind.patch),
     )
@@ -169,7 +175,7 @@ def with_view(kind: ResourceType, view: Callable[[Call, Document], Document]) ->
 
 def folded(fields: JsonFields, name: str) -> JsonFields:
     """Return a nested object with lowercase field names, because Azure accepts any letter case."""
-    spelled = next((one for one in reversed(list(fields.value)) if one.lower() == name.lower()), name)
+    spelled = next((key for key in reversed(list(fields.value)) if key.lower() == name.lower()), name)
     nested = fields.nested(spelled).value
     return JsonFields({key.lower(): value for key, value in nested.items()}, fields.field(name))
 

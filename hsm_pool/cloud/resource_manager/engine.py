@@ -20,7 +20,7 @@ from hsm_pool.cloud.resource_manager.locks import Locks
 from hsm_pool.cloud.resource_manager.policy import admission, assignments
 from hsm_pool.cloud.resource_manager.provider import (
     Access,
-    Call,
+    ArmCall,
     Handler,
     Provider,
     ResourceType,
@@ -60,7 +60,9 @@ class Engine:
         self._sync_policy = sync_policy
         self._locks = Locks(documents)
         self._guard = ScopeGuard()
-        self._types = {kind.name.lower(): kind for one in (*providers, self._locks) for kind in one.types()}
+        self._types = {
+            kind.name.lower(): kind for provider in (*providers, self._locks) for kind in provider.types()
+        }
         self._other_type = other_type
         self._documents = documents
         self._first_pool = first_pool
@@ -77,9 +79,9 @@ class Engine:
             target = ResourceId.from_segments(request.parts, "The path")
         except InvalidField as error:
             raise ApiError(400, "InvalidResourceName", error.message) from None
-        return self.dispatch(Call(request, target, permissions, self))
+        return self.dispatch(ArmCall(request, target, permissions, self))
 
-    def dispatch(self, call: Call) -> Response:
+    def dispatch(self, call: ArmCall) -> Response:
         """Run a request with all checks."""
         kind = self._type_of(call.id)
         method = "GET" if call.request.method == "HEAD" else call.request.method
@@ -90,7 +92,7 @@ class Engine:
             call, _ = self.check(call)
             return self.compat.serve(partial(self._run, handle, call))
 
-    def _delete(self, call: Call, kind: ResourceType, handle: Handler) -> Response:
+    def _delete(self, call: ArmCall, kind: ResourceType, handle: Handler) -> Response:
         """Delete a resource after what depends on it, so that a failure leaves nothing orphaned."""
         call, target = self.check(call)  # before the guard, so that a denied request delays no other
         request_rules.check(call, f"{call.id.type}/delete", Directory(self._documents))
@@ -107,11 +109,11 @@ class Engine:
                     self._sync_policy()
         return response
 
-    def release(self, call: Call) -> None:
+    def release(self, call: ArmCall) -> None:
         if release := self._type_of(call.id).release:
             release(call)
 
-    def check(self, call: Call) -> tuple[Call, ResourceId]:
+    def check(self, call: ArmCall) -> tuple[ArmCall, ResourceId]:
         """Apply the checks of :meth:`dispatch`. Return the handler's call, and the id that locks see."""
         kind = self._type_of(call.id)
         method = "GET" if call.request.method == "HEAD" else call.request.method
@@ -126,14 +128,14 @@ class Engine:
             self._locks.check(method, target)
         return call, target
 
-    def check_policy(self, call: Call) -> None:
+    def check_policy(self, call: ArmCall) -> None:
         admission.check(self._documents, call, report=False)
 
-    def find(self, call: Call) -> Document | None:
+    def find(self, call: ArmCall) -> Document | None:
         find = self._type_of(call.id).find
         return find(call) if find else None
 
-    def resources(self, call: Call) -> list[Document]:
+    def resources(self, call: ArmCall) -> list[Document]:
         """Return the resources in the group or subscription ``call.id``."""
         stored = self._documents.below(call.id.key)
         resources = [item for item in stored if "location" in item and ResourceId.parse(item["id"]).group]
@@ -146,7 +148,7 @@ class Engine:
         """Return the names of the types that have a provider, without their actions."""
         return [kind.name for kind in self._types.values() if not kind.post]
 
-    def _run(self, handle: Handler, call: Call) -> Response:
+    def _run(self, handle: Handler, call: ArmCall) -> Response:
         action = f"{call.id.type}/{_VERBS.get(call.request.method, 'read')}"
         request_rules.check(call, action, Directory(self._documents))
         admission.check(self._documents, call, report=True)
@@ -155,7 +157,7 @@ class Engine:
     def _type_of(self, target: ResourceId) -> ResourceType:
         return self._types.get(target.type.lower()) or self._other_type(target)
 
-    def _handler(self, call: Call, kind: ResourceType, method: str) -> Handler:
+    def _handler(self, call: ArmCall, kind: ResourceType, method: str) -> Handler:
         if kind.forward:
             return kind.forward
         if call.id.is_collection and not kind.is_singleton:
@@ -170,7 +172,7 @@ class Engine:
         message = f"The method {method} is not supported for {call.id.type}."
         raise ApiError(405, "MethodNotAllowed", message, {"Allow": allow})
 
-    def _check(self, call: Call, kind: ResourceType, method: str) -> Call:
+    def _check(self, call: ArmCall, kind: ResourceType, method: str) -> ArmCall:
         """Authorize a request, check its group and parent, and return it with the stored form of its id."""
         is_list = method == "GET" and call.id.is_collection and kind.list is not None
         located = self._locate(call) if kind.needs_parent and call.id.parent.root else call.id
@@ -187,7 +189,7 @@ class Engine:
             raise not_found(call.id.root or call.id, code)
         return call
 
-    def _check_forwarded(self, call: Call, method: str) -> ResourceId:
+    def _check_forwarded(self, call: ArmCall, method: str) -> ResourceId:
         """Check the group of a request that a pool authorizes, and return the id to which locks apply."""
         if method == "PUT":
             self._require_group(call)
@@ -196,7 +198,7 @@ class Engine:
             return self._locate(call) or call.id
         return call.id
 
-    def _locate(self, call: Call) -> ResourceId | None:
+    def _locate(self, call: ArmCall) -> ResourceId | None:
         """Return the request's id with the stored group, or None if its top-level resource does not exist.
 
         A vault that Resource Manager did not create answers in any group, but has only one set of locks.
@@ -212,11 +214,11 @@ class Engine:
             return call.id
         return ResourceId((subscription, ("resourceGroups", group), *rest))
 
-    def _require_group(self, call: Call) -> None:
+    def _require_group(self, call: ArmCall) -> None:
         if call.id.group and not self.find(call.to(ResourceId(call.id.pairs[:2]))):
             raise group_not_found(call.id)
 
-    def _get(self, call: Call) -> Response:
+    def _get(self, call: ArmCall) -> Response:
         resource = self.find(call)
         if resource is None:
             self._require_group(call)
@@ -224,7 +226,7 @@ class Engine:
         checks_existence = call.request.method == "HEAD" and call.id.type == GROUP_TYPE
         return Response(204) if checks_existence else Response(200, resource)
 
-    def _list(self, kind: ResourceType, call: Call) -> Response:
+    def _list(self, kind: ResourceType, call: ArmCall) -> Response:
         """List a collection. A caller without a role at its scope sees only the items that it may read."""
         assert kind.list
         items = list(kind.list(call))
@@ -237,7 +239,7 @@ class Engine:
         return lists.page(call, items, kind.filter_fields)
 
 
-def _is_allowed(call: Call, kind: ResourceType, verb: str) -> bool:
+def _is_allowed(call: ArmCall, kind: ResourceType, verb: str) -> bool:
     if kind.access is Access.EVERYONE:
         return True
     if kind.access is Access.NAMED_READERS and verb == "read" and call.permissions.caller.is_named:
@@ -245,5 +247,5 @@ def _is_allowed(call: Call, kind: ResourceType, verb: str) -> bool:
     return call.permissions.allows(f"{call.id.type}/{verb}", call.id)
 
 
-def _may_read(call: Call, target: ResourceId) -> bool:
+def _may_read(call: ArmCall, target: ResourceId) -> bool:
     return call.permissions.allows(f"{target.type}/read", target)

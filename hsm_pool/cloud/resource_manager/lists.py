@@ -10,14 +10,14 @@ from urllib.parse import quote, urlencode
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import Response
-from hsm_pool.cloud.resource_manager.provider import Call
+from hsm_pool.cloud.resource_manager.provider import ArmCall
 from hsm_pool.common import azure_hosts, resource_filters
 from hsm_pool.errors import InvalidField
 
 _TOP: Final = re.compile(r"[1-9][0-9]{0,8}")
 
 
-def page(call: Call, items: Iterable[Document], filter_fields: Collection[str] | None) -> Response:
+def page(call: ArmCall, items: Iterable[Document], filter_fields: Collection[str] | None) -> Response:
     """Return one page of the matching items, ordered by id.
 
     The skip token is the last id of the previous page, so it stays valid when items are added or deleted.

@@ -11,7 +11,7 @@ from typing import Final
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.resource_manager.provider import Call, ResourceType
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.stored import StoredResources
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema
@@ -53,17 +53,19 @@ class Locks:
             )
             raise ApiError(409, "ScopeLocked", message)
 
-    def _list(self, call: Call) -> list[Document]:
+    def _list(self, call: ArmCall) -> list[Document]:
         return self._locks_affecting(call.id.parent)
 
     def _locks_affecting(self, scope: ResourceId) -> list[Document]:
         return [*self._inherited_locks(scope.parent), *self._documents.below(scope.key, TYPE)]
 
     def _inherited_locks(self, scope: ResourceId) -> list[Document]:
-        return [lock for one in scope.lineage() for lock in self._documents.below(one.child(TYPE).key, TYPE)]
+        return [
+            lock for level in scope.lineage() for lock in self._documents.below(level.child(TYPE).key, TYPE)
+        ]
 
 
-def _lock(_: Call, body: JsonFields, __: Document | None) -> Document:
+def _lock(_: ArmCall, body: JsonFields, __: Document | None) -> Document:
     properties = body.nested("properties")
     level = properties.choice("level", _LEVELS, "")
     if not level:

@@ -28,8 +28,8 @@ POLL_SOON: Final = {"Retry-After": "1"}
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
-    """An authenticated request."""
+class ArmCall:
+    """An authenticated request to Azure Resource Manager (ARM)."""
 
     request: Request
     id: ResourceId
@@ -62,7 +62,7 @@ class Call:
         method: str = "GET",
         body: Mapping[str, Any] | None = None,
         api_version: str = API_VERSION,
-    ) -> Call:
+    ) -> ArmCall:
         """Return another request by the same caller, which ``engine.dispatch`` can run."""
         request = replace(
             self.request,
@@ -78,7 +78,7 @@ class Call:
         return f"https://{azure_hosts.RESOURCE_MANAGER}{target.url_path}?{query}"
 
 
-Handler = Callable[[Call], Response]
+Handler = Callable[[ArmCall], Response]
 
 
 class Access(Enum):
@@ -98,9 +98,9 @@ class ResourceType:
 
     name: str
     """The full type, such as ``Microsoft.KeyVault/managedHSMs``. For an action, its name follows."""
-    find: Callable[[Call], Document | None] | None = None
+    find: Callable[[ArmCall], Document | None] | None = None
     """Returns the resource, or None if it does not exist. It serves GET and HEAD."""
-    list: Callable[[Call], Iterable[Document]] | None = None
+    list: Callable[[ArmCall], Iterable[Document]] | None = None
     """Returns the whole collection. The engine applies the filter, the caller's roles and paging."""
     put: Handler | None = None
     patch: Handler | None = None
@@ -111,7 +111,7 @@ class ResourceType:
     """Serves GET instead of ``find``, for a response with another status or with headers."""
     forward: Handler | None = None
     """Serves all requests for a type that a pool stores. The pool then authorizes, filters and pages."""
-    release: Callable[[Call], None] | None = None
+    release: Callable[[ArmCall], None] | None = None
     """The first step in deleting the resource or its group, while the caller still has its roles. It removes
     the resource's state in a pool or another group, or raises ApiError to reject the deletion. It must be
     idempotent.
@@ -137,7 +137,7 @@ class Dispatcher(Protocol):
 
     compat: Compatibility
 
-    def dispatch(self, call: Call) -> Response:
+    def dispatch(self, call: ArmCall) -> Response:
         """Run a request with all checks, as if its caller had sent it.
 
         Raises:
@@ -145,26 +145,26 @@ class Dispatcher(Protocol):
             InvalidField: The request is malformed.
         """
 
-    def check(self, call: Call) -> tuple[Call, ResourceId]:
+    def check(self, call: ArmCall) -> tuple[ArmCall, ResourceId]:
         """Apply the checks of :meth:`dispatch`. Return the handler's call, and the id that locks see."""
 
-    def check_policy(self, call: Call) -> None:
+    def check_policy(self, call: ArmCall) -> None:
         """Raise ApiError if a policy assignment would deny the request."""
 
-    def find(self, call: Call) -> Document | None:
+    def find(self, call: ArmCall) -> Document | None:
         """Return the resource ``call.id``, or None. Only a pool checks the caller's roles."""
 
-    def resources(self, call: Call) -> list[Document]:
+    def resources(self, call: ArmCall) -> list[Document]:
         """Return the resources in the group or subscription ``call.id``. Only a pool checks roles."""
 
-    def release(self, call: Call) -> None:
+    def release(self, call: ArmCall) -> None:
         """Run ``ResourceType.release`` for ``call.id``. Only a pool checks the caller's roles."""
 
     def type_names(self) -> list[str]:
         """Return the names of the types that have a provider."""
 
 
-def accepted(call: Call, operation: ResourceId) -> Response:
+def accepted(call: ArmCall, operation: ResourceId) -> Response:
     """Return the response for a long-running operation, which the client polls at ``operation``."""
     return Response(202, None, {"Location": call.url(operation), **POLL_SOON})
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from hsm_pool.cloud.directory import APPLICATION, GROUP, Directory, is_generated
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.resource_manager.provider import Call
+from hsm_pool.cloud.resource_manager.provider import ArmCall
 from hsm_pool.common import action_patterns, compat_rules
 from hsm_pool.common.compat_rules import CompatRule
 from hsm_pool.common.json_fields import JsonFields
@@ -24,7 +24,7 @@ _FIRST_SUPPORTED_VERSION: Final = "2026-02-01"
 _DATE: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
 
 
-def check(call: Call, action: str, directory: Directory) -> None:
+def check(call: ArmCall, action: str, directory: Directory) -> None:
     """Report the violations of a request that needs the RBAC action ``action``.
 
     Raises:
@@ -40,7 +40,7 @@ def check(call: Call, action: str, directory: Directory) -> None:
         call.report(rule, message, error if rejects else None)
 
 
-def _withdrawn_action(call: Call, action: str) -> Iterator[_Violation]:
+def _withdrawn_action(call: ArmCall, action: str) -> Iterator[_Violation]:
     if call.permissions.caller.is_owner or not action.lower().startswith("microsoft.resources/deployments/"):
         return
     withdrawn = [
@@ -53,7 +53,7 @@ def _withdrawn_action(call: Call, action: str) -> Iterator[_Violation]:
         yield compat_rules.READER_DEPLOYMENTS, message, call.permissions.denial(action, call.id)
 
 
-def _in_body(call: Call, directory: Directory) -> Iterator[_Violation]:
+def _in_body(call: ArmCall, directory: Directory) -> Iterator[_Violation]:
     kind = call.id.type.lower()
     body = _lowercase(JsonFields(call.request.json()))
     properties = _lowercase(body.nested("properties"))
@@ -72,7 +72,7 @@ def _in_body(call: Call, directory: Directory) -> Iterator[_Violation]:
         yield compat_rules.RETIRING_API_VERSION, f"used api-version {version[0]} for {call.id.type}", None
 
 
-def _tag_names(call: Call, body: JsonFields) -> Iterator[_Violation]:
+def _tag_names(call: ArmCall, body: JsonFields) -> Iterator[_Violation]:
     for name in body.nested("tags").value:
         if _RESERVED_IN_TAGS.search(name) and not name.lower().startswith(_UNRESTRICTED_TAG_PREFIXES):
             error = ApiError(400, "InvalidTagNameCharacters", "A tag name has a reserved character.")

@@ -9,7 +9,7 @@ from typing import Any, Final
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
-from hsm_pool.cloud.resource_manager.provider import Call, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, not_found
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema
 from hsm_pool.common.resource_ids import ResourceId
@@ -30,7 +30,7 @@ class StoredResources:
     """
 
     documents: DocumentStore
-    build: Callable[[Call, JsonFields, Document | None], Document]
+    build: Callable[[ArmCall, JsonFields, Document | None], Document]
     """Validates a body and returns the other fields of the resource, given the stored one. For a PATCH, the
     body is already merged with the stored resource. It runs in a transaction, so it must not send requests.
     """
@@ -44,22 +44,22 @@ class StoredResources:
     def type(self, name: str) -> ResourceType:
         return ResourceType(name, self._find, self._list, self._put, self._patch, self._delete)
 
-    def _find(self, call: Call) -> Document | None:
+    def _find(self, call: ArmCall) -> Document | None:
         stored = self.documents.get(call.id.key)
         return stored and self.render(stored)
 
-    def _list(self, call: Call) -> list[Document]:
+    def _list(self, call: ArmCall) -> list[Document]:
         parent = call.id.parent
         scope = parent if parent == call.subscription else call.id
         return [self.render(stored) for stored in self.documents.below(scope.key, call.id.type)]
 
-    def _put(self, call: Call) -> Response:
+    def _put(self, call: ArmCall) -> Response:
         body = self._body(call)
         with self.documents.transaction():
             stored = self.documents.get(call.id.key)
             return Response(200 if stored else 201, self._save(call, body, stored))
 
-    def _patch(self, call: Call) -> Response:
+    def _patch(self, call: ArmCall) -> Response:
         body = self._body(call).value
         with self.documents.transaction():
             stored = self.documents.get(call.id.key)
@@ -69,16 +69,16 @@ class StoredResources:
             patched = _apply_merge_patch(stored, body) | replaced
             return Response(200, self._save(call, JsonFields(_without_nulls(patched)), stored))
 
-    def _delete(self, call: Call) -> Response:
+    def _delete(self, call: ArmCall) -> Response:
         with self.documents.transaction():
             existed = self.documents.get(call.id.key) is not None
             self.documents.delete(call.id.key)
         return Response(200 if existed else 204)
 
-    def _body(self, call: Call) -> JsonFields:
+    def _body(self, call: ArmCall) -> JsonFields:
         return call.body(self.schema) if self.schema else JsonFields(_without_nulls(call.request.json()))
 
-    def _save(self, call: Call, body: JsonFields, stored: Document | None) -> Document:
+    def _save(self, call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
         target = ResourceId.parse(stored["id"]) if stored else call.id
         document = self.build(call, body, stored) | {
             "id": str(target),

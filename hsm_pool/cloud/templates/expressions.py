@@ -11,7 +11,7 @@ from hsm_pool.cloud.templates.budget import TOO_DEEP, Budget
 from hsm_pool.cloud.templates.errors import TemplateError
 from hsm_pool.cloud.templates.functions import FUNCTIONS
 from hsm_pool.cloud.templates.signatures import Function
-from hsm_pool.cloud.templates.syntax import Call, Index, Node, is_expression, parse
+from hsm_pool.cloud.templates.syntax import FunctionCall, Index, Node, is_expression, parse
 from hsm_pool.cloud.templates.values import Placeholder, field, is_secure, kind, redact
 
 _MISSING = object()
@@ -83,13 +83,17 @@ class _Evaluator:
     def _node(self, node: Node, variables: _Variables) -> Any:
         budget = self._budget
         budget.spend()
-        if not isinstance(node, Call | Index):
+        if not isinstance(node, FunctionCall | Index):
             return node
         budget.depth += 1
         try:
             if budget.depth > limits.TEMPLATE_EXPRESSION_DEPTH_MAX:
                 raise TemplateError(TOO_DEEP)
-            return self._call(node, variables) if isinstance(node, Call) else self._index(node, variables)
+            return (
+                self._call(node, variables)
+                if isinstance(node, FunctionCall)
+                else self._index(node, variables)
+            )
         finally:
             budget.depth -= 1
 
@@ -117,7 +121,7 @@ class _Evaluator:
             raise TemplateError(f"{name} does not exist")
         return found
 
-    def _call(self, node: Call, variables: _Variables) -> Any:
+    def _call(self, node: FunctionCall, variables: _Variables) -> Any:
         name = self._lower(node.name)
         if name in ("if", "and", "or"):
             return self._conditional(name, node.arguments, variables)
@@ -134,7 +138,7 @@ class _Evaluator:
             raise TemplateError(f"function '{node.name[:100]}' is unknown or not allowed here") from None
         arguments = [
             self._lambda(argument, variables)
-            if isinstance(argument, Call) and self._lower(argument.name) == "lambda"
+            if isinstance(argument, FunctionCall) and self._lower(argument.name) == "lambda"
             else self._node(argument, variables)
             for argument in node.arguments
         ]
@@ -180,7 +184,7 @@ class _Evaluator:
                 raise
             return placeholders.opaque(*placeholders.origins_of(guessed))
 
-    def _lambda(self, node: Call, variables: _Variables) -> Callable[..., Any]:
+    def _lambda(self, node: FunctionCall, variables: _Variables) -> Callable[..., Any]:
         self._budget.spend(len(node.arguments))
         names = [self._lower(name) for name in node.arguments[:-1] if isinstance(name, str)]
         if not names or len(names) != len(node.arguments) - 1:

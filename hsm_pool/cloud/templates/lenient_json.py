@@ -108,5 +108,5 @@ def _check_depth(value: Any) -> None:
         containers = [item for item in level if type(item) in (dict, list)]
         if not containers:
             return
-        level = [item for one in containers for item in (one.values() if type(one) is dict else one)]
+        level = [item for node in containers for item in (node.values() if type(node) is dict else node)]
     raise ValueError(_TOO_DEEP)

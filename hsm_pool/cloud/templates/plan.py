@@ -187,8 +187,8 @@ class Plan:
         """Return the resource of this template, or of the enclosing one, after it is done."""
         matches = self.resources.find(name) or []
         self.budget.spend(len(matches))
-        matches = [one for one in matches if one.is_deployed] or matches
-        if len({one.id.key for one in matches}) > 1:
+        matches = [match for match in matches if match.is_deployed] or matches
+        if len({match.id.key for match in matches}) > 1:
             raise ArgumentError(f"the name {quoted(name)} matches several resources; use a resource id")
         if not matches:
             return self._outer._find(name) if self._outer else None
@@ -232,10 +232,12 @@ class Plan:
         if found is None:
             raise ArgumentError(f"the symbolic name {quoted(name)} is not defined")
         self.budget.spend(len(found))
-        if waiting := next((one for one in reversed(found) if not one.is_done), None):
+        if waiting := next((resource for resource in reversed(found) if not resource.is_done), None):
             raise Pending(waiting)
-        wanted = [one for one in found if one.is_deployed or field(one.source, "existing")]
-        states = [self._state(name, one, "", full) for one in wanted]
+        wanted = [
+            resource for resource in found if resource.is_deployed or field(resource.source, "existing")
+        ]
+        states = [self._state(name, resource, "", full) for resource in wanted]
         if origins := self.resources.symbol_origins.get(name.lower(), ()):
             self.budget.scan(states)
         return placeholders.derive(states, origins)
@@ -308,7 +310,7 @@ def _argument(given: Any, cloud: Cloud, place: str) -> Any:
         return placeholders.opaque(*origins, secure=True)
     at = join(place, "reference")
     vault_id = part(part(expect(reference, "object", at), "keyVault", {}, at), "id", "", join(at, "keyVault"))
-    name, version = (part(reference, one, "", at) for one in ("secretName", "secretVersion"))
+    name, version = (part(reference, key, "", at) for key in ("secretName", "secretVersion"))
     try:
         value = mark(cloud.secret(reveal(vault_id), reveal(name), reveal(version), place))
         return placeholders.recognize(value, f"the secret {quoted(name)}")

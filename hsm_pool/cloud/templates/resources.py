@@ -75,7 +75,7 @@ class Resource:
             if current is dependent:
                 raise _cycle_error([dependent, other])
             self.evaluation.budget.spend(1 + len(current.dependencies) // _EDGES_PER_STEP)
-            waiting = [one for one in current.dependencies if not one.is_done and one not in seen]
+            waiting = [other for other in current.dependencies if not other.is_done and other not in seen]
             seen.update(waiting)
             unvisited += waiting
 
@@ -109,7 +109,7 @@ class Resources:
     def check_order(self) -> None:
         """Fail if the dependencies have a cycle."""
         try:
-            graphlib.TopologicalSorter({one: one.dependencies for one in self.all}).prepare()
+            graphlib.TopologicalSorter({resource: resource.dependencies for resource in self.all}).prepare()
         except graphlib.CycleError as error:
             raise _cycle_error(error.args[1][:0:-1]) from None
 
@@ -133,7 +133,7 @@ class Resources:
             name = evaluation.part(loop, "name", "", at)
             count = evaluation.count(loop, at)
             iterations = evaluation.iterations(count, ("", name))
-            resources = [self._add(source, place, one, parent) for one in iterations]
+            resources = [self._add(source, place, iteration, parent) for iteration in iterations]
             self._names[name.lower()].extend(resources)
             self._serialize(resources, loop, evaluation, at)
             if symbol:
@@ -142,7 +142,7 @@ class Resources:
                     *(item.condition_origins + item.id_origins for item in resources),
                 )
                 self._budget.scan([symbol] * len(resources))
-                self.symbols |= {f"{symbol}[{index}]": [one] for index, one in enumerate(resources)}
+                self.symbols |= {f"{symbol}[{index}]": [resource] for index, resource in enumerate(resources)}
         else:
             resources = [self._add(source, place, evaluation, parent)]
         if symbol:
@@ -242,7 +242,7 @@ class Resources:
                     raise TemplateError(f"the resource {quoted(name)} is not defined in the template", place)
                 self._budget.spend(1 + len(matches) // _EDGES_PER_STEP)
                 # A short name can match both a resource and its child.
-                others = [one for one in matches if one is not resource] or matches
+                others = [match for match in matches if match is not resource] or matches
                 resource.dependencies |= dict.fromkeys(others)
 
 
@@ -253,5 +253,5 @@ def _names_of(resource: Resource) -> Iterator[str]:
 
 
 def _cycle_error(cycle: list[Resource]) -> TemplateError:
-    names = " -> ".join(f"'{one.type}/{one.name}'"[:300] for one in cycle[:_CYCLE_NAMES_MAX])
+    names = " -> ".join(f"'{resource.type}/{resource.name}'"[:300] for resource in cycle[:_CYCLE_NAMES_MAX])
     return TemplateError(f"circular dependency between the resources {names}", cycle[0].place)

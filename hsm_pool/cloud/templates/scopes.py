@@ -70,7 +70,7 @@ class Context:
 def parse_id(text: str, place: str = "") -> ResourceId:
     """Parse the id of a resource, a subscription or the tenant. An id is public even if made of secrets."""
     try:
-        parsed = ResourceId.from_segments([one for one in reveal(text).split("/") if one], "a resource id")
+        parsed = ResourceId.from_segments([part for part in reveal(text).split("/") if part], "a resource id")
     except InvalidField as error:
         raise TemplateError(error.message, place) from None
     if parsed.is_collection:

@@ -26,7 +26,7 @@ NAME: /(?:[^\W\d]|\$)[\w$]*/
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class FunctionCall:
     """A function call. The name is as written, with the namespace of a user-defined function."""
 
     name: str
@@ -41,7 +41,7 @@ class Index:
     key: Node
 
 
-Node = str | int | Call | Index
+Node = str | int | FunctionCall | Index
 
 
 @lark.v_args(inline=True)
@@ -57,8 +57,8 @@ class _Builder(lark.Transformer[lark.Token, Node]):
     def function(self, *names: str) -> str:
         return ".".join(map(str, names))
 
-    def call(self, name: str, *arguments: Node) -> Call:
-        return Call(name, arguments)
+    def call(self, name: str, *arguments: Node) -> FunctionCall:
+        return FunctionCall(name, arguments)
 
     def field(self, target: Node, name: str) -> Index:
         return Index(target, str(name))

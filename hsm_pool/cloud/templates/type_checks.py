@@ -172,7 +172,7 @@ class Types:
         if others is False and spellings:
             raise TemplateError("the object must have only the properties that its type declares", place)
         if not isinstance(others, bool):
-            result |= {one: self._check(fields[one], others, join(place, "*")) for one in spellings.values()}
+            result |= {key: self._check(fields[key], others, join(place, "*")) for key in spellings.values()}
         return object_like(fields, result)
 
 

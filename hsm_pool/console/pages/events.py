@@ -37,8 +37,8 @@ def _events(visit: Visit) -> Response:
         subscriptions += cloud.resources(f"{path}/eventSubscriptions", _API_VERSION)
     return visit.render(
         "events.html",
-        subscriptions=[one for one in subscriptions if "delivery" in one],
-        recorded=[one["name"] for one in subscriptions if "delivery" not in one],
+        subscriptions=[entry for entry in subscriptions if "delivery" in entry],
+        recorded=[entry["name"] for entry in subscriptions if "delivery" not in entry],
         incomplete=len(topics) > _TOPICS_SHOWN,
         outcomes=_OUTCOMES,
         moment=lambda time_ms: f"{datetime.fromtimestamp(time_ms / 1_000, UTC):%Y-%m-%d %H:%M:%S}",

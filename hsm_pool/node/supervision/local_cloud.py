@@ -65,7 +65,7 @@ class _Observer:
         if self._status == "active":
             return self._status
         states = partition_states.last_observed(self._directory / "fabric", self._since)
-        if sum(one in {"SERVING", "LOCKED"} for one in states) >= _SERVING_MIN:
+        if sum(status in {"SERVING", "LOCKED"} for status in states) >= _SERVING_MIN:
             self._status = "active"
         elif states == ["PROVISIONED"] * PARTITIONS:
             self._status = "inactive"

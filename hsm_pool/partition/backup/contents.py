@@ -224,6 +224,6 @@ def _restore_object(keys: PoolKeys, entry: record_pb2.BackupKey) -> StoredObject
     expected = key.stored_version_ids
     if entry.split:
         expected = tuple(version_id for version_id in expected if version_id in stated)
-    if not versions or stated != expected or {one.object_id for one in versions} != {key.object_id}:
+    if not versions or stated != expected or {version.object_id for version in versions} != {key.object_id}:
         raise BackupRefused("a part of the backup is not readable: its decrypted contents are malformed")
     return StoredObject(key, tuple(versions), entry.split)

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.pkcs11.application import Application
-from hsm_pool.pkcs11.calls import CALLS, Call
+from hsm_pool.pkcs11.calls import CALLS, Prototype
 from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import Malformed, Reader, RequestedMechanism, Space, encode
 from hsm_pool.pkcs11.refusals import Refused
@@ -77,13 +77,13 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
 
 
 @st.composite
-def calls(draw: st.DrawFn) -> tuple[Call, list[Any]]:
+def calls(draw: st.DrawFn) -> tuple[Prototype, list[Any]]:
     call = CALLS[draw(st.sampled_from(sorted(CALLS)))]
     return call, [draw(VALUES[code]) for code in call.request_codes]
 
 
 @given(calls(), st.booleans())
-def test_requests_round_trip(sample: tuple[Call, list[Any]], marked: bool) -> None:
+def test_requests_round_trip(sample: tuple[Prototype, list[Any]], marked: bool) -> None:
     """For old and new clients."""
     call, values = sample
     data = encode_request(call, values, marked=marked)
@@ -129,7 +129,7 @@ def test_responses_round_trip(template: Any, data: Any, numbers: Any) -> None:
 
 @given(calls(), st.data())
 def test_truncated_or_extended_requests_are_rejected(
-    sample: tuple[Call, list[Any]], data: st.DataObject
+    sample: tuple[Prototype, list[Any]], data: st.DataObject
 ) -> None:
     call, values = sample
     content = encode_request(call, values)[8 + len(call.request) :]
@@ -156,7 +156,7 @@ def begun(tokens: PartitionTokens) -> Application:
 @given(sample=calls(), flips=st.lists(st.tuples(st.integers(0, 200), st.integers(0, 255)), max_size=3))
 @example(sample=(BY_NAME["GenerateRandom"], [1, 2**32 - 1]), flips=[])
 def test_every_call_gets_a_response(
-    tokens: PartitionTokens, sample: tuple[Call, list[Any]], flips: list[tuple[int, int]]
+    tokens: PartitionTokens, sample: tuple[Prototype, list[Any]], flips: list[tuple[int, int]]
 ) -> None:
     """With unusual values or corrupted bytes. GENERAL_ERROR would indicate an unhandled exception."""
     call, values = sample

@@ -17,7 +17,7 @@ from hsm_pool.cloud.resource_manager.deployments.diagnostics import Diagnostics
 from hsm_pool.cloud.resource_manager.deployments.history import Run
 from hsm_pool.cloud.resource_manager.first_pool import Connections, FirstPool
 from hsm_pool.cloud.resource_manager.policy import admission
-from hsm_pool.cloud.resource_manager.provider import Call
+from hsm_pool.cloud.resource_manager.provider import ArmCall
 from hsm_pool.cloud.resource_manager.providers.recorded import (
     PARTLY_RECORDED_TYPES,
     SCRIPT_TYPE,
@@ -46,7 +46,7 @@ class Client:
 
     def __init__(
         self,
-        call: Call,
+        call: ArmCall,
         run: Run,
         first_pool: FirstPool,
         guard: Callable[[Request, Callable[[], Response]], Response],
@@ -208,7 +208,7 @@ class Client:
     def warn(self, code: str, target: ResourceId, message: str) -> None:
         self.warnings.add(code, target, message)
 
-    def _send(self, call: Call) -> Response:
+    def _send(self, call: ArmCall) -> Response:
         def dispatch() -> Response:
             with self.run.request():
                 return call.engine.dispatch(call)

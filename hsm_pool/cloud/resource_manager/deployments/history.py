@@ -159,7 +159,7 @@ class History:
         """Return the deployments at a resource group or at the subscription."""
         with self._documents.transaction():
             stored = self._documents.below(scope.child(TYPE).key, TYPE)
-            return [self._current(one)["deployment"] for one in stored]
+            return [self._current(document)["deployment"] for document in stored]
 
     def delete(self, target: ResourceId) -> None:
         """Delete a deployment that is not running."""
@@ -182,7 +182,7 @@ class History:
             ApiError: One of them does not finish in time.
         """
         with self._documents.transaction():
-            runs = {one.run for one in self._running.values() if group.key in one.run.scopes}
+            runs = {record.run for record in self._running.values() if group.key in record.run.scopes}
         for run in runs:
             run.stop(f"the resource group '{group.name}' was deleted")
         deadline = time.monotonic() + limits.RESOURCE_MANAGER_SECONDS / 2

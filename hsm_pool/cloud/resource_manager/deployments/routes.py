@@ -16,7 +16,7 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager.app_references import AppReferences
 from hsm_pool.cloud.resource_manager.deployments.history import TYPE, History, Run
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.provider import POLL_SOON, Call, ResourceType, group_not_found
+from hsm_pool.cloud.resource_manager.provider import POLL_SOON, ArmCall, ResourceType, group_not_found
 from hsm_pool.common.resource_ids import GROUP_TYPE, ResourceId
 
 if TYPE_CHECKING:
@@ -68,7 +68,7 @@ class Deployments:
             ),
         ]
 
-    def _put(self, call: Call) -> Response:
+    def _put(self, call: ArmCall) -> Response:
         with ExitStack() as stack:
             stack.enter_context(self._slot())
             self.history.require_idle(call.id)
@@ -80,15 +80,15 @@ class Deployments:
         status = call.id.child("operationStatuses", document["properties"]["correlationId"])
         return Response(201, document, {"Azure-AsyncOperation": call.url(status), **POLL_SOON})
 
-    def _validate(self, call: Call) -> Response:
+    def _validate(self, call: ArmCall) -> Response:
         with self._slot():
             return Response(200, self._runner(call, call.id.parent).validate())
 
-    def _what_if(self, call: Call) -> Response:
+    def _what_if(self, call: ArmCall) -> Response:
         with self._slot():
             return Response(200, self._runner(call, call.id.parent).what_if())
 
-    def _runner(self, call: Call, target: ResourceId) -> Runner:
+    def _runner(self, call: ArmCall, target: ResourceId) -> Runner:
         # Imported here so that a pool without deployments does not load the template language.
         from hsm_pool.cloud.resource_manager.deployments import client, runner, view
 
@@ -115,31 +115,31 @@ class Deployments:
             raise ApiError(404, "DeploymentNotFound", f"Deployment '{target.name}' could not be found.")
         return entry
 
-    def _find(self, call: Call) -> Document | None:
+    def _find(self, call: ArmCall) -> Document | None:
         entry = self.history.entry(call.id)
         return entry and entry["deployment"]
 
-    def _get(self, call: Call) -> Response:
+    def _get(self, call: ArmCall) -> Response:
         document = self._entry(call.id)["deployment"]
         return Response(204) if call.request.method == "HEAD" else Response(200, document)
 
-    def _list(self, call: Call) -> list[Document]:
+    def _list(self, call: ArmCall) -> list[Document]:
         return self.history.deployments(call.id.parent)
 
-    def _status(self, call: Call) -> Response:
+    def _status(self, call: ArmCall) -> Response:
         properties = self._entry(call.id.parent)["deployment"]["properties"]
         status = {"status": properties["provisioningState"]}
         if "error" in properties:
             status["error"] = properties["error"]
         return Response(200, status, POLL_SOON if status["status"] == "Running" else {})
 
-    def _operations(self, call: Call) -> list[Document]:
+    def _operations(self, call: ArmCall) -> list[Document]:
         return list(self._entry(call.id.parent)["operations"])
 
-    def _find_operation(self, call: Call) -> Document | None:
-        return next((one for one in self._operations(call) if one["operationId"] == call.id.name), None)
+    def _find_operation(self, call: ArmCall) -> Document | None:
+        return next((entry for entry in self._operations(call) if entry["operationId"] == call.id.name), None)
 
-    def _cancel(self, call: Call) -> Response:
+    def _cancel(self, call: ArmCall) -> Response:
         self._entry(call.id.parent)
         record = self.history.running(call.id.parent)
         if record is None:
@@ -147,6 +147,6 @@ class Deployments:
         record.run.stop("it was canceled")
         return Response(204)
 
-    def _delete(self, call: Call) -> Response:
+    def _delete(self, call: ArmCall) -> Response:
         self.history.delete(call.id)
         return Response(204)

@@ -31,7 +31,7 @@ from hsm_pool.cloud.resource_manager.deployments.history import History, Record,
 from hsm_pool.cloud.resource_manager.deployments.view import View, request_body
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.policy import admission
-from hsm_pool.cloud.resource_manager.provider import Call, group_not_found
+from hsm_pool.cloud.resource_manager.provider import ArmCall, group_not_found
 from hsm_pool.cloud.templates import lenient_json, placeholders
 from hsm_pool.cloud.templates.budget import Budget
 from hsm_pool.cloud.templates.errors import TemplateError
@@ -92,7 +92,7 @@ class Runner:
         ApiError: The request or the template is invalid.
     """
 
-    def __init__(self, call: Call, client: Client, view: View, history: History, tenant_id: str) -> None:
+    def __init__(self, call: ArmCall, client: Client, view: View, history: History, tenant_id: str) -> None:
         self._client, self._view, self._history = client, view, history
         self._groups: dict[str, Document] = {}
         self._previewed: list[tuple[Resource, Document]] = []
@@ -239,7 +239,7 @@ class Runner:
             "dependencies": [
                 _target(resource) | {"dependsOn": list(map(_target, islice(needed, _LISTED_MAX)))}
                 for resource in deployed
-                if (needed := [one for one in resource.dependencies if one.is_deployed])
+                if (needed := [dependency for dependency in resource.dependencies if dependency.is_deployed])
             ],
         }
         return Record(plan.context.id, self._client.run, fields, properties)
@@ -253,7 +253,7 @@ class Runner:
             plan.resources.check_order()
             created: list[Document] = []
             errors = await asyncio.gather(
-                *(self._visit(plan, one, record, created) for one in plan.resources.all)
+                *(self._visit(plan, resource, record, created) for resource in plan.resources.all)
             )
             self._report_guesses(plan)
             if details := [error for error in errors if error]:
@@ -261,7 +261,7 @@ class Runner:
                 message = "At least one resource deployment operation failed. The details have the causes."
                 failure = {"code": "DeploymentFailed", "target": str(record.id), "message": message}
                 raise _Failure(failure | {"details": details[:_LISTED_MAX]})
-            if not all(one.is_done for one in plan.resources.all):
+            if not all(resource.is_done for resource in plan.resources.all):
                 raise _Skipped  # it refers to a failed resource of the enclosing template
             if record is self._record:
                 await self._send(self._client.check_references, [item["id"] for item in created])
@@ -429,7 +429,9 @@ def _checked_fields(target: ResourceId, body: Document) -> Document:
     if target.parent.type not in {GROUP_TYPE, SUBSCRIPTION_TYPE}:
         message = "a deployment must be at a resource group or at the subscription"
         raise TemplateError(message, code="InvalidDeployment")
-    if len(target.name) > _NAME_LENGTH_MAX or not all(one.isalnum() or one in "-_.()" for one in target.name):
+    if len(target.name) > _NAME_LENGTH_MAX or not all(
+        char.isalnum() or char in "-_.()" for char in target.name
+    ):
         rule = f"at most {_NAME_LENGTH_MAX} letters, digits, hyphens, underscores, periods and parentheses"
         raise TemplateError(f"a deployment's name must have {rule}", code="InvalidDeployment")
     given = JsonFields({name.lower(): item for name, item in body.items() if item is not None})
@@ -443,9 +445,9 @@ def _checked_fields(target: ResourceId, body: Document) -> Document:
 def _public(values: dict[str, Document]) -> Document:
     """Return parameters or outputs without their secrets."""
     return {
-        name: {"type": one["type"]}
-        | ({} if one["type"].startswith("Secure") else {"value": redact(one["value"])})
-        for name, one in values.items()
+        name: {"type": entry["type"]}
+        | ({} if entry["type"].startswith("Secure") else {"value": redact(entry["value"])})
+        for name, entry in values.items()
     }
 
 

@@ -44,7 +44,7 @@ def change(client: Client, resource: Resource, body: Document, *, ids_only: bool
         return result
     current = with_marks(current, resolve(body))
     differences = list(_differences(current, body, ""))
-    delta = [one for one in differences if one]
+    delta = [difference for difference in differences if difference]
     kind = "Modify" if delta else "Deploy" if differences else "NoChange"
     before = {"apiVersion": resource.api_version} | {
         name: redact(item) for name, item in current.items() if not is_secure(name)

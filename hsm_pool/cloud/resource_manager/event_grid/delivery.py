@@ -110,7 +110,7 @@ class Deliveries:
                 position = self._store.get(_POSITION) or {"after": 0, "reset_id": ""}
                 self._after, self._reset_id = position["after"], position["reset_id"]
                 stored = self._store.below(_QUEUES)
-                self._queues = {one["instance"]: EventQueue.from_document(one) for one in stored}
+                self._queues = {queue["instance"]: EventQueue.from_document(queue) for queue in stored}
                 self._is_loaded = True
 
     def start(self) -> None:
@@ -171,7 +171,7 @@ class Deliveries:
     def _read_batch(self) -> float:
         """Wait for events and queue them. Return how many seconds to pause."""
         reset_id = self._documents.reset_id()
-        starts = [one[SOURCE]["after"] for one in self._documents.find(ALIAS)]
+        starts = [subscription[SOURCE]["after"] for subscription in self._documents.find(ALIAS)]
         after = max(self._after, min(starts, default=0))
         query = {"after": after} | ({"wait": _WAIT_SECONDS, "clock": self._clock} if self._clock else {})
         headers = {"authorization": f"Bearer {self._token()}"}
@@ -183,7 +183,7 @@ class Deliveries:
         with self._documents.transaction():
             if self._documents.reset_id() != reset_id:
                 return 0  # the events may be older than the reset; the pool will not return those again
-            subscriptions = {one[SOURCE]["instance"]: one for one in self._documents.find(ALIAS)}
+            subscriptions = {entry[SOURCE]["instance"]: entry for entry in self._documents.find(ALIAS)}
         with self._changed:
             self._clock, self._clock_offset_ms = batch["clock"], offset_ms
             retained = subscriptions.keys() if reset_id == self._reset_id else set()
@@ -246,7 +246,7 @@ class Deliveries:
                 now_ms = self._now_ms()
                 if due := queue.due(now_ms, 1):
                     return due[0]
-                self._changed.wait((min(one.due_ms for one in queue.pending) - now_ms) / 1_000)
+                self._changed.wait((min(entry.due_ms for entry in queue.pending) - now_ms) / 1_000)
             if self._sending.get(instance) is queue:
                 del self._sending[instance]
         return None
@@ -261,14 +261,14 @@ class Deliveries:
             due = queue.due(began_ms, protocol.batch_size(subscription))
         if not due:
             return
-        events, status, problem = [one.event for one in due], 0, ""
+        events, status, problem = [entry.event for entry in due], 0, ""
         try:
             status = protocol.deliver(self.webhooks, subscription, events, due[0].attempts)
         except WebhookError as error:
             problem = str(error)
         with self._changed:
-            for one in due:
-                queue.finish(one, began_ms, status, problem, subscription["properties"]["retryPolicy"])
+            for entry in due:
+                queue.finish(entry, began_ms, status, problem, subscription["properties"]["retryPolicy"])
             self._save_soon(instance)
 
     def _save_soon(self, *instances: str) -> None:
@@ -286,7 +286,7 @@ class Deliveries:
                 self._save_timer.cancel()
                 self._save_timer, changed, self._unsaved = None, self._unsaved, set()
                 position = {"after": self._after, "reset_id": self._reset_id}
-                queues = {one: self._queues[one].to_document() for one in changed if one in self._queues}
+                queues = {key: self._queues[key].to_document() for key in changed if key in self._queues}
             try:
                 with self._store.transaction():
                     self._store.put(_POSITION, "position", position)

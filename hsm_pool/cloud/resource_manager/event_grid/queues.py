@@ -47,7 +47,7 @@ class EventQueue:
         return cls(pending, stored["delivered"], stored["dropped"], stored["recent"])
 
     def to_document(self) -> Document:
-        pending = [[one.event, one.queued_ms, one.due_ms, one.attempts] for one in self.pending]
+        pending = [[entry.event, entry.queued_ms, entry.due_ms, entry.attempts] for entry in self.pending]
         counts = {"delivered": self.delivered, "dropped": dict(self.dropped)}
         return {"pending": pending, **counts, "recent": list(self.recent)}
 
@@ -63,7 +63,7 @@ class EventQueue:
 
     def due(self, now_ms: int, count: int) -> list[Pending]:
         """Return the events for the next request. They remain queued until :meth:`finish` removes them."""
-        return [one for one in self.pending if one.due_ms <= now_ms][:count]
+        return [entry for entry in self.pending if entry.due_ms <= now_ms][:count]
 
     def finish(self, sent: Pending, began_ms: int, status: int, error: str, retry_policy: Document) -> None:
         """Record an attempt. ``status`` is 0 if there was no response, and ``error`` then says why.
@@ -87,7 +87,7 @@ class EventQueue:
         names = {name: sent.event[name] for name in ("id", "eventType", "subject")}
         result = {"timeMs": began_ms, "attempt": sent.attempts, "status": status, "error": error}
         self.recent = [*self.recent, names | result | {"outcome": outcome}][-limits.WEBHOOK_ATTEMPTS_SHOWN :]
-        index = next((index for index, one in enumerate(self.pending) if one is sent), None)
+        index = next((index for index, entry in enumerate(self.pending) if entry is sent), None)
         if index is None or outcome == "retrying":  # a full queue has already counted it
             return
         del self.pending[index]

@@ -30,7 +30,7 @@ from hsm_pool.cloud.resource_manager.event_grid.subscriptions import (
 )
 from hsm_pool.cloud.resource_manager.event_grid.webhooks import WebhookError
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.providers import vaults
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
@@ -73,7 +73,7 @@ class EventGrid:
             ]
         return types
 
-    def _build_topic(self, call: Call, body: JsonFields, stored: Document | None) -> Document:
+    def _build_topic(self, call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
         topic = _topic_document(body, stored)
         if stored is None and (source := _source_of(topic)):
             for other in self._documents.below(call.subscription.key, TOPIC_TYPE):
@@ -84,7 +84,7 @@ class EventGrid:
                     break
         return topic
 
-    def _put_topic(self, put: Handler | None, call: Call) -> Response:
+    def _put_topic(self, put: Handler | None, call: ArmCall) -> Response:
         assert put
         response = put(call)
         if _is_vault(_source_of(response.result())):
@@ -92,15 +92,15 @@ class EventGrid:
         self._written.add(TOPIC_TYPE)
         return replace(response, headers={NO_EFFECT_HEADER: "source"})
 
-    def _release_topic(self, call: Call) -> None:
+    def _release_topic(self, call: ArmCall) -> None:
         for subscription in self._documents.below(call.id.key, IN_TOPIC_TYPE):
             self._unwatch(call, subscription)
 
-    def _find(self, call: Call) -> Document | None:
+    def _find(self, call: ArmCall) -> Document | None:
         stored = self._documents.get(call.id.key)
         return stored and self._render(stored)
 
-    def _list(self, call: Call) -> list[Document]:
+    def _list(self, call: ArmCall) -> list[Document]:
         return list(map(self._render, self._documents.below(call.id.parent.key, call.id.type)))
 
     def _require(self, target: ResourceId) -> Document:
@@ -108,22 +108,22 @@ class EventGrid:
             return stored
         raise not_found(target)
 
-    def _full_url(self, call: Call) -> Response:
+    def _full_url(self, call: ArmCall) -> Response:
         return Response(200, {"endpointUrl": subscriptions.url_of(self._require(call.id.parent)) or None})
 
-    def _delivery_attributes(self, call: Call) -> Response:
+    def _delivery_attributes(self, call: ArmCall) -> Response:
         destination = _destination(self._require(call.id.parent))
         return Response(200, {"value": destination.get("deliveryAttributeMappings") or []})
 
-    def _put(self, call: Call) -> Response:
+    def _put(self, call: ArmCall) -> Response:
         return self._write(call, call.request.json())
 
-    def _patch(self, call: Call) -> Response:
+    def _patch(self, call: ArmCall) -> Response:
         """Replace some properties. Unlike for other types, they are at the top level of the body."""
         changes = {name: value for name, value in call.request.json().items() if value is not None}
         return self._write(call, {"properties": self._require(call.id)["properties"] | changes})
 
-    def _write(self, call: Call, body: Document) -> Response:
+    def _write(self, call: ArmCall, body: Document) -> Response:
         """Create or replace a subscription. Azure's clients accept only the status 201 for both."""
         stored, parent = self._documents.get(call.id.key) or {}, call.id.parent
         source = _source_of(self._require(parent)) if call.id.type.lower() != TYPE.lower() else parent
@@ -143,7 +143,7 @@ class EventGrid:
             ignored = "destination"
         return Response(201, self._render(document), {NO_EFFECT_HEADER: ignored} if ignored else {})
 
-    def _subscribe(self, call: Call, source: ResourceId, document: Document, stored: Document) -> Document:
+    def _subscribe(self, call: ArmCall, source: ResourceId, document: Document, stored: Document) -> Document:
         if not _NAME.fullmatch(call.id.name):
             raise ApiError(400, "InvalidRequest", "The name must have 3 to 64 letters, digits and hyphens.")
         vault = call.engine.find(call.to(source))
@@ -171,20 +171,20 @@ class EventGrid:
         self._deliveries.start()
         return document
 
-    def _check_quota(self, call: Call) -> None:
+    def _check_quota(self, call: ArmCall) -> None:
         others = [
-            one for one in self._documents.find(ALIAS) if ResourceId.parse(one["id"]).key != call.id.key
+            other for other in self._documents.find(ALIAS) if ResourceId.parse(other["id"]).key != call.id.key
         ]
         if len(others) >= limits.EVENT_SUBSCRIPTIONS_MAX:
             message = f"At most {limits.EVENT_SUBSCRIPTIONS_MAX} subscriptions can deliver events."
             raise ApiError(409, "QuotaExceeded", message)
 
-    def _delete(self, call: Call) -> Response:
+    def _delete(self, call: ArmCall) -> Response:
         stored = self._documents.get(call.id.key) or {}
         self._unwatch(call, stored)
         return Response(200 if stored else 204)
 
-    def _unwatch(self, call: Call, subscription: Document) -> None:
+    def _unwatch(self, call: ArmCall, subscription: Document) -> None:
         """Remove a subscription's watcher. It remains if the caller has no rights at the vault."""
         if source := subscription.get(SOURCE):
             target, vault = ResourceId.parse(subscription["id"]), ResourceId.parse(source["id"])
@@ -192,7 +192,9 @@ class EventGrid:
             if response.status != HTTPStatus.FORBIDDEN:
                 response.result()
 
-    def _set_watcher(self, call: Call, method: str, subscription: ResourceId, vault: ResourceId) -> Response:
+    def _set_watcher(
+        self, call: ArmCall, method: str, subscription: ResourceId, vault: ResourceId
+    ) -> Response:
         name = f"subscription-{hashlib.sha256(subscription.key.encode()).hexdigest()[:32]}"
         path = f"{event_feed.WATCHERS_PATH}/{quote(vault.name.lower())}/{name}"
         target = f"{path}?{urlencode({'group': vault.group})}"

@@ -14,7 +14,7 @@ from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.policy import assignments
-from hsm_pool.cloud.resource_manager.provider import Call
+from hsm_pool.cloud.resource_manager.provider import ArmCall
 from hsm_pool.common import compat_rules
 from hsm_pool.common.azure_policy.model import Effect, ResourceFacts, Target, Violation, evaluate
 from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, ResourceId
@@ -24,7 +24,7 @@ TARGETS: Final = {target.lower(): target for target in (Target.VAULT, Target.HSM
 """By lowercase resource type."""
 
 
-def check(documents: DocumentStore, call: Call, *, report: bool) -> None:
+def check(documents: DocumentStore, call: ArmCall, *, report: bool) -> None:
     """Raise ApiError if a rule denies the request.
 
     If ``report`` is true, record a finding for each rule that would deny it if it were enforced.
@@ -43,7 +43,7 @@ def check(documents: DocumentStore, call: Call, *, report: bool) -> None:
         call.report(compat_rules.AZURE_POLICY, message.removesuffix("."))
 
 
-def _violations(documents: DocumentStore, call: Call) -> Iterator[tuple[Violation, str]]:
+def _violations(documents: DocumentStore, call: ArmCall) -> Iterator[tuple[Violation, str]]:
     """Yield each violation of a rule with the effect Deny, and the assignment's message for it."""
     target = TARGETS[call.id.type.lower()]
     rules = [
@@ -70,7 +70,7 @@ def _violations(documents: DocumentStore, call: Call) -> Iterator[tuple[Violatio
             yield from ((found, message) for found in evaluate([rule], facts, time.time_ns() // 1_000_000))
 
 
-def _stored_id(call: Call, stored: Document | None) -> ResourceId:
+def _stored_id(call: ArmCall, stored: Document | None) -> ResourceId:
     """A vault that Resource Manager did not create answers in any group, but belongs to one."""
     return ResourceId.parse(stored["id"]) if stored else call.id
 

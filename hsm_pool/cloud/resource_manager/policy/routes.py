@@ -15,7 +15,7 @@ from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.policy_catalog import DEFINITIONS
 from hsm_pool.cloud.resource_manager.policy import assignments, definitions
 from hsm_pool.cloud.resource_manager.policy.definitions import INITIATIVE_TYPE
-from hsm_pool.cloud.resource_manager.provider import Access, Call, Handler, ResourceType
+from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.stored import StoredResources
 from hsm_pool.common.azure_policy.model import ParameterError
@@ -78,16 +78,16 @@ class Policies:
             ),
         ]
 
-    def _put_assignment(self, put: Handler, call: Call) -> Response:
+    def _put_assignment(self, put: Handler, call: ArmCall) -> Response:
         return replace(self._write(put, call), status=201)  # clients accept only 201, also for an update
 
-    def _build_assignment(self, call: Call, body: JsonFields, stored: Document | None) -> Document:
+    def _build_assignment(self, call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
         count = len(self._documents.keys_by_age(SUBSCRIPTION_KEY, assignments.TYPE))
         if stored is None and count >= limits.POLICY_ASSIGNMENTS_MAX:
             raise ApiError(409, "QuotaExceeded", f"At most {count} policy assignments can be stored.")
         return assignments.build(self._documents, call.id, body)
 
-    def _write(self, handle: Handler, call: Call) -> Response:
+    def _write(self, handle: Handler, call: ArmCall) -> Response:
         """Store an assignment or initiative, and roll it back unless the pools accept the new rules."""
         if len(call.id.name) > _NAME_LENGTH_MAX or not set(call.id.name).isdisjoint(_NOT_IN_NAME):
             message = f"The name must have at most {_NAME_LENGTH_MAX} characters, and none of {_NOT_IN_NAME}"
@@ -127,7 +127,7 @@ class Policies:
                 if self._documents.get(key := ResourceId.parse(document["id"]).key):
                     self._documents.put(key, document["type"], document)
 
-    def _delete(self, call: Call) -> Response:
+    def _delete(self, call: ArmCall) -> Response:
         with self._exclusive():
             if dependents := self._assignments_of(call.id):
                 message = f"The initiative is used by the policy assignment '{dependents[0]['id']}'."
@@ -155,7 +155,7 @@ class Policies:
             if assignments.definition_id(JsonFields(assignment["properties"])).key == initiative.key
         ]
 
-    def _list(self, call: Call) -> Iterator[Document]:
+    def _list(self, call: ArmCall) -> Iterator[Document]:
         """Yield the assignments above, at and below a scope, or those that the filter selects."""
         name, value = _filter(call, "atScope()", "atExactScope()", "atScopeAndBelow()", "policyDefinitionId")
         for assignment in self._documents.below(call.subscription.key, assignments.TYPE):
@@ -169,10 +169,10 @@ class Policies:
             if (above or below) and matches.get(name, True):
                 yield assignment if assignments.RULES_PARAMETER in call.request.query else _public(assignment)
 
-    def _list_initiatives(self, call: Call) -> list[Document]:
+    def _list_initiatives(self, call: ArmCall) -> list[Document]:
         return _filter_definitions(call, self._documents.below(call.id.key, INITIATIVE_TYPE))
 
-    def _get_initiative(self, call: Call) -> Response:
+    def _get_initiative(self, call: ArmCall) -> Response:
         if found := call.engine.find(call):
             return Response(200, found)
         raise assignments.initiative_not_found(call.id, 404)
@@ -182,33 +182,33 @@ def _public(document: Document) -> Document:
     return {name: value for name, value in document.items() if name != assignments.RULES}
 
 
-def _get_assignment(call: Call) -> Response:
+def _get_assignment(call: ArmCall) -> Response:
     if found := call.engine.find(call):
         return Response(200, found)
     raise ApiError(404, "PolicyAssignmentNotFound", f"The policy assignment '{call.id.name}' is not found.")
 
 
-def _build_initiative(call: Call, body: JsonFields, _: Document | None) -> Document:
+def _build_initiative(call: ArmCall, body: JsonFields, _: Document | None) -> Document:
     if call.id.parent.type != SUBSCRIPTION_TYPE:
         message = f"The scope of an initiative must be the subscription, got '{call.id.parent}'."
         raise ApiError(400, "InvalidPolicySetDefinitionScope", message)
     return definitions.initiative_document(body)
 
 
-def _get_definition(call: Call) -> Response:
+def _get_definition(call: ArmCall) -> Response:
     return Response(200, definitions.built_in_document(definitions.built_in(str(call.id), 404)))
 
 
-def _list_definitions(call: Call) -> list[Document]:
+def _list_definitions(call: ArmCall) -> list[Document]:
     return _filter_definitions(call, list(map(definitions.built_in_document, DEFINITIONS.values())))
 
 
-def _reject_definition(call: Call) -> Response:
+def _reject_definition(call: ArmCall) -> Response:
     message = f"The custom policy definition '{call.id.name}' is not supported. {definitions.SUPPORTED}"
     raise ApiError(400, "InvalidResourceType", message)
 
 
-def _filter_definitions(call: Call, items: list[Document]) -> list[Document]:
+def _filter_definitions(call: ArmCall, items: list[Document]) -> list[Document]:
     name, value = _filter(call, "atExactScope()", "policyType", "category")
 
     def matches(item: Document) -> bool:
@@ -221,7 +221,7 @@ def _filter_definitions(call: Call, items: list[Document]) -> list[Document]:
     return list(filter(matches, items))
 
 
-def _filter(call: Call, *supported: str) -> tuple[str, str]:
+def _filter(call: ArmCall, *supported: str) -> tuple[str, str]:
     """Parse ``FUNCTION()`` or ``FIELD eq 'VALUE'``. Return the name and the lowercase value, or ""."""
     text = call.request.query.get("$filter", "").strip().lower()
     if not text:

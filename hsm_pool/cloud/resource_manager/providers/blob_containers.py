@@ -14,7 +14,7 @@ from typing import Final
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager import encrypted
-from hsm_pool.cloud.resource_manager.provider import Call, ResourceType
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.common import compat_rules
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
@@ -39,7 +39,7 @@ class BlobContainers:
     def types(self) -> Sequence[ResourceType]:
         return [replace(self._resources.recorded(TYPE, _build, _NOT_ENFORCED), delete=self._delete)]
 
-    def _delete(self, call: Call) -> Response:
+    def _delete(self, call: ArmCall) -> Response:
         documents, account = self._resources.documents, call.id.parent.parent
         with documents.transaction():
             existed = documents.get(call.id.key) is not None
@@ -76,7 +76,7 @@ def record(documents: DocumentStore, account: ResourceId, name: str, *, exists: 
         documents.put(target.key, TYPE, {"id": str(target), "name": name, "type": TYPE, "properties": {}})
 
 
-def _build(call: Call, body: JsonFields, stored: Document | None) -> Document:
+def _build(call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
     name = call.id.name
     if stored is None and not (_NAME.fullmatch(name) and call.id.parent.name.lower() == "default"):
         path = f"{call.id.parent.name}/{name}"

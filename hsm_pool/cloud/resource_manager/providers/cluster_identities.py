@@ -14,7 +14,7 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
-from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
+from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import identities
 from hsm_pool.cloud.resource_manager.recorded_types import field_at, spelling
 from hsm_pool.common.resource_ids import ResourceId
@@ -82,7 +82,7 @@ class ClusterIdentities:
             self.documents.delete(key)
         return cluster | {"properties": properties, PRIVATE: {"identities": list(map(str, created))}}
 
-    def _write(self, handle: Handler, call: Call) -> Response:
+    def _write(self, handle: Handler, call: ArmCall) -> Response:
         """Keep a caller from using another identity, or creating one in another group, through a cluster."""
         body, stored = call.request.json(), self.documents.get(call.id.key)
         kubelet = _kubelet_id(body)
@@ -93,7 +93,7 @@ class ClusterIdentities:
             raise ApiError(400, "InvalidParameter", f"The node resource group '{name}' must not exist yet.")
         return handle(call)
 
-    def _release(self, call: Call) -> None:
+    def _release(self, call: ArmCall) -> None:
         with self.documents.transaction():
             for identity in created_ids(self.documents.get(call.id.key)):
                 self.documents.delete(identity.key)

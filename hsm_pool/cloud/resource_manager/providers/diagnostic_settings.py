@@ -20,7 +20,7 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, public_fields
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
-from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.providers import hsm_documents, storage_accounts, vaults
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
 from hsm_pool.cloud.resource_manager.recorded_types import field_at
@@ -92,7 +92,7 @@ class DiagnosticSettings:
         get, delete = partial(self._get, kind.find), partial(self._delete, kind.delete)
         return replace(kind, get=get, put=self._write, patch=self._write, delete=delete)
 
-    def _get(self, find: Callable[[Call], Document | None], call: Call) -> Response:
+    def _get(self, find: Callable[[ArmCall], Document | None], call: ArmCall) -> Response:
         """Azure does not have the field ``delivery``."""
         setting = find(call)
         if setting is None:
@@ -101,12 +101,12 @@ class DiagnosticSettings:
             setting["delivery"] = self._delivery.status(source["instance"])
         return Response(200, setting)
 
-    def _delete(self, delete: Handler, call: Call) -> Response:
+    def _delete(self, delete: Handler, call: ArmCall) -> Response:
         response = delete(call)
         self._delivery.refresh()
         return response
 
-    def _write(self, call: Call) -> Response:
+    def _write(self, call: ArmCall) -> Response:
         parent = call.engine.find(call.to(call.id.parent))
         if parent is None:
             raise not_found(call.id.parent)
@@ -126,7 +126,7 @@ class DiagnosticSettings:
         self._written.add(call.id.type)
         return Response(200, public_fields(setting))
 
-    def _build(self, parent: Document, call: Call, body: JsonFields, _: Document | None) -> Document:
+    def _build(self, parent: Document, call: ArmCall, body: JsonFields, _: Document | None) -> Document:
         setting = {name: value for name, value in body.value.items() if name not in {PRIVATE, "delivery"}}
         setting["properties"] = {**body.nested("properties").value, "provisioningState": "Succeeded"}
         siblings = self._documents.below(call.id.parent.child(TYPE).key, TYPE)
@@ -141,7 +141,7 @@ class DiagnosticSettings:
             ResourceId.parse(setting["id"]).key: setting[PRIVATE] for setting in self._documents.find(ALIAS)
         }
 
-    def _source(self, call: Call, parent: Document, account: str) -> Document:
+    def _source(self, call: ArmCall, parent: Document, account: str) -> Document:
         """Return what delivery needs. A setting keeps its position while it has the same account."""
         sources = self._sources()
         if (current := sources.pop(call.id.key, None)) and current["account"] == account:
@@ -158,7 +158,7 @@ class DiagnosticSettings:
         names = {"id": str(call.id), "instance": str(uuid.uuid4())}
         return {**names, "resource": resource, "account": account, "since": current_time()}
 
-    def _destination(self, call: Call, setting: Document, parent: Document) -> str:
+    def _destination(self, call: ArmCall, setting: Document, parent: Document) -> str:
         """Return the id of the setting's storage account, or "" if nothing may be written to one."""
 
         def report(problem: str, status: int = 400, code: str = "BadRequest") -> None:
@@ -186,7 +186,7 @@ class DiagnosticSettings:
         return str(account["id"])
 
 
-def _check(call: Call, setting: Document, others: list[Document]) -> None:
+def _check(call: ArmCall, setting: Document, others: list[Document]) -> None:
     def report(problem: str, status: int = 400, code: str = "BadRequest") -> None:
         message = f"gave {call.id.parent.name} the diagnostic setting {call.id.name}, {problem}"
         call.report(compat_rules.DIAGNOSTIC_SETTING, message, ApiError(status, code, ""))
@@ -233,7 +233,7 @@ def _recorded_fields(setting: Document) -> list[str]:
     return [name for name, value in used.items() if value]
 
 
-def _list_categories(call: Call) -> list[Document]:
+def _list_categories(call: ArmCall) -> list[Document]:
     logs: Document = {"categoryType": "Logs", "categoryGroups": list(_GROUPS)}
     categories = dict.fromkeys(_CATEGORIES[call.id.parent.type.lower()], logs)
     kind = call.id.type
@@ -243,7 +243,7 @@ def _list_categories(call: Call) -> list[Document]:
     ]
 
 
-def _find_category(call: Call) -> Document | None:
+def _find_category(call: ArmCall) -> Document | None:
     return next(
         (item for item in _list_categories(call) if item["name"].lower() == call.id.name.lower()), None
     )

@@ -14,7 +14,7 @@ from hsm_pool.cloud.resource_manager import encrypted
 from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources, Encryption, folded
 from hsm_pool.cloud.resource_manager.fields import timestamp
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyUrl
-from hsm_pool.cloud.resource_manager.provider import Call, ResourceType
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
 from hsm_pool.common import compat_rules
 from hsm_pool.common.json_fields import JsonFields
@@ -47,7 +47,7 @@ class DiskEncryptionSets:
         return [self._resources.with_key(kind, Encryption(_SERVICE, _choose, _show, waits_for_access=True))]
 
 
-def _build(call: Call, body: JsonFields, _: Document | None) -> Document:
+def _build(call: ArmCall, body: JsonFields, _: Document | None) -> Document:
     given = folded(body, "properties")
     key = folded(given, "activeKey")
     url = KeyUrl.parse(key.string("keyurl"), key.field("keyUrl"))

@@ -17,7 +17,7 @@ from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
-from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType, group_not_found
+from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, group_not_found
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.state import Group, Resources, Store
 from hsm_pool.common.request_schema import Schema
@@ -59,28 +59,28 @@ class Groups:
             ),
         ]
 
-    def _group(self, call: Call) -> Group | None:
+    def _group(self, call: ArmCall) -> Group | None:
         name = call.id.name
         group = self._store.read().groups.get(name.lower())
         if group is None and _NAME.fullmatch(name):
             return _implicit_groups(call.to(call.id)).get(name.lower())
         return group
 
-    def _require(self, call: Call) -> Group:
+    def _require(self, call: ArmCall) -> Group:
         group = self._group(call)
         if group is None:
             raise group_not_found(call.id)
         return group
 
-    def _find(self, call: Call) -> Document | None:
+    def _find(self, call: ArmCall) -> Document | None:
         group = self._group(call)
         return _document(call, group) if group else None
 
-    def _list(self, call: Call) -> list[Document]:
+    def _list(self, call: ArmCall) -> list[Document]:
         groups = _implicit_groups(call.to(call.subscription)) | self._store.read().groups
         return [_document(call, group) for group in groups.values()]
 
-    def _put(self, call: Call) -> Response:
+    def _put(self, call: ArmCall) -> Response:
         name, body = call.id.name, call.body(_SCHEMA)
         if not _NAME.fullmatch(name):
             rule = "1 to 90 letters, digits, underscores, hyphens, parentheses and periods, not ending with ."
@@ -95,7 +95,7 @@ class Groups:
             _save(resources, group)
         return Response(200 if existing else 201, _document(call, group))
 
-    def _patch(self, call: Call) -> Response:
+    def _patch(self, call: ArmCall) -> Response:
         found = self._require(call)
         with self._store.transaction() as resources:
             group = resources.groups.get(found.name.lower(), found)
@@ -103,7 +103,7 @@ class Groups:
             _save(resources, group)
         return Response(200, _document(call, group))
 
-    def _release(self, call: Call) -> None:
+    def _release(self, call: ArmCall) -> None:
         group, stored = self._group(call), self._store.read()
         if group is None:
             return
@@ -116,7 +116,7 @@ class Groups:
         for resource in call.engine.resources(call):
             call.engine.release(call.to(ResourceId.parse(resource["id"]), "DELETE"))
 
-    def _delete(self, call: Call) -> Response:
+    def _delete(self, call: ArmCall) -> Response:
         """Delete the resources in a group, then the group. Vaults and Managed HSMs are soft-deleted."""
         group = self._require(call)
         self._documents.delete(call.id.key)
@@ -126,13 +126,16 @@ class Groups:
         return Response(200)
 
 
-def _resources(call: Call) -> list[Document]:
+def _resources(call: ArmCall) -> list[Document]:
     resources = call.engine.resources(call.to(call.id.parent))
     return [{name: resource[name] for name in _SUMMARY if name in resource} for resource in resources]
 
 
-def _implicit_groups(call: Call) -> dict[str, Group]:
-    found = (Group(ResourceId.parse(one["id"]).group, one["location"]) for one in call.engine.resources(call))
+def _implicit_groups(call: ArmCall) -> dict[str, Group]:
+    found = (
+        Group(ResourceId.parse(resource["id"]).group, resource["location"])
+        for resource in call.engine.resources(call)
+    )
     return {group.name.lower(): group for group in found}
 
 
@@ -143,7 +146,7 @@ def _save(resources: Resources, group: Group) -> None:
     resources.groups[group.name.lower()] = group
 
 
-def _document(call: Call, group: Group) -> Document:
+def _document(call: ArmCall, group: Group) -> Document:
     return {
         "id": f"{call.subscription}/resourceGroups/{group.name}",
         "name": group.name,

@@ -11,7 +11,7 @@ from typing import Final
 
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import first_pool
-from hsm_pool.cloud.resource_manager.provider import Call, ResourceType
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.providers import hsm_documents
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.common import azure_hosts
@@ -34,7 +34,7 @@ class HsmKeys:
     def types(self) -> Sequence[ResourceType]:
         return [ResourceType(name, forward=self._forward) for name in (_TYPE, f"{_TYPE}/versions")]
 
-    def _forward(self, call: Call) -> Response:
+    def _forward(self, call: ArmCall) -> Response:
         verb = "read" if call.request.method in {"GET", "HEAD"} else "write"
         call.permissions.require(f"{call.id.type}/{verb}", call.id)
         hsm = call.id.root or call.id

@@ -16,7 +16,7 @@ from hsm_pool.cloud.directory import new_id
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.fields import location_of
-from hsm_pool.cloud.resource_manager.provider import Call, ResourceType
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.stored import StoredResources
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema, Unsupported
@@ -56,21 +56,23 @@ class Identities:
         credentials = StoredResources(self._documents, self._build_credential, _CREDENTIAL_SCHEMA)
         return [identities.type(TYPE), replace(credentials.type(_CREDENTIAL_TYPE), patch=None)]
 
-    def _build_identity(self, call: Call, body: JsonFields, stored: Document | None) -> Document:
+    def _build_identity(self, call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
         _check_name(call, _IDENTITY_NAME_LENGTH_MAX)
         if call.id.parent.type != GROUP_TYPE:
             raise ApiError(400, "BadRequest", "A user-assigned identity must be in a resource group.")
         properties = stored["properties"] if stored else new_principal(self._tenant_id)
         return {"location": location_of(body), "properties": properties}
 
-    def _build_credential(self, call: Call, body: JsonFields, stored: Document | None) -> Document:
+    def _build_credential(self, call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
         _check_name(call, _CREDENTIAL_NAME_LENGTH_MAX)
         properties = body.nested("properties")
         claims = {name: _required_claim(properties, name) for name in ("issuer", "subject")}
         audiences = properties.bounded_strings("audiences", _CLAIM_LENGTH_MAX) or ()
         if len(audiences) != 1:
             raise properties.field_error("must have exactly one audience", "audiences")
-        others = [one for one in self._documents.below(call.id.parent.key, _CREDENTIAL_TYPE) if one != stored]
+        others = [
+            other for other in self._documents.below(call.id.parent.key, _CREDENTIAL_TYPE) if other != stored
+        ]
         if any(claims.items() <= other["properties"].items() for other in others):
             raise ApiError(400, "BadRequest", "The identity has a credential with this issuer and subject.")
         if len(others) >= limits.FEDERATED_CREDENTIALS_MAX:
@@ -92,7 +94,7 @@ def aliases(identity: Document) -> list[str]:
     return [f"principal:{properties['principalId']}", f"client:{properties['clientId']}"]
 
 
-def _check_name(call: Call, length_max: int) -> None:
+def _check_name(call: ArmCall, length_max: int) -> None:
     if not _NAME.fullmatch(call.id.name) or len(call.id.name) > length_max:
         rule = f"3 to {length_max} letters, digits, hyphens and underscores, starting with a letter or digit"
         raise ApiError(400, "BadRequest", f"The name must have {rule}.")

@@ -15,7 +15,7 @@ from typing import Final
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.resource_manager.provider import Call, Handler, Provider, ResourceType
+from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, Provider, ResourceType
 from hsm_pool.cloud.resource_manager.providers import identities
 from hsm_pool.common import request_schema
 from hsm_pool.common.json_fields import JsonFields
@@ -74,11 +74,11 @@ class IdentityBlocks:
             patch=partial(write, kind.patch),
         )
 
-    def _find_system(self, call: Call) -> Document | None:
+    def _find_system(self, call: ArmCall) -> Document | None:
         stored = self._documents.get(call.id.key)
         return stored and {name: value for name, value in stored.items() if name != ATTACHED}
 
-    def _write(self, kind: ResourceType, allow_missing: bool, handle: Handler, call: Call) -> Response:
+    def _write(self, kind: ResourceType, allow_missing: bool, handle: Handler, call: ArmCall) -> Response:
         body = call.request.json()
         given = {name: body.pop(name) for name in list(body) if name.lower() == "identity"}
         fields = JsonFields(request_schema.checked(given, _SCHEMA))
@@ -119,7 +119,9 @@ class IdentityBlocks:
             for text in retained.value
             if ResourceId.parse(text).key not in changed_keys
         }
-        users |= {str(one): self._ids_of(one, allow_missing) for one in changes if changes[one] is not None}
+        users |= {
+            str(user): self._ids_of(user, allow_missing) for user in changes if changes[user] is not None
+        }
         if bool(users) != (_USER in kinds):
             raise requested.field_error(f"must have entries if and only if the type includes {_USER}", _USERS)
         block: Document = {"type": ", ".join(kinds) or "None", **({_USERS: users} if users else {})}

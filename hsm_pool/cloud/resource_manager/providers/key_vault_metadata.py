@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from hsm_pool.cloud.documents import Document
-from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType
+from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.providers import hsm_documents, vaults
 
 _CONNECTIONS, _LINKS = "privateEndpointConnections", "privateLinkResources"
@@ -48,7 +48,7 @@ class KeyVaultMetadata:
         return types
 
 
-def _connections(call: Call) -> list[Document]:
+def _connections(call: ArmCall) -> list[Document]:
     """Return the connections in the parent's document, which the caller must be allowed to read."""
     parent = call.engine.dispatch(call.to(call.id.parent)).result()
     return [
@@ -57,11 +57,11 @@ def _connections(call: Call) -> list[Document]:
     ]
 
 
-def _find_connection(call: Call) -> Document | None:
+def _find_connection(call: ArmCall) -> Document | None:
     return next((item for item in _connections(call) if item["name"].lower() == call.id.name.lower()), None)
 
 
-def _link_resources(parent_type: str, call: Call) -> list[Document]:
+def _link_resources(parent_type: str, call: ArmCall) -> list[Document]:
     group, zone = _LINK_GROUPS[parent_type]
     return [
         {
@@ -73,7 +73,7 @@ def _link_resources(parent_type: str, call: Call) -> list[Document]:
     ]
 
 
-def _operations(_: Call) -> list[Document]:
+def _operations(_: ArmCall) -> list[Document]:
     return [
         {
             "name": f"Microsoft.KeyVault/{resource}/{verb}",

@@ -19,7 +19,7 @@ from hsm_pool.cloud.resource_manager.fields import location_name
 from hsm_pool.cloud.resource_manager.provider import (
     POLL_SOON,
     Access,
-    Call,
+    ArmCall,
     ResourceType,
     accepted,
     not_found,
@@ -110,31 +110,31 @@ class ManagedHsms:
 
     # -- reads ---------------------------------------------------------------------------
 
-    def _list(self, call: Call) -> list[Document]:
+    def _list(self, call: ArmCall) -> list[Document]:
         group, routes = call.id.group.lower(), self._read_routes()
         hsms = [item for item in self._running(self._store.read()) if group in ("", item.group.lower())]
         return [self._document(call, item, routes) for item in hsms]
 
-    def _find_document(self, call: Call) -> Document | None:
+    def _find_document(self, call: ArmCall) -> Document | None:
         hsm = self._find(self._store.read(), call.id)
         return self._document(call, hsm, self._read_routes()) if hsm else None
 
-    def _get(self, call: Call) -> Response:
+    def _get(self, call: ArmCall) -> Response:
         return self._response(call, self._require(self._store.read(), call.id))
 
-    def _list_regions(self, call: Call) -> list[Document]:
+    def _list_regions(self, call: ArmCall) -> list[Document]:
         hsm = self._require(self._store.read(), call.id.parent)
         return [{"name": hsm.location, "provisioningState": "Succeeded", "isPrimary": True}]
 
-    def _list_deleted(self, call: Call) -> list[Document]:
+    def _list_deleted(self, call: ArmCall) -> list[Document]:
         deleted = self._deleted(self._store.read())
         return [documents.deleted_document(item, str(call.subscription)) for item in deleted]
 
-    def _get_deleted(self, call: Call) -> Response:
+    def _get_deleted(self, call: ArmCall) -> Response:
         hsm = self._require_deleted_at(self._store.read(), call.id)
         return Response(200, documents.deleted_document(hsm, str(call.subscription)))
 
-    def _check_name(self, call: Call) -> Response:
+    def _check_name(self, call: ArmCall) -> Response:
         name, resources = call.body(_NAME_CHECK).string("name"), self._store.read()
         if not is_hsm_name(name):
             reason, message = "AccountNameInvalid", f"The name must have {HSM_NAME_RULE}."
@@ -144,7 +144,7 @@ class ManagedHsms:
             return Response(200, {"nameAvailable": True})
         return Response(200, {"nameAvailable": False, "reason": reason, "message": message})
 
-    def _get_operation(self, call: Call) -> Response:
+    def _get_operation(self, call: ArmCall) -> Response:
         """Return the status of a long-running operation that deletes or purges a Managed HSM.
 
         The operation id in the request's URL is the ``instance_id`` of that Managed HSM.
@@ -157,7 +157,7 @@ class ManagedHsms:
 
     # -- writes --------------------------------------------------------------------------
 
-    def _put(self, call: Call) -> Response:
+    def _put(self, call: ArmCall) -> Response:
         body, name = call.body(documents.SCHEMA), call.id.name
         mode = body.nested("properties").string("createMode").lower()
         if mode not in {"", "default", "recover"}:
@@ -180,7 +180,7 @@ class ManagedHsms:
             self._save(resources, hsm)
         return self._response(call, hsm)
 
-    def _new_hsm(self, resources: Resources, call: Call, body: JsonFields) -> ManagedHsm:
+    def _new_hsm(self, resources: Resources, call: ArmCall, body: JsonFields) -> ManagedHsm:
         name = call.id.name
         if _find_by_name(self._deleted(resources), name):
             message = f"A deleted Managed HSM is named '{name}'. Recover it, or purge it and try again."
@@ -196,7 +196,7 @@ class ManagedHsms:
             del resources.hsms[purged]
         return hsm
 
-    def _recover_hsm(self, resources: Resources, call: Call, body: JsonFields) -> ManagedHsm:
+    def _recover_hsm(self, resources: Resources, call: ArmCall, body: JsonFields) -> ManagedHsm:
         hsm = self._require_deleted(resources, call.id.name)
         if hsm.wanted(self._now()) == "purged":
             raise ApiError(409, "Conflict", f"The Managed HSM '{hsm.name}' is being purged.")
@@ -218,19 +218,19 @@ class ManagedHsms:
         restricted = documents.apply_update(recovered, JsonFields({"properties": rules}), merge=True)
         return recovered if restricted.public else restricted
 
-    def _patch(self, call: Call) -> Response:
+    def _patch(self, call: ArmCall) -> Response:
         body = call.body(documents.SCHEMA)
         with self._store.transaction() as resources:
             hsm = documents.apply_update(self._require(resources, call.id), body, merge=True)
             self._save(resources, hsm)
         return self._response(call, hsm)
 
-    def _check_deletion(self, call: Call) -> None:
+    def _check_deletion(self, call: ArmCall) -> None:
         unsaved = self._store.read()
         if hsm := self._find(unsaved, call.id):
             self._soft_delete(unsaved, hsm)
 
-    def _delete(self, call: Call) -> Response:
+    def _delete(self, call: ArmCall) -> Response:
         with self._store.transaction() as resources:
             hsm = self._find(resources, call.id)
             if hsm is None:
@@ -238,7 +238,7 @@ class ManagedHsms:
             self._soft_delete(resources, hsm)
         return _accepted(call, hsm)
 
-    def _purge(self, call: Call) -> Response:
+    def _purge(self, call: ArmCall) -> Response:
         with self._store.transaction() as resources:
             hsm = self._require_deleted_at(resources, call.id.parent)
             if hsm.purge_protection and self._now() < hsm.purge_at:
@@ -313,10 +313,10 @@ class ManagedHsms:
             raise not_found(target)
         return hsm
 
-    def _document(self, call: Call, hsm: ManagedHsm, routes: Routes) -> Document:
+    def _document(self, call: ArmCall, hsm: ManagedHsm, routes: Routes) -> Document:
         return documents.document(hsm, _route(hsm, routes), str(call.subscription), self._tenant_id)
 
-    def _response(self, call: Call, hsm: ManagedHsm) -> Response:
+    def _response(self, call: ArmCall, hsm: ManagedHsm) -> Response:
         document = self._document(call, hsm, self._read_routes())
         provisioning = document["properties"]["provisioningState"] in {"Provisioning", "Updating"}
         return Response(200, document, POLL_SOON if provisioning else {})
@@ -326,7 +326,7 @@ def _find_by_name(hsms: Sequence[ManagedHsm], name: str) -> ManagedHsm | None:
     return next((item for item in hsms if item.name.lower() == name.lower()), None)
 
 
-def _group_name(resources: Resources, call: Call) -> str:
+def _group_name(resources: Resources, call: ArmCall) -> str:
     """Return the name of the request's resource group, in the letter case used when it was created."""
     group = resources.groups.get(call.id.group.lower())
     return group.name if group else call.id.group
@@ -337,6 +337,6 @@ def _route(hsm: ManagedHsm, routes: Routes) -> HsmRoute:
     return route if route and route.instance_id == hsm.instance_id else HsmRoute("starting")
 
 
-def _accepted(call: Call, hsm: ManagedHsm) -> Response:
+def _accepted(call: ArmCall, hsm: ManagedHsm) -> Response:
     location = call.subscription.child(_LOCATIONS, hsm.location)
     return accepted(call, location.child(_OPERATIONS, hsm.instance_id))

@@ -21,7 +21,7 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_of
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.provider import Call, Handler, ResourceType
+from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import vaults
 from hsm_pool.cloud.resource_manager.stored import StoredResources
 from hsm_pool.common.json_fields import JsonFields
@@ -51,7 +51,7 @@ class PrivateEndpoints:
         put = partial(self._put, self._stored.put)
         return [replace(self._stored, put=put, patch=None, release=self._disconnect)]
 
-    def _put(self, store: Handler, call: Call) -> Response:
+    def _put(self, store: Handler, call: ArmCall) -> Response:
         if call.id.root != call.id:
             raise ApiError(400, "InvalidResourceScope", "A private endpoint must be in a resource group.")
         vault = _vault_of(call.request.json())
@@ -69,7 +69,7 @@ class PrivateEndpoints:
             self._documents.put(call.id.key, TYPE, endpoint)
         return Response(response.status, endpoint)
 
-    def _check_vault(self, call: Call, vault: ResourceId) -> None:
+    def _check_vault(self, call: ArmCall, vault: ResourceId) -> None:
         """Reject the usual mistakes before anything is stored. The pool checks again when it connects."""
         read = self._first_pool.forward(call.to(vault).request)
         if read.error_code == "ResourceNotFound":
@@ -77,7 +77,7 @@ class PrivateEndpoints:
         stored_id = ResourceId.parse(read.result()["id"]) if read.is_success else vault
         call.permissions.require(f"{vaults.TYPE}/{_APPROVAL}/action", stored_id, "LinkedAuthorizationFailed")
 
-    def _disconnect(self, call: Call) -> None:
+    def _disconnect(self, call: ArmCall) -> None:
         endpoint = self._documents.get(call.id.key)
         if endpoint and (vault := _vault_of(endpoint)):
             request = call.to(call.id, "DELETE").request
@@ -98,7 +98,7 @@ def find_interface(documents: DocumentStore, target: ResourceId) -> Document | N
 def _connection_of(body: JsonFields) -> tuple[str, JsonFields]:
     """Return an endpoint's only connection, and the name of the list that holds it."""
     properties = body.nested("properties")
-    connections = [(kind, one) for kind in (_AUTOMATIC, _MANUAL) for one in properties.objects(kind)]
+    connections = [(kind, entry) for kind in (_AUTOMATIC, _MANUAL) for entry in properties.objects(kind)]
     if len(connections) != 1:
         raise properties.field_error(f"and {_MANUAL} must have exactly one connection in total", _AUTOMATIC)
     return connections[0]
@@ -124,7 +124,7 @@ def _link_of(body: JsonFields) -> tuple[str, str]:
     return kind, ResourceId.parse(target, _TARGET).key if target.startswith("/") else target
 
 
-def _endpoint(call: Call, body: JsonFields, stored: Document | None) -> Document:
+def _endpoint(call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
     given = body.nested("properties")
     subnet = given.nested("subnet")
     ResourceId.parse(subnet.string("id"), subnet.field("id"))

@@ -19,7 +19,14 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager import recorded_types
 from hsm_pool.cloud.resource_manager.encrypted import public_fields
-from hsm_pool.cloud.resource_manager.provider import POLL_SOON, Access, Call, Handler, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import (
+    POLL_SOON,
+    Access,
+    ArmCall,
+    Handler,
+    ResourceType,
+    not_found,
+)
 from hsm_pool.cloud.resource_manager.providers import private_endpoints, subnets, web_apps
 from hsm_pool.cloud.resource_manager.providers.cluster_identities import (
     CLUSTER_TYPE,
@@ -147,12 +154,12 @@ class RecordedTypes:
                 return replace(kind, post=partial(_with_status, partial(self._act, result)))
         return kind
 
-    def _write(self, handle: Handler, call: Call) -> Response:
+    def _write(self, handle: Handler, call: ArmCall) -> Response:
         response = _with_status(handle, call)
         self._written.add(call.id.type)
         return response
 
-    def _build(self, call: Call, body: JsonFields, stored: Document | None) -> Document:
+    def _build(self, call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
         name = call.id.type.lower()
         properties = {**body.nested("properties").value, "provisioningState": "Succeeded"}
         if name == subnets.NETWORK_TYPE.lower():
@@ -178,7 +185,7 @@ class RecordedTypes:
             _add_inline_ids(resource)
         return resource
 
-    def _act(self, result: Document, call: Call) -> Response:
+    def _act(self, result: Document, call: ArmCall) -> Response:
         target, name = call.id.parent, call.id.type.lower()
         is_purge = name.endswith("/purge") and not target.group  # deleted resources are not retained
         if not is_purge and not call.engine.find(call.to(target)):
@@ -189,7 +196,7 @@ class RecordedTypes:
             result = {"value": [{key: item for key, item in secret.items() if item} for secret in secrets]}
         return Response(200, result)
 
-    def _check_name(self, call: Call) -> Response:
+    def _check_name(self, call: ArmCall) -> Response:
         name = JsonFields(call.request.json()).string("name")
         namespace = call.id.type.lower().partition("/")[0]
         is_taken = any(
@@ -201,22 +208,22 @@ class RecordedTypes:
         cause = {"reason": "AlreadyExists", "message": f"The name {name} is taken."} if is_taken else {}
         return Response(200, {"nameAvailable": not is_taken, "available": not is_taken, **cause})
 
-    def _list_as_deleted(self, kind: str, call: Call) -> None:
+    def _list_as_deleted(self, kind: str, call: ArmCall) -> None:
         if location := field_at(self._documents.get(call.id.key), "location"):
             namespace = call.id.type.partition("/")[0]
             target = call.subscription.child(f"{namespace}/locations", location).child(kind, call.id.name)
             deleted = {"id": str(target), "name": target.name, "type": target.type, "properties": {}}
             self._documents.put(target.key, target.type, deleted)
 
-    def _find_interface(self, kind: ResourceType, call: Call) -> Document | None:
+    def _find_interface(self, kind: ResourceType, call: ArmCall) -> Document | None:
         assert kind.find
         return kind.find(call) or private_endpoints.find_interface(self._documents, call.id)
 
-    def _find_singleton(self, call: Call) -> Document | None:
+    def _find_singleton(self, call: ArmCall) -> Document | None:
         stored = self._documents.get(call.id.key)
         return stored["body"] if stored else recorded_types.row(call.id).singleton
 
-    def _put_singleton(self, call: Call) -> Response:
+    def _put_singleton(self, call: ArmCall) -> Response:
         body = returned_fields(call.request.json())
         self._documents.put(call.id.key, call.id.type, {"id": str(call.id), "body": body})
         return Response(200, body)
@@ -229,7 +236,7 @@ def companion_ids(documents: DocumentStore, target: ResourceId) -> list[Resource
     return web_apps.config_ids(target)
 
 
-def _with_status(handle: Handler, call: Call) -> Response:
+def _with_status(handle: Handler, call: ArmCall) -> Response:
     """Run a handler, and use the status that the type's clients expect. A 202 is already complete."""
     response = handle(call)
     if response.status not in {HTTPStatus.OK, HTTPStatus.CREATED}:
@@ -241,24 +248,24 @@ def _with_status(handle: Handler, call: Call) -> Response:
     return replace(response, status=status)
 
 
-def _default(call: Call) -> Document | None:
+def _default(call: ArmCall) -> Document | None:
     parent = call.engine.find(call.to(call.id.parent))
     return parent and recorded_types.default_child(call.id, parent)
 
 
-def _find_or_default(kind: ResourceType, call: Call) -> Document | None:
+def _find_or_default(kind: ResourceType, call: ArmCall) -> Document | None:
     assert kind.find
     return kind.find(call) or _default(call)
 
 
-def _list_with_defaults(kind: ResourceType, call: Call) -> list[Document]:
+def _list_with_defaults(kind: ResourceType, call: ArmCall) -> list[Document]:
     assert kind.list
     names = recorded_types.default_names(call.id)
     defaults = [_default(call.to(ResourceId.parse(f"{call.id}/{name}"))) for name in names]
     return list({child["name"].lower(): child for child in (*defaults, *kind.list(call)) if child}.values())
 
 
-def _patch_or_create(kind: ResourceType, call: Call) -> Response:
+def _patch_or_create(kind: ResourceType, call: ArmCall) -> Response:
     assert kind.find and kind.put and kind.patch
     if not kind.find(call) and (default := _default(call)):
         kind.put(call.to(call.id, "PUT", default))

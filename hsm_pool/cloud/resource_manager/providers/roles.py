@@ -11,7 +11,7 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import recorded_types
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.providers import vaults
 from hsm_pool.common import resource_filters
 
@@ -33,7 +33,7 @@ class Roles:
             ResourceType(f"{_NAMESPACE}/permissions", list=_permissions, access=Access.EVERYONE),
         ]
 
-    def _definitions(self, call: Call) -> Response:
+    def _definitions(self, call: ArmCall) -> Response:
         """Serve the pool's roles. A lookup that finds none there falls back to those of recorded services."""
         request = call.request
         if request.method != "GET":
@@ -61,7 +61,7 @@ class Roles:
             ]
         return replace(response, value=body)
 
-    def _forward(self, call: Call) -> Response:
+    def _forward(self, call: ArmCall) -> Response:
         # The pool knows only its vaults, so it cannot tell whether another scope exists.
         root = call.id.parent.root if call.request.method == "PUT" else None
         if root and root.type.lower() != vaults.TYPE.lower() and not call.engine.find(call.to(root)):
@@ -70,7 +70,7 @@ class Roles:
         return self._first_pool.forward(call.request)
 
 
-def _recorded_role(call: Call, guid: str) -> Document:
+def _recorded_role(call: ArmCall, guid: str) -> Document:
     scope = call.subscription if call.id.subscription else ""
     return {
         "id": f"{scope}/providers/{_NAMESPACE}/roleDefinitions/{guid}",
@@ -86,7 +86,7 @@ def _recorded_role(call: Call, guid: str) -> Document:
     }
 
 
-def _permissions(call: Call) -> list[Document]:
+def _permissions(call: ArmCall) -> list[Document]:
     if call.permissions.caller.is_owner:
         return [_ALL_ACTIONS]
     return [{name: grant[name] for name in _ALL_ACTIONS} for grant in call.permissions.at(call.id.parent)]

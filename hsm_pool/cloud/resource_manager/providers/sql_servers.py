@@ -16,7 +16,7 @@ from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager import encrypted
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, EncryptedResources, Encryption, folded
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyState, KeyUrl
-from hsm_pool.cloud.resource_manager.provider import Call, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
@@ -77,7 +77,7 @@ class SqlServers:
             ResourceType(f"{_PROTECTOR}/revalidate", post=self._revalidate),
         ]
 
-    def _with_status(self, _: Call, database: Document) -> Document:
+    def _with_status(self, _: ArmCall, database: Document) -> Document:
         state = self._resources.state(ResourceId.parse(database["id"]).parent, _ENCRYPTION)
         database["properties"]["status"] = "Inaccessible" if state and state.is_revoked else "Online"
         return database
@@ -93,17 +93,17 @@ class SqlServers:
         chosen = self._require_server(server).get(PRIVATE, {}).get("keyId") or ""
         return state.url if state and chosen and KeyUrl.parse(chosen).version else chosen
 
-    def _list_keys(self, call: Call) -> list[Document]:
+    def _list_keys(self, call: ArmCall) -> list[Document]:
         server = call.id.parent
-        stored = [one["properties"].get("uri", "") for one in self._documents.below(server.key, _KEYS)]
+        stored = [key["properties"].get("uri", "") for key in self._documents.below(server.key, _KEYS)]
         return [_key(server, url) for url in dict.fromkeys(["", *stored, self._protector_url(server)])]
 
-    def _find_key(self, call: Call) -> Document | None:
+    def _find_key(self, call: ArmCall) -> Document | None:
         return next(
-            (one for one in self._list_keys(call) if one["name"].lower() == call.id.name.lower()), None
+            (key for key in self._list_keys(call) if key["name"].lower() == call.id.name.lower()), None
         )
 
-    def _put_key(self, call: Call) -> Response:
+    def _put_key(self, call: ArmCall) -> Response:
         """Add a key. Adding the protector again revalidates it."""
         server, given = call.id.parent, folded(JsonFields(call.request.json()), "properties")
         if given.string("serverkeytype").lower() == _OWN_KEY.lower():
@@ -128,12 +128,12 @@ class SqlServers:
             self._documents.put(call.id.key, _KEYS, key)
         return Response(200, key)
 
-    def _delete_key(self, call: Call) -> Response:
+    def _delete_key(self, call: ArmCall) -> Response:
         if _key(call.id.parent, self._protector_url(call.id.parent))["name"].lower() == call.id.name.lower():
             raise ApiError(409, "AzureKeyVaultKeyInUse", "The key is the server's encryption protector.")
         return Response(200 if self._documents.get(call.id.key) else 204)
 
-    def _list_protectors(self, call: Call) -> list[Document]:
+    def _list_protectors(self, call: ArmCall) -> list[Document]:
         server = call.id.parent
         key, rotates = (
             _key(server, self._protector_url(server)),
@@ -143,10 +143,10 @@ class SqlServers:
         target = server.child("encryptionProtector", "current")
         return [key | {"id": str(target), "name": target.name, "type": _PROTECTOR, "properties": properties}]
 
-    def _find_protector(self, call: Call) -> Document | None:
+    def _find_protector(self, call: ArmCall) -> Document | None:
         return self._list_protectors(call)[0] if call.id.name.lower() == "current" else None
 
-    def _put_protector(self, call: Call) -> Response:
+    def _put_protector(self, call: ArmCall) -> Response:
         """Select a key. Selecting the protector again revalidates it."""
         server, given = call.id.parent, folded(JsonFields(call.request.json()), "properties")
         if call.id.name.lower() != "current":
@@ -169,12 +169,12 @@ class SqlServers:
         self._servers.patch(call.to(server, "PATCH", {"properties": changes}))
         return Response(200, self._find_protector(call))
 
-    def _revalidate(self, call: Call) -> Response:
+    def _revalidate(self, call: ArmCall) -> Response:
         self._resources.revalidate(call.id.parent.parent, _ENCRYPTION)
         return Response(200)
 
 
-def _server(call: Call, body: JsonFields, stored: Document | None) -> Document:
+def _server(call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
     """A request without ``keyId`` keeps the protector."""
     given, private = folded(body, "properties"), (stored or {}).get(PRIVATE, {})
     url = given.string("keyid") or private.get("keyId")
@@ -194,7 +194,7 @@ def _server(call: Call, body: JsonFields, stored: Document | None) -> Document:
     )
 
 
-def _database(_: Call, body: JsonFields, __: Document | None) -> Document:
+def _database(_: ArmCall, body: JsonFields, __: Document | None) -> Document:
     """Azure's default SKU fills in for a missing one, without which az fails."""
     sku = {"name": "GP_Gen5", "tier": "GeneralPurpose", "family": "Gen5", "capacity": 2}
     objective = body.nested("sku").string("name") or "GP_Gen5_2"  # azurerm reads the SKU from this field

@@ -18,7 +18,7 @@ from hsm_pool.cloud.resource_manager import encrypted
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, EncryptedResources, Encryption, folded
 from hsm_pool.cloud.resource_manager.fields import timestamp
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyUrl
-from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
 from hsm_pool.common import compat_rules
 from hsm_pool.common.json_fields import JsonFields
@@ -114,7 +114,7 @@ class StorageAccounts:
             return _DATA_ERRORS.get(state.cause, "KeyVaultEncryptionKeyNotFound")
         return None
 
-    def _build(self, call: Call, body: JsonFields, stored: Document | None) -> Document:
+    def _build(self, call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
         name = call.id.name.lower()
         if stored is None and not _NAME.fullmatch(call.id.name):
             error = ApiError(400, "AccountNameInvalid", f"{call.id.name} is not a valid account name.")
@@ -140,7 +140,7 @@ class StorageAccounts:
             account["sku"] = {**body.nested("sku").value, "tier": tier}
         return account
 
-    def _list_keys(self, call: Call, regenerate: str = "") -> Response:
+    def _list_keys(self, call: ArmCall, regenerate: str = "") -> Response:
         with self._documents.transaction():
             stored = self._documents.get(call.id.parent.key)
             if stored is None:
@@ -154,13 +154,13 @@ class StorageAccounts:
             return Response(200, dict(keys))
         return Response(200, {"keys": [{"keyName": n, "value": v, "permissions": "FULL"} for n, v in keys]})
 
-    def _regenerate_key(self, call: Call) -> Response:
+    def _regenerate_key(self, call: ArmCall) -> Response:
         body = JsonFields(call.request.json())
         if body.string("keyName") not in _KEY_NAMES:
             raise body.field_error("must be key1 or key2", "keyName")
         return self._list_keys(call, body.string("keyName"))
 
-    def _check_name(self, call: Call) -> Response:
+    def _check_name(self, call: ArmCall) -> Response:
         name = JsonFields(call.request.json()).string("name")
         if not _NAME.fullmatch(name):
             reason, message = "AccountNameInvalid", "The name must have 3 to 24 lowercase letters and digits."

@@ -11,7 +11,7 @@ from typing import Final
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import Response
-from hsm_pool.cloud.resource_manager.provider import Call, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, not_found
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 
@@ -24,7 +24,8 @@ def for_network(network: ResourceId, properties: JsonFields, stored: Document | 
     if properties.value.get("subnets") is None:
         return _subnets(stored)
     return [
-        _subnet(network.child("subnets", one.string("name")), one) for one in properties.objects("subnets")
+        _subnet(network.child("subnets", subnet.string("name")), subnet)
+        for subnet in properties.objects("subnets")
     ]
 
 
@@ -39,13 +40,15 @@ class Subnets:
     def type(self) -> ResourceType:
         return ResourceType(TYPE, self._find, self._list, self._put, delete=self._delete)
 
-    def _list(self, call: Call) -> list[Document]:
-        return [self.render(one) for one in _subnets(self.documents.get(call.id.parent.key))]
+    def _list(self, call: ArmCall) -> list[Document]:
+        return [self.render(subnet) for subnet in _subnets(self.documents.get(call.id.parent.key))]
 
-    def _find(self, call: Call) -> Document | None:
-        return next((one for one in self._list(call) if one["name"].lower() == call.id.name.lower()), None)
+    def _find(self, call: ArmCall) -> Document | None:
+        return next(
+            (subnet for subnet in self._list(call) if subnet["name"].lower() == call.id.name.lower()), None
+        )
 
-    def _put(self, call: Call) -> Response:
+    def _put(self, call: ArmCall) -> Response:
         subnet = _subnet(call.id, JsonFields(call.request.json()))
         with self.documents.transaction():
             if self.documents.get(call.id.parent.key) is None:
@@ -53,7 +56,7 @@ class Subnets:
             self._replace(call.id, subnet)
         return Response(200, self.render(subnet))
 
-    def _delete(self, call: Call) -> Response:
+    def _delete(self, call: ArmCall) -> Response:
         with self.documents.transaction():
             if self._find(call) is None:
                 return Response(204)
@@ -63,7 +66,9 @@ class Subnets:
     def _replace(self, target: ResourceId, subnet: Document | None) -> None:
         network = self.documents.get(target.parent.key)
         assert network
-        by_name = {one["name"].lower(): one for one in _subnets(network)} | {target.name.lower(): subnet}
+        by_name = {other["name"].lower(): other for other in _subnets(network)} | {
+            target.name.lower(): subnet
+        }
         network["properties"]["subnets"] = list(filter(None, by_name.values()))
         self.documents.put(target.parent.key, NETWORK_TYPE, network)
 

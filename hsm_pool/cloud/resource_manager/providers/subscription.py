@@ -10,7 +10,7 @@ from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import recorded_types
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
 from hsm_pool.cloud.resource_manager.first_pool import API_VERSION
-from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType
+from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
 from hsm_pool.common import azure_subscription
 from hsm_pool.common.resource_ids import SUBSCRIPTION_TYPE
 
@@ -46,14 +46,14 @@ class Subscription:
             ResourceType(f"{SUBSCRIPTION_TYPE}/providers", self._provider, self._providers, access=everyone),
         ]
 
-    def _find(self, call: Call) -> Document:
+    def _find(self, call: ArmCall) -> Document:
         requested = {"id": str(call.id), "subscriptionId": call.id.subscription}
         return azure_subscription.subscription(self._tenant_id) | requested
 
-    def _provider(self, call: Call) -> Document:
+    def _provider(self, call: ArmCall) -> Document:
         return _provider(call, call.id.name, _type_names(call, self._documents))
 
-    def _providers(self, call: Call) -> list[Document]:
+    def _providers(self, call: ArmCall) -> list[Document]:
         names = _type_names(call, self._documents)
         namespaces = {name.partition("/")[0].lower(): name.partition("/")[0] for name in reversed(names)}
         namespaces |= _known_namespaces()
@@ -63,13 +63,13 @@ class Subscription:
 def register_action(documents: DocumentStore) -> ResourceType:
     """Return the action that registers a provider, in any namespace. All providers are always registered."""
 
-    def register(call: Call) -> Response:
+    def register(call: ArmCall) -> Response:
         return Response(200, _provider(call, call.id.pairs[1][1], _type_names(call, documents)))
 
     return ResourceType("register", post=register, access=Access.EVERYONE)
 
 
-def _type_names(call: Call, documents: DocumentStore) -> list[str]:
+def _type_names(call: ArmCall, documents: DocumentStore) -> list[str]:
     """Return the simulated types and the types of recorded resources."""
     names = _simulated_types(call)
     known = set(map(str.lower, names))
@@ -81,11 +81,11 @@ def _known_namespaces() -> dict[str, str]:
     return {namespace.lower(): namespace for namespace in recorded_types.table().namespaces}
 
 
-def _simulated_types(call: Call) -> list[str]:
+def _simulated_types(call: ArmCall) -> list[str]:
     return ["Microsoft.Resources/resourceGroups", *call.engine.type_names()]
 
 
-def _provider(call: Call, namespace: str, type_names: Sequence[str]) -> Document:
+def _provider(call: ArmCall, namespace: str, type_names: Sequence[str]) -> Document:
     own = [name.partition("/") for name in type_names if name.lower().startswith(f"{namespace.lower()}/")]
     namespace = _known_namespaces().get(namespace.lower(), own[0][0] if own else namespace)
     simulated = set(map(str.lower, _simulated_types(call)))
@@ -102,7 +102,7 @@ def _provider(call: Call, namespace: str, type_names: Sequence[str]) -> Document
     }
 
 
-def _locations(call: Call) -> list[Document]:
+def _locations(call: ArmCall) -> list[Document]:
     return [
         {
             "id": str(call.subscription.child("locations", location_name(region))),

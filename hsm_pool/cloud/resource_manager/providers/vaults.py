@@ -9,7 +9,7 @@ from typing import Final
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType
+from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
 from hsm_pool.common.azure_subscription import ID_ONLY_PARAMETER
 
 TYPE: Final = "Microsoft.KeyVault/vaults"
@@ -21,7 +21,7 @@ _OTHER_TYPES: Final = (
 )
 
 
-def _release(call: Call) -> None:
+def _release(call: ArmCall) -> None:
     call.engine.dispatch(call).result()
 
 
@@ -40,10 +40,10 @@ class Vaults:
             *(ResourceType(name, forward=self._forward) for name in _OTHER_TYPES),
         ]
 
-    def _forward(self, call: Call) -> Response:
+    def _forward(self, call: ArmCall) -> Response:
         return self._first_pool.forward(call.request)
 
-    def _find(self, call: Call) -> Document | None:
+    def _find(self, call: ArmCall) -> Document | None:
         """Return a vault. A caller that may only manage something in it, such as a lock, gets just the id."""
         try:
             return self._first_pool.find(call.request)
@@ -53,5 +53,5 @@ class Vaults:
         target = f"{call.request.target}&{ID_ONLY_PARAMETER}=true"
         return self._first_pool.find(replace(call.request, target=target))
 
-    def _list(self, call: Call) -> list[Document]:
+    def _list(self, call: ArmCall) -> list[Document]:
         return self._first_pool.visible_items(call.request)

@@ -14,7 +14,7 @@ from hsm_pool.cloud import placeholder_text
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import recorded_types
-from hsm_pool.cloud.resource_manager.provider import Access, Call, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.recorded_types import field_at
 from hsm_pool.cloud.resource_manager.stored import returned_fields
 from hsm_pool.common.json_fields import JsonFields
@@ -68,7 +68,7 @@ class WebApps:
             ]
         return types
 
-    def extract_config(self, call: Call, properties: Document) -> Document:
+    def extract_config(self, call: ArmCall, properties: Document) -> Document:
         """Store the request's ``siteConfig``, and return the site's other properties. Needs a transaction."""
         self._update(call.id, field_at(call.request.json(), "properties", "siteConfig"))
         return _without(properties, "siteconfig")
@@ -105,11 +105,11 @@ class WebApps:
         section = recorded_types.default_child(target, {}, properties)
         return section or (self.documents.get(target.key) and _document(target, properties))
 
-    def _find(self, call: Call) -> Document | None:
+    def _find(self, call: ArmCall) -> Document | None:
         section: Document | None = returned_fields(self._section(call.id))
         return section
 
-    def _list(self, call: Call) -> list[Document]:
+    def _list(self, call: ArmCall) -> list[Document]:
         site = call.id.parent
         names = {
             _WEB,
@@ -117,17 +117,17 @@ class WebApps:
         }
         return [found for name in names if (found := self._find(call.to(site.child("config", name))))]
 
-    def _list_values(self, call: Call) -> Response:
+    def _list_values(self, call: ArmCall) -> Response:
         if call.request.method != "POST":  # the engine has only checked the right to read
             call.permissions.require(f"{call.id.type}/action", call.id)
         if section := self._section(call.id.parent):
             return Response(200, section)
         raise not_found(call.id.parent)
 
-    def _list_static_settings(self, call: Call) -> Response:
+    def _list_static_settings(self, call: ArmCall) -> Response:
         return Response(200, {"properties": config(self.documents, call.id.parent, _SETTINGS)})
 
-    def _put(self, call: Call) -> Response:
+    def _put(self, call: ArmCall) -> Response:
         site, name = call.id.parent, call.id.name.lower()
         body = JsonFields(call.request.json())
         properties = dict(body.nested(recorded_types.spelling(body.value, "properties")).value)
@@ -142,7 +142,7 @@ class WebApps:
                 self._save(call.id, _as_strings(properties) if name == _SETTINGS else properties)
             return Response(200, self._find(call))
 
-    def _delete(self, _: Call) -> Response:
+    def _delete(self, _: ArmCall) -> Response:
         """The engine deletes the document."""
         return Response(200)
 
@@ -181,7 +181,7 @@ def _document(target: ResourceId, properties: Document) -> Document:
     return {"id": str(target), "name": target.name, "type": target.type, "properties": properties}
 
 
-def _stacks(_: Call) -> list[Document]:
+def _stacks(_: ArmCall) -> list[Document]:
     runtimes = recorded_types.table().runtimes
     return [
         *(_stack("linux", version.replace("|", " "), version) for version in runtimes["linux"]),

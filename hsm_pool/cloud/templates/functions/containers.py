@@ -61,7 +61,7 @@ def _contains(budget: Budget, container: Any, item: Any) -> bool:
 def _index_of(container: Any, item: Any, *, last: bool) -> int:
     if isinstance(container, list):
         wanted = identity(item)
-        indexes = [index for index, one in enumerate(container) if identity(one) == wanted]
+        indexes = [index for index, element in enumerate(container) if identity(element) == wanted]
         return indexes[-1 if last else 0] if indexes else -1
     if not isinstance(item, str):
         raise ArgumentError(f"argument 2 must be of type string, got {kind(item)}")
@@ -133,7 +133,7 @@ def _union(*values: Any) -> Any:
 def _merge(objects: Sequence[dict[str, Any]]) -> dict[str, Any]:
     """Merge recursively. A repeated field moves to the end, and null does not replace a value."""
     fields: dict[str, tuple[str, list[Any]]] = {}
-    for name, value in (pair for one in objects for pair in one.items()):
+    for name, value in (pair for fields in objects for pair in fields.items()):
         _, values = fields.pop(name.lower(), (name, []))
         fields[name.lower()] = name, values
         if value is not None:
@@ -153,7 +153,9 @@ def _merge_values(values: list[Any]) -> Any:
 def _shallow_merge(objects: list[Any]) -> dict[str, Any]:
     check_items(objects, "object")
     names: dict[str, str] = {}
-    return {names.setdefault(name.lower(), name): value for one in objects for name, value in one.items()}
+    return {
+        names.setdefault(name.lower(), name): value for fields in objects for name, value in fields.items()
+    }
 
 
 def _intersection(first: Any, *others: Any) -> Any:
@@ -161,7 +163,9 @@ def _intersection(first: Any, *others: Any) -> Any:
     if isinstance(first, list):
         common = set(map(identity, first)).intersection(*(map(identity, other) for other in others))
         return _distinct(item for item in first if identity(item) in common)
-    first_fields, *other_fields = ({(name, identity(one[name])) for name in one} for one in (first, *others))
+    first_fields, *other_fields = (
+        {(name, identity(fields[name])) for name in fields} for fields in (first, *others)
+    )
     names = {name for name, _ in first_fields.intersection(*other_fields)}
     return {name: value for name, value in first.items() if name in names}
 
@@ -203,7 +207,7 @@ _selecting = functools.partial(Function, derives=False, scans=False)
 FUNCTIONS = {
     "array": _selecting(lambda value: value if isinstance(value, list) else [value], "any"),
     "coalesce": _selecting(
-        lambda *values: next((one for one in values if one is not None), None), "any any*"
+        lambda *values: next((value for value in values if value is not None), None), "any any*"
     ),
     "concat": _copying(_concat, "array|string|int|bool*", budgeted=True),
     "contains": _selecting(_contains, "array|object|string any", budgeted=True),
@@ -217,7 +221,7 @@ FUNCTIONS = {
     "indexOf": Function(functools.partial(_index_of, last=False), "array|string any"),
     "intersection": _copying(_intersection, "array|object array|object array|object*"),
     "items": _copying(
-        lambda fields: [{"key": one, "value": fields[one]} for one in _names(fields)], "object"
+        lambda fields: [{"key": name, "value": fields[name]} for name in _names(fields)], "object"
     ),
     "last": _selecting(functools.partial(_end, index=-1), "array|string", budgeted=True),
     "lastIndexOf": Function(functools.partial(_index_of, last=True), "array|string any"),

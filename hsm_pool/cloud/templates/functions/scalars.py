@@ -61,7 +61,9 @@ def _comparison(compare: Callable[[Any, Any], bool]) -> Function:
         if isinstance(left, str) != isinstance(right, str):
             raise ArgumentError("the arguments must be two numbers or two strings")
         budget.spend(len(f"{left}{right}") // 12)
-        return compare(*(text.collation_key(one) if isinstance(one, str) else one for one in (left, right)))
+        return compare(
+            *(text.collation_key(value) if isinstance(value, str) else value for value in (left, right))
+        )
 
     return Function(run, "int|float|string int|float|string", budgeted=True)
 

@@ -53,15 +53,17 @@ def _split(budget: Budget, value: str, delimiter: str | list[str]) -> list[str]:
     """At each position the first matching delimiter applies."""
     delimiters = [delimiter] if isinstance(delimiter, str) else delimiter
     check_items(delimiters, "string")
-    for one in filter(None, delimiters):
+    for candidate in filter(None, delimiters):
         budget.scan(value)
-        budget.spend(value.count(one) * len(delimiters))
+        budget.spend(value.count(candidate) * len(delimiters))
     positions = dict.fromkeys(filter(None, delimiters), -1)
     parts: list[str] = []
     start = 0
     while True:
-        positions = {one: at if at >= start else value.find(one, start) for one, at in positions.items()}
-        positions = {one: at for one, at in positions.items() if at >= 0}
+        positions = {
+            needle: at if at >= start else value.find(needle, start) for needle, at in positions.items()
+        }
+        positions = {needle: at for needle, at in positions.items() if at >= 0}
         if not positions:
             return [*parts, value[start:]]
         first = min(positions, key=positions.__getitem__)

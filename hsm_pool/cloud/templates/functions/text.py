@@ -48,13 +48,13 @@ def lower(text: str) -> str:
 def _convert_case(text: str, convert: Callable[[str], str]) -> str:
     if text.isascii():
         return convert(text)
-    return text.translate({ord(one): convert(one) for one in set(text) if len(convert(one)) == 1})
+    return text.translate({ord(char): convert(char) for char in set(text) if len(convert(char)) == 1})
 
 
 def collation_key(text: str) -> tuple[str, str, str]:
     """Order as the invariant culture does for Latin text: by letter, then accent, then lower case first."""
     accented = unicodedata.normalize("NFD", lower(text)) if len(text) < 1000 else lower(text)
-    accents = {ord(one): None for one in set(accented) if unicodedata.combining(one)}
+    accents = {ord(char): None for char in set(accented) if unicodedata.combining(char)}
     return accented.translate({**_RANKS, **accents}), accented, text.swapcase()
 
 
@@ -71,8 +71,8 @@ def composite_format(budget: Budget, template: str, *arguments: Any) -> str:
     """Replace each ``{index,width:format}`` with an argument."""
     budget.spend(template.count("{") + template.count("}"))
     texts = [
-        to_string(one).replace('"', "'") if isinstance(one, list | dict) else to_string(one)
-        for one in arguments
+        to_string(argument).replace('"', "'") if isinstance(argument, list | dict) else to_string(argument)
+        for argument in arguments
     ]
     size = 0
 

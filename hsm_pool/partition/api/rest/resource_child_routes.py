@@ -96,7 +96,9 @@ class ResourceChildRoutes:
     def _list_secrets(self, request: RestCall) -> Response:
         call, parent = self._enter(request)
         page = self._services.objects.list_objects(call, *_paging(request), ObjectKind.SECRET)
-        return resource_lists.page(request, [documents.secret(parent, one) for one in page.items], page.last)
+        return resource_lists.page(
+            request, [documents.secret(parent, item) for item in page.items], page.last
+        )
 
     def _get_secret(self, request: RestCall) -> Response:
         call, parent = self._enter(request)
@@ -160,12 +162,12 @@ class ResourceChildRoutes:
     def _list_keys(self, request: RestCall) -> Response:
         call, parent = self._enter(request)
         page = self._services.objects.list_objects(call, *_paging(request), ObjectKind.KEY)
-        return resource_lists.page(request, [documents.key(parent, one) for one in page.items], page.last)
+        return resource_lists.page(request, [documents.key(parent, item) for item in page.items], page.last)
 
     def _list_key_versions(self, request: RestCall) -> Response:
         call, parent = self._enter(request)
         page = self._services.objects.list_versions(call, _named(request, call), *_paging(request))
-        items = [documents.key(parent, one, as_version=True) for one in page.items]
+        items = [documents.key(parent, item, as_version=True) for item in page.items]
         return resource_lists.page(request, items, page.last)
 
     def _get_key(self, request: RestCall) -> Response:

@@ -86,8 +86,8 @@ class ResourceRoleRoutes:
             return wanted({"rolename": role.role_name, "type": kind, "atscopeandbelow": "true"}) and (
                 resource_scopes.is_assignable(role.azure, scope.key)
                 or any(
-                    contains(scope.key, resource_scopes.resource_key(one))
-                    for one in role.azure.assignable_scopes
+                    contains(scope.key, resource_scopes.resource_key(assignable))
+                    for assignable in role.azure.assignable_scopes
                 )
             )
 

@@ -89,5 +89,7 @@ def update_not_permitted(name: str) -> InvalidField:
 
 def _assigned_at(view: View, role_definition_id: str, existing: Iterable[RoleAssignment]) -> set[str]:
     """Return the keys of the scopes at which a role is assigned, except in soft-deleted vaults."""
-    scopes = (one.scope for one in existing if one.role_definition_id == role_definition_id)
+    scopes = (
+        assignment.scope for assignment in existing if assignment.role_definition_id == role_definition_id
+    )
     return {resource_scopes.key_of(view, scope) for scope in scopes} - {""}

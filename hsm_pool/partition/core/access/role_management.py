@@ -93,7 +93,9 @@ _BUILT_IN: Final[Mapping[str, roles.BuiltInRole | VaultRole | HostRole]] = {
 def custom_definitions(view: View) -> list[RoleDefinitionRecord]:
     """Return the Managed HSM's custom role definitions, sorted by ID."""
     records = [
-        one for one in view.access_records() if isinstance(one, RoleDefinitionRecord) and not one.azure
+        record
+        for record in view.access_records()
+        if isinstance(record, RoleDefinitionRecord) and not record.azure
     ]
     return sorted(records, key=lambda record: record.role_definition_id)
 
@@ -446,7 +448,7 @@ def delete_scope(command: DeleteScope, view: View) -> Changes:
     changes: dict[RecordName, Record | None] = {}
     for principal_id in command.principals:
         before = assignments_of(view, principal_id)
-        left = tuple(one for one in before if not contains(command.key, roles.comparable(one.scope)))
+        left = tuple(entry for entry in before if not contains(command.key, roles.comparable(entry.scope)))
         if left != before:
             changes[principal_name(principal_id)] = PrincipalRecord(principal_id, left) if left else None
     return {**changes, **counter_change(view)} if changes else changes

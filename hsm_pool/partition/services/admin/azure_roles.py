@@ -62,8 +62,10 @@ class AzureRoles:
         def decide(state: State) -> RoleDefinitionRecord:
             if found := azure_roles.find(state, guid):
                 return found
-            for one in role_management.assignments(state):
-                if one.role_definition_id == guid and one.scope.startswith(resource_scopes.RESOURCES):
+            for assignment in role_management.assignments(state):
+                if assignment.role_definition_id == guid and assignment.scope.startswith(
+                    resource_scopes.RESOURCES
+                ):
                     description = "This role is not simulated, and grants nothing."
                     return RoleDefinitionRecord(guid, guid, description, (), (), AzurePermissions())
             raise RoleDefinitionNotFound(f"there is no role definition {guid}")
@@ -97,14 +99,20 @@ class AzureRoles:
             active = {vault.name: vault for vault in vaults.all_vaults(state) if not vault.deleted}
             key = resource_scopes.key_of(state, scope)
             placed: list[Placed] = []
-            for one in sorted(role_management.assignments(state), key=role_management.position):
-                vault = active.get(roles.vault_of_scope(one.scope))
-                is_root = one.scope == roles.WHOLE_POOL and one.role_definition_id in VAULT_ROLES
-                exists = vault or is_root or one.scope.startswith(resource_scopes.RESOURCES)
-                if exists and role_management.position(one) > after and wanted((one, vault), key):
+            for assignment in sorted(role_management.assignments(state), key=role_management.position):
+                vault = active.get(roles.vault_of_scope(assignment.scope))
+                is_root = (
+                    assignment.scope == roles.WHOLE_POOL and assignment.role_definition_id in VAULT_ROLES
+                )
+                exists = vault or is_root or assignment.scope.startswith(resource_scopes.RESOURCES)
+                if (
+                    exists
+                    and role_management.position(assignment) > after
+                    and wanted((assignment, vault), key)
+                ):
                     if len(placed) == limits.PAGE_SIZE_MAX:
                         return Page(placed, role_management.position(placed[-1][0]))
-                    placed.append((one, vault))
+                    placed.append((assignment, vault))
             return Page(placed, "")
 
         return self._read(call, decide)
@@ -129,10 +137,10 @@ class AzureRoles:
                 cause="in_deleted_group",
             )
         affected = {
-            one.principal_id
-            for one in self._read(call, role_management.assignments)
-            if one.scope.startswith(resource_scopes.RESOURCES)
-            and contains(deleted.key, resource_scopes.resource_key(one.scope))
+            assignment.principal_id
+            for assignment in self._read(call, role_management.assignments)
+            if assignment.scope.startswith(resource_scopes.RESOURCES)
+            and contains(deleted.key, resource_scopes.resource_key(assignment.scope))
         }
         # The caller's own assignments may be what authorizes this request, so they go last, together.
         own = tuple(sorted(affected.intersection(call.caller.principals)))
