@@ -116,6 +116,12 @@ nav:
       - reference/python.md
       - reference/public-api.md
       - reference/algorithms.md
+      - reference/audit-format.md
+      - reference/console-pages.md
+      - reference/fabric.md
+      - reference/grpc-api.md
+      - reference/pkcs11-tokens.md
+      - reference/payment-hsm.md
       - reference/payment-commands.md
       - reference/policy-rules.md
       - reference/limits.md

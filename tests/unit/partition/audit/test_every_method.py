@@ -47,7 +47,7 @@ NOT_AUDITED = {
     "/mhsm.peer.v1.PeerService/SetTransition",
     "/mhsm.compat.v1.CompatService/ListFindings",
 }
-"""The exceptions in audit.md: health checks, status polls, and reading or cosigning checkpoints.
+"""The exceptions in audit-format.md: health checks, status polls, and reading or cosigning checkpoints.
 
 Adding a method here removes its calls from the audit log.
 """
