@@ -55,6 +55,8 @@ nav:
           - guides/azure/run.md
           - guides/azure/isolation.md
           - guides/azure/vaults.md
+          - guides/azure/secrets.md
+          - guides/azure/certificates.md
           - guides/azure/resource-manager.md
           - guides/azure/deployments.md
           - guides/azure/identities.md
@@ -70,6 +72,7 @@ nav:
       - Testing:
           - guides/testing/pytest.md
           - guides/testing/seed.md
+          - guides/testing/reset.md
           - guides/testing/reuse.md
           - guides/testing/testcontainers.md
           - guides/testing/test-controls.md
@@ -83,6 +86,8 @@ nav:
           - guides/keys/key-release.md
           - guides/keys/external-keys.md
           - guides/keys/roles.md
+          - guides/keys/azure-rbac.md
+          - guides/keys/tokens.md
       - Operating a pool:
           - guides/operating/pools.md
           - guides/operating/service.md
@@ -124,6 +129,12 @@ nav:
       - reference/payment-hsm.md
       - reference/payment-commands.md
       - reference/policy-rules.md
+      - reference/compatibility-rules.md
+      - reference/built-in-roles.md
+      - reference/resource-types.md
+      - reference/templates.md
+      - reference/seed-file.md
+      - reference/gateway.md
       - reference/limits.md
       - reference/differences.md
       - reference/monitoring.md

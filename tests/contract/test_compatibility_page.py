@@ -1,4 +1,4 @@
-"""docs/guides/testing/compatibility.md describes the current rules."""
+"""docs/reference/compatibility-rules.md describes the current rules."""
 
 from __future__ import annotations
 

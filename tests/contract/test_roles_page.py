@@ -1,4 +1,4 @@
-"""The two tables in docs/guides/keys/roles.md match the code."""
+"""The tables in docs/reference/built-in-roles.md match the code."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ def test_documented_vault_roles_match_the_code() -> None:
         # The stored descriptions cannot change, so the page rewords one of them.
         if (allows := role.description.replace("what is said of", "the metadata of"))
     ]
-    page = (ROOT / "docs/guides/azure/vaults.md").read_text()
+    page = (ROOT / "docs/reference/built-in-roles.md").read_text()
     found = re.search("<!-- vault-roles -->\n(.*?)<!-- /vault-roles -->", page, re.DOTALL)
     assert found
     assert found[1].splitlines() == rows, "it should be:\n" + "\n".join(rows)
 
 
 def test_documented_role_tables_match_the_code() -> None:
-    page = (ROOT / "docs/guides/keys/roles.md").read_text()
+    page = (ROOT / "docs/reference/built-in-roles.md").read_text()
     for name, rows in tables().items():
         found = re.search(f"<!-- {name} -->\n(.*?)<!-- /{name} -->", page, re.DOTALL)
         assert found

@@ -202,7 +202,7 @@ def _key_and_role_hints(error: MHSMError, named: str) -> str:
         case VaultNotFound():
             return "mhsm vault list"
         case InvalidField(metadata={"field": "data_actions" | "not_data_actions"}):
-            return 'mhsm role definition show "Crypto User"\nall data actions: mhsm help roles'
+            return 'mhsm role definition show "Crypto User"\nall data actions: mhsm help built-in-roles'
         case _:
             return ""
 

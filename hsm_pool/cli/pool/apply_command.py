@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from hsm_pool.seed.model import Applied, Baseline, Seed
 
 _CLOCK_IN_BASELINE = (
-    "warning: the clock is ahead of real time, and mhsm reset may now return to this offset (mhsm help seed)"
+    "warning: the clock is ahead of real time, and mhsm reset may now return to this offset (mhsm help reset)"
 )
 _SCREEN_ROWS = 40
 """A list of changes that is longer than this scrolls the summary off the screen."""
@@ -45,7 +45,7 @@ def load_seed(file: Path) -> Seed:
     try:
         loaded = schema.load(file)
     except InvalidSeed as error:
-        failure = Failure(f"{error}; nothing was written", error.remedy or "mhsm help seed")
+        failure = Failure(f"{error}; nothing was written", error.remedy or "mhsm help seed-file")
         failure.details = tuple(getattr(error, "__notes__", ()))
         raise failure from None
     for message in loaded.warnings:

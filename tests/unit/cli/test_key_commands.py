@@ -233,7 +233,10 @@ def refuse(error: MHSMError) -> Script:
         (errors.LimitExceeded("why", limit="versions"), []),
         (
             errors.InvalidField("why", field="data_actions"),
-            ['next: mhsm role definition show "Crypto User"', "hint: all data actions: mhsm help roles"],
+            [
+                'next: mhsm role definition show "Crypto User"',
+                "hint: all data actions: mhsm help built-in-roles",
+            ],
         ),
         (errors.PoolLocked("why"), ["next: mhsm security-domain init-recovery --output attempt.json"]),
     ],

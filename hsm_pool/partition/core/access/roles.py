@@ -3,7 +3,7 @@
 Source: Azure Managed HSM, local RBAC built-in roles. Where Azure's documentation is inconsistent, this module
 follows the role list that the real service returns: the Crypto Auditor can read deleted keys but not purge
 them, the Administrator can read and write settings, and the backup and restore roles are named "Backup User"
-and "Restore User". docs/guides/keys/roles.md lists every role and its data actions.
+and "Restore User". docs/reference/built-in-roles.md lists every role and its data actions.
 """
 
 from __future__ import annotations
