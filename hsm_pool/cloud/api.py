@@ -207,13 +207,13 @@ class CloudApi:
         """
         try:
             if administrator:
-                return self._resets.sign_in(partial(self._serve_run, request))
+                return self._resets.read(partial(self._serve_run, request))
             if not tls and request.target.startswith(lookup.PATH):
                 return self.blobs.locate(request.target.removeprefix(lookup.PATH))
             if not tls and request.target.startswith(backups.PATH):
                 return self._resets.serve(request, partial(self._backups.handle, request))
             if not tls:
-                return self._resets.sign_in(partial(self._identities.token, request))
+                return self._resets.read(partial(self._identities.token, request))
             return self._dispatch(request)
         except ApiError as error:
             return error.response
@@ -243,7 +243,7 @@ class CloudApi:
     def _dispatch(self, request: Request) -> Response:
         match azure_hosts.normalize(request.headers.get("host", "")):
             case azure_hosts.LOGIN:
-                return self._resets.sign_in(partial(self._entra.login, request))
+                return self._resets.read(partial(self._entra.login, request))
             case azure_hosts.GRAPH:
                 handle = partial(self._graph.handle, request, self._authenticate(request))
                 return self._resets.serve(request, handle)

@@ -66,8 +66,11 @@ class Resets:
         with self._documents.read_only(ApiError(503, "ServiceUnavailable", message, {"Retry-After": "1"})):
             return handle()
 
-    def sign_in(self, handle: Callable[[], T]) -> T:
-        """Run a request that changes nothing, and ask the pool only if a reset could change the response."""
+    def read(self, handle: Callable[[], T]) -> T:
+        """Run a read, such as a sign-in or a blob lookup. ``handle`` must have no side effects.
+
+        If a reset could change the result, this applies the pool's latest reset and runs ``handle`` again.
+        """
         if self._pool is None:
             return handle()
         before = self._documents.read_count()

@@ -75,7 +75,7 @@ class BlobEndpoints:
 
     def find(self, name: str) -> Account | None:
         """Return an account, or None if it does not exist."""
-        return self._resets.sign_in(partial(self._find, name))
+        return self._resets.read(partial(self._find, name))
 
     def data_ids(self) -> set[str]:
         accounts = (self._find(stored["name"]) for stored in self._documents.below(SUBSCRIPTION_KEY, TYPE))

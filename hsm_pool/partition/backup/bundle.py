@@ -224,7 +224,7 @@ def part_digest(part: bytes) -> bytes:
 def seal_object_backup(
     domain: Domain, backup_private_key: SecretBytes, snapshot: Snapshot, plaintext: bytes
 ) -> bytes:
-    """Create the encrypted backup of a single key.
+    """Create the encrypted backup of one key, secret or certificate.
 
     Unlike a full backup, it has only one part (data chunk), which is embedded in the manifest.
     """
@@ -234,7 +234,7 @@ def seal_object_backup(
 
 
 def open_object_backup(backup: bytes, pool_id: str, key_of: KeyOf) -> SecretBytes:
-    """Verify and decrypt the backup of a single key.
+    """Verify and decrypt the backup of one key, secret or certificate.
 
     Raises:
         BackupRefused: The backup is malformed, was changed, or belongs to another security domain.

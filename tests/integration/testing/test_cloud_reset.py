@@ -59,7 +59,7 @@ class CloudProcess:
         return self.resets.serve(Request("GET", "/"), handle).result()["names"]
 
     def signs_in(self, name: str) -> bool:
-        return self.resets.sign_in(lambda: Response(200 if self.documents.find(name) else 401)).is_success
+        return self.resets.read(lambda: Response(200 if self.documents.find(name) else 401)).is_success
 
     def baseline(self, method: str, caller: Caller = OWNER, body: bytes = b"") -> None:
         request = Request(method, "/_mhsm/baseline", body=body)

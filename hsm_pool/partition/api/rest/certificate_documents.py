@@ -48,7 +48,7 @@ def parse_request(body: JsonFields) -> CertificateOptions:
     )
 
 
-def update(body: JsonFields) -> CertificateUpdate:
+def parse_update(body: JsonFields) -> CertificateUpdate:
     attributes = body.nested("attributes")
     return CertificateUpdate(
         enabled=attributes.flag("enabled"),

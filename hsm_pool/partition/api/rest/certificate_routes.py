@@ -150,7 +150,8 @@ class CertificateRoutes(ObjectRoutes):
     # -- updating ------------------------------------------------------------------------
 
     def _update(self, request: RestCall) -> Response:
-        certificate, change = self._named(request), documents.update(request.fields(restrictions.CERTIFICATE))
+        certificate = self._named(request)
+        change = documents.parse_update(request.fields(restrictions.CERTIFICATE))
         return Response(self._certificates.update(request.call, certificate, change, self._mutation(request)))
 
     def _update_policy(self, request: RestCall) -> Response:

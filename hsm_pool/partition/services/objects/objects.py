@@ -34,6 +34,8 @@ from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.pipeline.pages import Page
 
 A = TypeVar("A")
+_Entry = tuple[ObjectRecord, VersionReply]
+"""An object and its latest version."""
 
 _IDS_PER_READ = 100
 
@@ -88,8 +90,7 @@ class Objects:
     def list_objects(self, call: Call, size: int, after: str, kind: ObjectKind) -> Page[VersionReply]:
         """Return a page with the latest version of each object of one kind."""
         page = self._page(call, size, after, kind, deleted=False)
-        items = [VersionReply(entry.version, entry.retention, entry.managed) for entry in page.items]
-        return Page(items, page.last)
+        return Page([latest for _, latest in page.items], page.last)
 
     def list_policy_facts(
         self, call: Call, size: int, after: str, kind: ObjectKind
@@ -103,9 +104,9 @@ class Objects:
         def decide(state: State) -> Page[tuple[ObjectVersion, ObjectFacts]]:
             page = _read_page(state, call.vault, kind, size, after, deleted=False)
             items = [
-                (entry.version, azure_policy.facts_of(state, entry.record, entry.version))
-                for entry in page.items
-                if kind is ObjectKind.CERTIFICATE or not entry.managed
+                (latest.version, azure_policy.facts_of(state, record, latest.version))
+                for record, latest in page.items
+                if kind is ObjectKind.CERTIFICATE or not latest.managed
             ]
             return Page(items, page.last)
 
@@ -145,7 +146,11 @@ class Objects:
 
         Keys and secrets that belong to a certificate are omitted; only the certificate is listed.
         """
-        return self._page(call, size, after, kind, deleted=True)
+        page = self._page(call, size, after, kind, deleted=True)
+        items = [
+            DeletedObjectReply(record, latest.version, latest.retention) for record, latest in page.items
+        ]
+        return Page(items, page.last)
 
     # -- changing ------------------------------------------------------------------------
 
@@ -189,9 +194,7 @@ class Objects:
 
     # -- shared --------------------------------------------------------------------------
 
-    def _page(
-        self, call: Call, size: int, after: str, kind: ObjectKind, *, deleted: bool
-    ) -> Page[DeletedObjectReply]:
+    def _page(self, call: Call, size: int, after: str, kind: ObjectKind, *, deleted: bool) -> Page[_Entry]:
         size, after = values.page_size(size), _position(after)
         decide = partial(_read_page, vault=call.vault, kind=kind, size=size, after=after, deleted=deleted)
         decision = roles.permitted(call.access(), decide)
@@ -200,9 +203,9 @@ class Objects:
 
 def _read_page(
     state: State, vault: str, kind: ObjectKind, size: int, after: str, *, deleted: bool
-) -> Page[DeletedObjectReply]:
+) -> Page[_Entry]:
     restore.refuse_while_restoring(state)
-    page: list[DeletedObjectReply] = []
+    page: list[_Entry] = []
     retention = vaults.retention_of(state, vault)
     position = after
     while ids := state.object_ids_in(vault, kind, position, _IDS_PER_READ):
@@ -215,9 +218,9 @@ def _read_page(
             if deleted and managed:
                 continue
             if len(page) == size:
-                return Page(page, page[-1].record.object_id.name)
+                return Page(page, page[-1][0].object_id.name)
             version = lifecycle.version_of(state, record)
-            page.append(DeletedObjectReply(record, version, retention, managed))
+            page.append((record, VersionReply(version, retention, managed)))
     return Page(page)
 
 
