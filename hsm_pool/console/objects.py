@@ -5,7 +5,7 @@ All three kinds have names, versions, attributes and soft delete.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
@@ -31,7 +31,7 @@ _EXPIRY_WARNING: Final = timedelta(days=30)
 class Kind:
     """Describes one kind of object: key, secret or certificate.
 
-    The names of client methods, response fields and commands are derived from ``noun``.
+    The names of response fields and commands are derived from ``noun``.
     """
 
     noun: str
@@ -40,6 +40,10 @@ class Kind:
     list_page: Callable[[str, str], Call[Any]]
     """Takes a vault name and a page token, and returns the request for that page of the list."""
     list_deleted_page: Callable[[str, str], Call[Any]]
+    list_versions: Callable[[Pool, str], Iterable[Any]]
+    delete: Callable[[Pool, str], object]
+    recover: Callable[[Pool, str], object]
+    purge: Callable[[Pool, str], None]
 
     @property
     def plural(self) -> str:
@@ -64,6 +68,10 @@ KEY: Final = Kind(
     lambda key: algorithms.kind(KeyType(key.key_type), Curve(key.curve), key.size_bits),
     lambda vault, token: calls.list_keys(PAGE_SIZE_MAX, token, vault),
     lambda vault, token: calls.list_deleted_keys(PAGE_SIZE_MAX, token, vault),
+    Pool.list_key_versions,
+    Pool.delete_key,
+    Pool.recover_deleted_key,
+    Pool.purge_deleted_key,
 )
 SECRET: Final = Kind(
     "secret",
@@ -71,6 +79,10 @@ SECRET: Final = Kind(
     lambda secret: secret.content_type,
     lambda vault, token: secret_calls.list_secrets(vault, PAGE_SIZE_MAX, token),
     lambda vault, token: secret_calls.list_deleted_secrets(vault, PAGE_SIZE_MAX, token),
+    Pool.list_secret_versions,
+    Pool.delete_secret,
+    Pool.recover_deleted_secret,
+    Pool.purge_deleted_secret,
 )
 CERTIFICATE: Final = Kind(
     "certificate",
@@ -78,6 +90,10 @@ CERTIFICATE: Final = Kind(
     lambda certificate: certificate.subject,
     lambda vault, token: certificate_calls.list_certificates(vault, True, PAGE_SIZE_MAX, token),
     lambda vault, token: certificate_calls.list_deleted_certificates(vault, PAGE_SIZE_MAX, token),
+    Pool.list_certificate_versions,
+    Pool.delete_certificate,
+    Pool.recover_deleted_certificate,
+    Pool.purge_deleted_certificate,
 )
 KINDS: Final = {kind.noun: kind for kind in (SECRET, KEY, CERTIFICATE)}
 
@@ -146,7 +162,7 @@ def versions_of(pool: Pool, kind: Kind, vault: str, name: str) -> list[Any]:
     Raises:
         KeyNotFound: There is no such object.
     """
-    versions = list(getattr(pool, f"list_{kind.noun}_versions")(kind.resource(vault, name)))[::-1]
+    versions = list(kind.list_versions(pool, kind.resource(vault, name)))[::-1]
     if not versions:
         raise KeyNotFound(f"there is no {kind.noun} named {name}")
     return versions

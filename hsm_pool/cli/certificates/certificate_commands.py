@@ -25,7 +25,7 @@ from hsm_pool.cli.common.attribute_options import tag_option
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, request_id_option
-from hsm_pool.cli.vaults.object_commands import ObjectType, add_object_commands
+from hsm_pool.cli.vaults.object_commands import ClientMethods, ObjectType, add_object_commands
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, version_option
 from hsm_pool.errors import InvalidField
 
@@ -197,6 +197,16 @@ add_object_commands(
     certificate_group,
     ObjectType(
         word="certificate",
+        methods=lambda pool: ClientMethods(
+            list=lambda vault: pool.list_certificates(vault, include_pending=True),
+            list_versions=pool.list_certificate_versions,
+            list_deleted=pool.list_deleted_certificates,
+            delete=pool.delete_certificate,
+            recover=pool.recover_deleted_certificate,
+            purge=pool.purge_deleted_certificate,
+            backup=pool.backup_certificate,
+            restore=pool.restore_certificate,
+        ),
         show_command="show",
         show=show_certificate,
         show_list=show_certificates,
@@ -209,6 +219,5 @@ add_object_commands(
             "list-deleted": "List the soft-deleted certificates.",
             "backup": "Back up a certificate and its key to a file.",
         },
-        list_options={"include_pending": True},
     ),
 )

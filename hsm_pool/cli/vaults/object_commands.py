@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -16,13 +16,31 @@ from hsm_pool.cli.common.prompts import confirm_by_name
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name, resource_name
 from hsm_pool.limits import KEY_BACKUP_BYTES_MAX
 
+if TYPE_CHECKING:
+    from hsm_pool.client.pool import Pool
+
+
+@dataclass(frozen=True, slots=True)
+class ClientMethods:
+    """A connected client's methods for one object type."""
+
+    list: Callable[[str], Iterable[Any]]
+    list_versions: Callable[[str], Iterable[Any]]
+    list_deleted: Callable[[str], Iterable[Any]]
+    delete: Callable[[str, str], Any]
+    recover: Callable[[str, str], Any]
+    purge: Callable[[str, str], None]
+    backup: Callable[[str], bytes]
+    restore: Callable[[str, bytes, str], Any]
+
 
 @dataclass(frozen=True, slots=True)
 class ObjectType:
     """Describes one object type (secret or certificate) to the commands that both types share."""
 
     word: str
-    """Either "secret" or "certificate". It names the command group and client methods like delete_secret."""
+    """Either "secret" or "certificate". It names the command group."""
+    methods: Callable[[Pool], ClientMethods]
     show_command: str
     """The command that shows one object."""
     show: Callable[[Any, CommonOptions, str, str], None]
@@ -34,8 +52,6 @@ class ObjectType:
     purge_question: str
     help: Mapping[str, str]
     """The help text of the commands list, versions, delete, list-deleted and backup, by command name."""
-    list_options: Mapping[str, Any] = field(default_factory=dict)
-    """Additional arguments for the client's list method."""
 
     def resource(self, vault: str, name: str) -> str:
         return resource_name(vault, f"{self.word}s", name)
@@ -49,13 +65,11 @@ def add_object_commands(group: click.Group, kind: ObjectType) -> None:
 
 
 def _add_listing(group: click.Group, kind: ObjectType) -> None:
-    word = kind.word
-
     @group.command("list", help=kind.help["list"])
     @in_vault
     def list_(vault: str, common: CommonOptions) -> None:
         with common.connect() as pool:
-            objects = list(getattr(pool, f"list_{word}s")(vault, **kind.list_options))
+            objects = list(kind.methods(pool).list(vault))
         kind.show_list(objects, common)
 
     @group.command("versions", help=kind.help["versions"])
@@ -63,7 +77,7 @@ def _add_listing(group: click.Group, kind: ObjectType) -> None:
     @in_vault
     def versions(name: str, vault: str, common: CommonOptions) -> None:
         with common.connect() as pool:
-            objects = list(getattr(pool, f"list_{word}_versions")(kind.resource(vault, name)))
+            objects = list(kind.methods(pool).list_versions(kind.resource(vault, name)))
         kind.show_list(objects, common, versions=True)
 
 
@@ -76,14 +90,14 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     @in_vault
     def delete(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
         with common.connect() as pool:
-            deleted = getattr(pool, f"delete_{word}")(kind.resource(vault, name), request_id)
+            deleted = kind.methods(pool).delete(kind.resource(vault, name), request_id)
         _show_deleted(kind, [deleted], common, f"mhsm {word} recover {name}")
 
     @group.command("list-deleted", help=kind.help["list-deleted"])
     @in_vault
     def list_deleted(vault: str, common: CommonOptions) -> None:
         with common.connect() as pool:
-            deleted = list(getattr(pool, f"list_deleted_{word}s")(vault))
+            deleted = list(kind.methods(pool).list_deleted(vault))
         _show_deleted(kind, deleted, common, "")
 
     @group.command("recover", help=f"Recover a soft-deleted {word}.")
@@ -92,7 +106,7 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     @in_vault
     def recover(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
         with common.connect() as pool:
-            recovered = getattr(pool, f"recover_deleted_{word}")(kind.resource(vault, name), request_id)
+            recovered = kind.methods(pool).recover(kind.resource(vault, name), request_id)
         kind.show(recovered, common, f"recovered {recovered.name}", f"mhsm {word} {kind.show_command} {name}")
 
     @group.command("purge", help=f"Permanently delete a soft-deleted {word}.")
@@ -104,7 +118,7 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
         if not yes:
             confirm_by_name(kind.purge_question, name, f"mhsm {word} purge {name} --yes")
         with common.connect() as pool:
-            getattr(pool, f"purge_deleted_{word}")(kind.resource(vault, name), request_id)
+            kind.methods(pool).purge(kind.resource(vault, name), request_id)
         next_steps = f"mhsm {word} list"
         common.report({"purged": name}, text=f"purged {name}", next_steps=next_steps)
 
@@ -119,7 +133,7 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
     def backup(name: str, vault: str, output: Path, common: CommonOptions) -> None:
         refuse_existing(output)
         with common.connect() as pool:
-            write_new(output, getattr(pool, f"backup_{word}")(kind.resource(vault, name)))
+            write_new(output, kind.methods(pool).backup(kind.resource(vault, name)))
         text, next_steps = f"wrote {output}", f"mhsm {word} restore --file {output}"
         common.report({"output": str(output)}, text=text, next_steps=next_steps)
 
@@ -130,7 +144,7 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
     def restore(vault: str, file: Path, request_id: str, common: CommonOptions) -> None:
         blob = read_bounded(file, KEY_BACKUP_BYTES_MAX)
         with common.connect() as pool:
-            restored = getattr(pool, f"restore_{word}")(vault, blob, request_id)
+            restored = kind.methods(pool).restore(vault, blob, request_id)
         kind.show(restored, common, f"restored {restored.name}", f"mhsm {word} list")
 
 

@@ -16,7 +16,7 @@ from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import NEW_FILE, CommonOptions, combine, request_id_option
 from hsm_pool.cli.common.terminal import write_exact
-from hsm_pool.cli.vaults.object_commands import ObjectType, add_object_commands
+from hsm_pool.cli.vaults.object_commands import ClientMethods, ObjectType, add_object_commands
 from hsm_pool.cli.vaults.vault_objects import (
     document,
     in_vault,
@@ -193,6 +193,16 @@ add_object_commands(
     secret_group,
     ObjectType(
         word="secret",
+        methods=lambda pool: ClientMethods(
+            list=pool.list_secrets,
+            list_versions=pool.list_secret_versions,
+            list_deleted=pool.list_deleted_secrets,
+            delete=pool.delete_secret,
+            recover=pool.recover_deleted_secret,
+            purge=pool.purge_deleted_secret,
+            backup=pool.backup_secret,
+            restore=pool.restore_secret,
+        ),
         show_command="get",
         show=_report,
         show_list=_report_list,

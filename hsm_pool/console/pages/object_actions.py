@@ -255,8 +255,10 @@ def _set_enabled(kind: Kind, visit: Visit, *, enabled: bool) -> Form:
         pool = visit.pool(APPLICATION)
         if kind is KEY:
             pool.update_key(resource, key_attributes=calls.attributes(enabled=enabled))
+        elif kind is SECRET:
+            pool.update_secret(resource, enabled=enabled)
         else:
-            getattr(pool, f"update_{kind.noun}")(resource, enabled=enabled)
+            pool.update_certificate(resource, enabled=enabled)
         return Done(f"{verb}d version {version} of {name}.")
 
     words = _update_words(kind, vault, name, version, f"--{verb.lower()}")
@@ -269,7 +271,7 @@ def _delete(kind: Kind, visit: Visit) -> Form:
     vault, name = select_vault(visit, kind), visit.name("name")
 
     def run(_: Values) -> Done:
-        getattr(visit.pool(APPLICATION), f"delete_{kind.noun}")(kind.resource(vault, name))
+        kind.delete(visit.pool(APPLICATION), kind.resource(vault, name))
         return Done(f"Deleted {kind.noun} {name}.", kind.path(vault))
 
     words = ["mhsm", kind.noun, "delete", Operand(name), *vault_option(vault)]
@@ -281,7 +283,7 @@ def _recover(kind: Kind, visit: Visit) -> Form:
     vault, name = select_vault(visit, kind), visit.name("name")
 
     def run(_: Values) -> Done:
-        getattr(visit.pool(APPLICATION), f"recover_deleted_{kind.noun}")(kind.resource(vault, name))
+        kind.recover(visit.pool(APPLICATION), kind.resource(vault, name))
         return Done(f"Recovered {kind.noun} {name}.", kind.path(vault, name))
 
     words = ["mhsm", kind.noun, "recover", Operand(name), *vault_option(vault)]
@@ -293,7 +295,7 @@ def _purge(kind: Kind, visit: Visit) -> Form:
     vault, name = select_vault(visit, kind), visit.name("name")
 
     def run(_: Values) -> Done:
-        getattr(visit.pool(APPLICATION), f"purge_deleted_{kind.noun}")(kind.resource(vault, name))
+        kind.purge(visit.pool(APPLICATION), kind.resource(vault, name))
         return Done(f"Purged {kind.noun} {name}.")
 
     return Form(
