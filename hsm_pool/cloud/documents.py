@@ -86,6 +86,11 @@ class DocumentStore:
                 if database.total_changes != changes and _LAST_RESET.get() not in {None, self.reset_id()}:
                     raise ApiError(409, "Conflict", "The pool was reset during the request.")
 
+    def roll_back(self) -> None:
+        """Discard the changes of this thread's outermost transaction. Call this last in its block."""
+        with self._database() as database:
+            database.rollback()
+
     @contextmanager
     def read_only(self, error: ApiError) -> Iterator[None]:
         """Raise ``error`` instead of committing a change that this thread makes in the block."""

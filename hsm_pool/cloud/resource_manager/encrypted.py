@@ -52,13 +52,6 @@ class _Written(Protocol):
         """Note that something without effect was written."""
 
 
-class _KeyChanged(Exception):
-    """Rolls back a write, so that the vault can be called outside the transaction."""
-
-    def __init__(self, choice: KeyChoice | None) -> None:
-        self.choice = choice
-
-
 @dataclass(frozen=True, slots=True)
 class EncryptedResources:
     """Creates the handlers of such types. Thread-safe."""
@@ -115,19 +108,22 @@ class EncryptedResources:
             raise ApiError(409, "Conflict", "Another request changed the resource's key or identity.")
 
     def _write(self, encryption: Encryption, handle: Handler | None, call: ArmCall) -> Response:
+        """Write a resource. If its key changes, store the resource and its wrapped root key atomically.
+
+        The key is known only after ``handle`` has merged the body and resolved the identity, but the vault
+        must not be called in a transaction. Such a write is therefore rolled back, and repeated on the
+        current documents after the vault has responded.
+        """
         assert handle
-        try:
-            with self.documents.transaction():
-                before = self._choice(call.id, encryption)
-                response = handle(call)
-                choice = self._choice(call.id, encryption)
-                system_id = response.result().get("identity", {}).get("principalId")
-                is_new = before is None and choice is not None and choice.principal_id == system_id
-                if choice != before and not (is_new and encryption.waits_for_access):
-                    raise _KeyChanged(choice)
+        with self.documents.transaction():
+            before = self._choice(call.id, encryption)
+            response = handle(call)
+            choice = self._choice(call.id, encryption)
+            system_id = response.result().get("identity", {}).get("principalId")
+            is_new = before is None and choice is not None and choice.principal_id == system_id
+            if choice == before or (is_new and encryption.waits_for_access):
                 return response
-        except _KeyChanged as change:
-            choice = change.choice
+            self.documents.roll_back()
         root_key = self.root_keys.prepare(call.id, encryption.service, choice)
         with self.documents.transaction():
             self._require_choice(call.id, encryption, before)

@@ -104,7 +104,8 @@ class Engine:
                 self._first_pool.delete_role_assignments(call.request, target, call.permissions.caller)
             response = handle(call)
             if response.is_success:
-                self._documents.delete(target.key)
+                if kind.name != GROUP_TYPE:  # a group's handler has already deleted its documents
+                    self._documents.delete(target.key)
                 if has_policies:
                     self._sync_policy()
         return response

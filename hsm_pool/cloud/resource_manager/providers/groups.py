@@ -119,7 +119,7 @@ class Groups:
     def _delete(self, call: ArmCall) -> Response:
         """Delete the resources in a group, then the group. Vaults and Managed HSMs are soft-deleted."""
         group = self._require(call)
-        self._documents.delete(call.id.key)
+        self._documents.delete(call.id.key)  # first: if it fails, a retry must still find the group
         with self._store.transaction() as resources:
             self._hsms.delete_group(resources, group.name)
             resources.groups.pop(group.name.lower(), None)
