@@ -24,6 +24,7 @@ from hsm_pool.cloud import internal_errors
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request
 from hsm_pool.cloud.resource_manager.event_grid import protocol
+from hsm_pool.cloud.resource_manager.event_grid.queue_store import QueueStore
 from hsm_pool.cloud.resource_manager.event_grid.queues import EventQueue, Pending
 from hsm_pool.cloud.resource_manager.event_grid.subscriptions import ALIAS, SOURCE, admits
 from hsm_pool.cloud.resource_manager.event_grid.webhooks import WebhookError, Webhooks
@@ -40,11 +41,8 @@ TIMEOUT_SECONDS: Final = _WAIT_SECONDS + 5.0
 """The time limit for one read of the feed."""
 _BATCH_SECONDS: Final = 0.3
 """The pause after reading events, so that a busy vault does not cause one read for each change."""
-_SAVE_SECONDS: Final = 1.0
 _RETRY_SECONDS: Final = 1.0
 _RESET_CHECK_SECONDS: Final = 0.2
-_POSITION: Final = "/position"
-_QUEUES: Final = "/queues"
 _EVENT_FIELDS: Final = ("id", "subject", "eventType", "eventTime", "data")
 
 _log = structlog.get_logger()
@@ -75,24 +73,19 @@ class Deliveries:
         webhooks: Webhooks,
     ) -> None:
         self.webhooks = webhooks
-        self._documents, self._file, self._store = documents, file, DocumentStore(file, encryption_key)
-        self._pool, self._token, self._catch_up = pool, token, catch_up
+        self._documents = documents
+        self._pool = pool
+        self._token = token
+        self._catch_up = catch_up
         self._closed = threading.Event()
-        self._saving = threading.Lock()
         self._changed = threading.Condition()
         """Guards the fields below. A request takes it inside a transaction of ``documents``, so its holder
         must not use that store.
         """
-        self._is_loaded = self._is_reading = self._has_new_subscription = False
-        self._after = 0
-        self._reset_id = ""
-        """The reset that the queues belong to."""
-        self._queues: dict[str, EventQueue] = {}
-        """By the instance id of the subscription, which a new one with the same name does not share."""
+        self._store = QueueStore(file, encryption_key, self._changed)
+        self._is_reading = self._has_new_subscription = False
         self._sending: dict[str, EventQueue] = {}
         """The queues that have a thread."""
-        self._unsaved: set[str] = set()
-        self._save_timer: threading.Timer | None = None
         self._clock = ""
         self._clock_offset_ms = 0.0
         """The pool's time minus the monotonic time."""
@@ -100,18 +93,13 @@ class Deliveries:
 
     def resume(self) -> None:
         """Continue the deliveries of an earlier process, if there ever was a subscription."""
-        if self._file.exists():
+        if self._store.exists():
             self.start()
 
     def load(self) -> None:
         """Read or create the file. Call this before storing a subscription, so that a restart finds it."""
         with self._changed:
-            if not self._is_loaded:
-                position = self._store.get(_POSITION) or {"after": 0, "reset_id": ""}
-                self._after, self._reset_id = position["after"], position["reset_id"]
-                stored = self._store.below(_QUEUES)
-                self._queues = {queue["instance"]: EventQueue.from_document(queue) for queue in stored}
-                self._is_loaded = True
+            self._store.load()
 
     def start(self) -> None:
         """Read the feed until there are no subscriptions. Call this after storing one."""
@@ -125,7 +113,11 @@ class Deliveries:
         self.load()
         reset_id = self._documents.reset_id()
         with self._changed:
-            found = self._queues.get(subscription[SOURCE]["instance"]) if reset_id == self._reset_id else None
+            found = (
+                self._store.queues.get(subscription[SOURCE]["instance"])
+                if reset_id == self._store.reset_id
+                else None
+            )
             queue = found or EventQueue()
             counts = {"pending": len(queue.pending), "delivered": queue.delivered}
             return {**counts, "dropped": dict(queue.dropped), "recent": queue.recent}
@@ -135,7 +127,6 @@ class Deliveries:
         self._closed.set()
         with self._changed:
             self._changed.notify_all()
-        self._save()
         self._store.close()
 
     def _now_ms(self) -> int:
@@ -164,15 +155,16 @@ class Deliveries:
         if self._documents.has_alias(ALIAS):
             return True
         with self._changed:
-            self._remove_queues(set(self._queues))
-            self._is_reading, self._clock = self._has_new_subscription, ""
+            self._remove_queues(set(self._store.queues))
+            self._clock = ""  # the next read returns the pool's time without waiting
+            self._is_reading = self._has_new_subscription
             return self._is_reading
 
     def _read_batch(self) -> float:
         """Wait for events and queue them. Return how many seconds to pause."""
         reset_id = self._documents.reset_id()
         starts = [subscription[SOURCE]["after"] for subscription in self._documents.find(ALIAS)]
-        after = max(self._after, min(starts, default=0))
+        after = max(self._store.after, min(starts, default=0))
         query = {"after": after} | ({"wait": _WAIT_SECONDS, "clock": self._clock} if self._clock else {})
         headers = {"authorization": f"Bearer {self._token()}"}
         batch = self._pool.forward(Request("GET", f"{event_feed.PATH}?{urlencode(query)}", headers)).result()
@@ -186,11 +178,11 @@ class Deliveries:
             subscriptions = {entry[SOURCE]["instance"]: entry for entry in self._documents.find(ALIAS)}
         with self._changed:
             self._clock, self._clock_offset_ms = batch["clock"], offset_ms
-            retained = subscriptions.keys() if reset_id == self._reset_id else set()
-            self._remove_queues(self._queues.keys() - retained)
-            if (batch["next"], reset_id) != (self._after, self._reset_id):
-                self._after, self._reset_id = batch["next"], reset_id
-                self._save_soon()
+            retained = subscriptions.keys() if reset_id == self._store.reset_id else set()
+            self._remove_queues(self._store.queues.keys() - retained)
+            if (batch["next"], reset_id) != (self._store.after, self._store.reset_id):
+                self._store.after, self._store.reset_id = batch["next"], reset_id
+                self._store.save_soon()
             for subscription in subscriptions.values():
                 self._enqueue(subscription, batch, after)
             self._changed.notify_all()
@@ -199,10 +191,10 @@ class Deliveries:
     def _enqueue(self, subscription: Document, batch: Document, after: int) -> None:
         source, properties = subscription[SOURCE], subscription["properties"]
         instance = source["instance"]
-        queue = self._queues.setdefault(instance, EventQueue())
+        queue = self._store.queues.setdefault(instance, EventQueue())
         if (lost := after + batch["lost"] - max(after, source["after"])) > 0:
             queue.count_dropped("overwritten", lost)
-            self._save_soon(instance)
+            self._store.save_soon(instance)
         envelope = {"topic": source["id"], "dataVersion": "1", "metadataVersion": "1"}
         for entry in batch["events"]:
             if entry["vault"] != source["vault"] or entry["origin"] <= source["after"]:
@@ -210,7 +202,7 @@ class Deliveries:
             event = {name: entry[name] for name in _EVENT_FIELDS} | envelope
             if admits(properties["filter"], protocol.filter_fields(subscription, event)):
                 queue.add(event, batch["now_ms"])
-                self._save_soon(instance)
+                self._store.save_soon(instance)
         if queue.pending and self._sending.get(instance) is not queue:
             arguments = (ResourceId.parse(subscription["id"]).key, instance, queue)
             threading.Thread(target=self._send_queue, args=arguments, name="webhook", daemon=True).start()
@@ -218,8 +210,8 @@ class Deliveries:
 
     def _remove_queues(self, instances: set[str]) -> None:
         for instance in instances:
-            self._queues.pop(instance).pending.clear()
-            self._save_soon(instance)
+            self._store.queues.pop(instance).pending.clear()
+            self._store.save_soon(instance)
             self._changed.notify_all()
 
     def _follow_resets(self) -> bool:
@@ -254,14 +246,15 @@ class Deliveries:
     def _send_due(self, key: str, instance: str, queue: EventQueue) -> None:
         subscription, reset_id = self._documents.get(key) or {}, self._documents.reset_id()
         with self._changed:
-            if subscription.get(SOURCE, {}).get("instance") != instance or reset_id != self._reset_id:
+            if subscription.get(SOURCE, {}).get("instance") != instance or reset_id != self._store.reset_id:
                 queue.pending.clear()
                 return
             began_ms = self._now_ms()
             due = queue.due(began_ms, protocol.batch_size(subscription))
         if not due:
             return
-        events, status, problem = [entry.event for entry in due], 0, ""
+        events = [entry.event for entry in due]
+        status, problem = 0, ""
         try:
             status = protocol.deliver(self.webhooks, subscription, events, due[0].attempts)
         except WebhookError as error:
@@ -269,32 +262,4 @@ class Deliveries:
         with self._changed:
             for entry in due:
                 queue.finish(entry, began_ms, status, problem, subscription["properties"]["retryPolicy"])
-            self._save_soon(instance)
-
-    def _save_soon(self, *instances: str) -> None:
-        self._unsaved.update(instances)
-        if self._save_timer is None and not self._closed.is_set():
-            self._save_timer = threading.Timer(_SAVE_SECONDS, self._save)
-            self._save_timer.daemon = True
-            self._save_timer.start()
-
-    def _save(self) -> None:
-        with self._saving:
-            with self._changed:
-                if self._save_timer is None:
-                    return
-                self._save_timer.cancel()
-                self._save_timer, changed, self._unsaved = None, self._unsaved, set()
-                position = {"after": self._after, "reset_id": self._reset_id}
-                queues = {key: self._queues[key].to_document() for key in changed if key in self._queues}
-            try:
-                with self._store.transaction():
-                    self._store.put(_POSITION, "position", position)
-                    for instance in changed - queues.keys():
-                        self._store.delete(f"{_QUEUES}/{instance}")
-                    for instance, queue in queues.items():
-                        self._store.put(f"{_QUEUES}/{instance}", "queue", {"instance": instance, **queue})
-            except ApiError as error:  # such as a full disk; the next change tries again
-                _log.warning("the event queues were not saved", reason=str(error))
-                with self._changed:
-                    self._unsaved |= changed
+            self._store.save_soon(instance)
