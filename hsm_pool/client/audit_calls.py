@@ -8,7 +8,6 @@ import os
 import secrets
 import shutil
 from collections.abc import Callable
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +15,7 @@ from hsm_pool.client import stubs
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
+from hsm_pool.common import timestamps
 from hsm_pool.common.audit_export import PEERS_AFTER
 from hsm_pool.errors import MHSMError
 from mhsm.audit.v1 import audit_pb2
@@ -58,8 +58,7 @@ def export_records(
 
 def start_views_now(directory: Path) -> None:
     """Hide the records of a reused pool's earlier runs from queries that have no start time."""
-    now = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    (directory / VIEW_START_FILE).write_text(now, encoding="ascii")
+    (directory / VIEW_START_FILE).write_text(timestamps.now(), encoding="ascii")
 
 
 def view_start(connection: Connection) -> str:

@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cloud.documents import Document
+from hsm_pool.common import timestamps
 from hsm_pool.common.json_fields import JsonFields
 
 PASSWORDS: Final = "passwordCredentials"
@@ -81,14 +82,14 @@ def certificate(fields: JsonFields, stored: list[Document]) -> Document:
         "type": "AsymmetricX509Cert",
         "usage": "Verify",
         "key": base64.b64encode(parsed.public_bytes(serialization.Encoding.DER)).decode(),
-        "startDateTime": max(period["startDateTime"], timestamp(first)),
-        "endDateTime": min(period["endDateTime"], timestamp(last)),
+        "startDateTime": max(period["startDateTime"], timestamps.from_datetime(first)),
+        "endDateTime": min(period["endDateTime"], timestamps.from_datetime(last)),
     }
 
 
 def is_current(credential: Document, now: float) -> bool:
     """Return whether a password or key credential has started and not expired."""
-    moment = timestamp(datetime.fromtimestamp(now, UTC))
+    moment = timestamps.from_unix(now)
     return bool(credential["startDateTime"] <= moment < credential["endDateTime"])
 
 
@@ -97,17 +98,12 @@ def public_fields(credential: Document) -> Document:
     return {name: None if name == "key" else value for name, value in credential.items() if name != "hash"}
 
 
-def timestamp(moment: datetime) -> str:
-    """Format a time as Graph does. The results sort in chronological order."""
-    return moment.astimezone(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
-
-
 def _period(fields: JsonFields, start: datetime, end: datetime) -> dict[str, str]:
     period = {}
     for name, default in (("startDateTime", start), ("endDateTime", end)):
         try:
             moment = datetime.fromisoformat(fields.string(name) or default.isoformat())
-            period[name] = timestamp(moment if moment.tzinfo else moment.replace(tzinfo=UTC))
+            period[name] = timestamps.from_datetime(moment if moment.tzinfo else moment.replace(tzinfo=UTC))
         except (ValueError, OverflowError):
             raise fields.field_error("must be an ISO 8601 date and time", name) from None
     if period["endDateTime"] <= period["startDateTime"]:

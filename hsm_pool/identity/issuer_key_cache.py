@@ -14,12 +14,12 @@ import time
 import urllib.parse
 from contextlib import suppress
 from dataclasses import asdict, dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.client.data_directory import DirectoryRefused, pool_settings
+from hsm_pool.common import timestamps
 from hsm_pool.common.atomic_write import remove_temporary_files, write_atomically
 from hsm_pool.common.regular_files import read_own_file, set_directory_owner
 
@@ -155,7 +155,7 @@ class KeyCache:
         except OSError:
             error = ""
         seconds = self._fetched_at()
-        fetched_at = None if seconds is None else f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
+        fetched_at = None if seconds is None else timestamps.from_unix(seconds)
         return {"source": source.first_url, "fetched_at": fetched_at, "error": error}
 
     def _fetched_at(self) -> float | None:

@@ -6,7 +6,6 @@ its vaults to the assignments' ``notScopes``, writes, and removes them again.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import time
 from collections.abc import Collection, Iterator
@@ -24,6 +23,7 @@ from hsm_pool.cloud.client import CloudClient, CloudError, Document
 from hsm_pool.cloud.deploying import QUERY
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.azure_policy import pool_policy
+from hsm_pool.common.file_locks import try_lock
 from hsm_pool.common.resource_ids import ResourceId, contains
 from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
 from hsm_pool.seed.model import Action, Change, InvalidSeed, PolicyAssignment, PolicyMember, Seed
@@ -152,13 +152,17 @@ class SeededPolicies:
     def _locked(self) -> Iterator[None]:
         """Wait for the seeds of other processes, such as pytest-xdist workers that share the pool."""
         deadline = time.monotonic() + _LOCK_SECONDS
-        with self._journal.with_suffix(".lock").open("ab") as lock:
-            while not _try_lock(lock.fileno()):
-                if time.monotonic() > deadline:
-                    raise CloudError(f"another seed has held the policy assignments for {_LOCK_SECONDS:g} s")
-                time.sleep(_POLL_SECONDS)
-            self._remove_exclusions()
-            yield
+        lock = self._journal.with_suffix(".lock")
+        lock.touch()
+        while True:
+            with try_lock(lock) as descriptor:
+                if descriptor is not None:
+                    self._remove_exclusions()
+                    yield
+                    return
+            if time.monotonic() > deadline:
+                raise CloudError(f"another seed has held the policy assignments for {_LOCK_SECONDS:g} s")
+            time.sleep(_POLL_SECONDS)
 
     def _get(self, resource_id: str) -> Document:
         return self._client.find(quote(resource_id) + QUERY)
@@ -191,11 +195,3 @@ def _reference(member: PolicyMember) -> dict[str, Any]:
     definition_id, values = member
     parameters = {name: {"value": value} for name, value in values.items()}
     return {"policyDefinitionId": definition_id, "parameters": parameters}
-
-
-def _try_lock(descriptor: int) -> bool:
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True

@@ -8,11 +8,11 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import Any, Final
 
 from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
+from hsm_pool.common import timestamps
 from hsm_pool.errors import AvailabilityError
 from mhsm.audit.v1 import audit_pb2
 
@@ -53,7 +53,7 @@ class Calls:
 
     def clear(self) -> None:
         """Exclude all calls made so far from later results, for example those that prepared the test."""
-        self._since = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        self._since = timestamps.now()
         for partition in self._starts:
             with suppress(AvailabilityError):  # then the time alone selects this partition's records
                 self._starts[partition] = self._pool.call(audit_calls.get_checkpoint(), partition).size

@@ -12,6 +12,7 @@ from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.client.development_client import PRINCIPAL_NAME
+from hsm_pool.common import timestamps
 from hsm_pool.node.provisioning import client_renewal
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
@@ -78,7 +79,7 @@ def renew(name: str | None, everyone: bool, data_dir: Path, as_json: bool) -> No
             "principal_id": f"client/{renewal.name}",
             "certificate_file": str(renewal.file),
             "renewed": renewal.new_pem is not None,
-            "expires": f"{renewal.expires:%Y-%m-%dT%H:%M:%SZ}",
+            "expires": timestamps.from_datetime(renewal.expires),
         }
         for renewal in renewals
     ]

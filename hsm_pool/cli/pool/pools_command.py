@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +14,7 @@ from hsm_pool.cli.common.options import json_option
 from hsm_pool.cli.common.plain_table import print_table
 from hsm_pool.cli.common.suggestions import print_next_steps
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
+from hsm_pool.common import timestamps
 from hsm_pool.node.supervision import partition_states
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
@@ -110,5 +110,4 @@ def _start_time(process_id: int) -> str:
         return "-"
     lines = Path("/proc/stat").read_text().splitlines()
     booted = next(int(line.split()[1]) for line in lines if line.startswith("btime "))
-    started = datetime.fromtimestamp(booted + ticks / os.sysconf("SC_CLK_TCK"), UTC)
-    return started.isoformat(timespec="seconds").replace("+00:00", "Z")
+    return timestamps.from_unix(booted + ticks / os.sysconf("SC_CLK_TCK"))

@@ -15,7 +15,6 @@ import os
 import urllib.request
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from types import SimpleNamespace
@@ -33,7 +32,7 @@ from hsm_pool.client.compat_summary import (
 )
 from hsm_pool.client.connection import Connection, NoClient
 from hsm_pool.cloud.settings import hosted_directory
-from hsm_pool.common import issuer_server, run_tags
+from hsm_pool.common import issuer_server, run_tags, timestamps
 from hsm_pool.errors import MHSMError, PermissionDenied, VaultNotFound
 
 if TYPE_CHECKING:
@@ -134,10 +133,8 @@ def _denials(pool: Pool, since_ms: int, run_id: str) -> dict[str, tuple[str, str
     from hsm_pool.client import audit_calls
     from mhsm.audit.v1 import audit_pb2
 
-    since = datetime.fromtimestamp(since_ms / 1000, UTC).isoformat(timespec="milliseconds")
-    request = audit_pb2.QueryRecordsRequest(
-        from_time=since.replace("+00:00", "Z"), result_type="Failed", page_size=_RECORDS_MAX
-    )
+    since = timestamps.from_unix(since_ms / 1000, "milliseconds")
+    request = audit_pb2.QueryRecordsRequest(from_time=since, result_type="Failed", page_size=_RECORDS_MAX)
     denials = {}
     for partition in pool.connection.partitions:
         with suppress(MHSMError):

@@ -8,7 +8,7 @@ import click
 
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.common import durations
+from hsm_pool.common import durations, timestamps
 
 if TYPE_CHECKING:
     from mhsm.testing.v1 import testing_pb2
@@ -49,7 +49,7 @@ def advance(duration: str, request_id: str, common: CommonOptions) -> None:
 
 
 def _report(clock: testing_pb2.Clock, common: CommonOptions) -> None:
-    now, offset = f"{clock.now.ToDatetime():%Y-%m-%dT%H:%M:%S}Z", clock.offset_seconds
+    now, offset = timestamps.from_unix(clock.now.seconds), clock.offset_seconds
     ahead = f"{durations.format_ms(1000 * offset)} ahead of real time" if offset else "real time"
     document = {"now": now, "offset_seconds": offset}
     common.report(document, text=f"{now} ({ahead})")

@@ -10,6 +10,7 @@ import click
 from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
 from hsm_pool.cli.common.options import CommonOptions, as_administrator
 from hsm_pool.client.compat_summary import no_response_from, summary_lines
+from hsm_pool.common import timestamps
 
 if TYPE_CHECKING:
     from mhsm.compat.v1 import compat_pb2
@@ -63,7 +64,7 @@ def clear(common: CommonOptions) -> None:
 
 def _document(finding: compat_pb2.Finding) -> dict[str, Any]:
     times = {
-        name: getattr(finding, name).ToDatetime(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        name: timestamps.from_datetime(getattr(finding, name).ToDatetime(UTC), "milliseconds")
         for name in ("first_time", "last_time")
     }
     names = ("rule", "vault", "message", "azure", "remedy", "count")

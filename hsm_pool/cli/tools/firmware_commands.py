@@ -16,6 +16,7 @@ from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.common import timestamps
 from hsm_pool.partition.firmware import image
 from hsm_pool.partition.firmware.image import (
     IMAGE_BYTES_MAX,
@@ -237,7 +238,7 @@ def _report_renewed(repo: Repository, repository: Path, renewed: list[str], *, a
 
 
 def _expiry_times(repo: Repository) -> dict[str, str]:
-    return {role: f"{end:%Y-%m-%dT%H:%M:%SZ}" for role, end in repo.expirations().items()}
+    return {role: timestamps.from_datetime(end) for role, end in repo.expirations().items()}
 
 
 @firmware_group.command("list")

@@ -27,8 +27,8 @@ from hsm_pool.cloud.diagnostics.feed import Feed
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE
-from hsm_pool.cloud.resource_manager.providers.diagnostic_settings import ALIAS, current_time
-from hsm_pool.common import logs
+from hsm_pool.cloud.resource_manager.providers.diagnostic_settings import ALIAS
+from hsm_pool.common import logs, timestamps
 
 FILE: Final = "diagnostics.db"
 """The positions, in the cloud process's directory. It is created with the first setting that delivers."""
@@ -200,7 +200,7 @@ class LogDelivery:
                 self._streams[instance] = _Stream(source, reset_id, _Progress(cursors))
         for instance, stream in self._streams.items():
             if instance not in sources and not stream.until:
-                stream.until, stream.is_stored = current_time(), False
+                stream.until, stream.is_stored = timestamps.now(), False
 
     def _deliver(self, stream: _Stream, ends: dict[object, str | ApiError]) -> tuple[bool, str]:
         """Return whether more records are waiting, and which logs could not be read.

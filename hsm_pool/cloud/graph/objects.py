@@ -6,7 +6,6 @@ Fields that have no effect here, such as redirect URIs, are stored and returned 
 from __future__ import annotations
 
 import json
-from datetime import UTC, datetime
 from typing import Final
 
 from hsm_pool import limits
@@ -17,6 +16,7 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.graph.lookups import OWNERS, Lookups, not_found
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.principals import Principals
+from hsm_pool.common import timestamps
 from hsm_pool.common.json_fields import JsonFields
 
 _NAME_LENGTH_MAX: Final = 256
@@ -45,7 +45,7 @@ class Objects:
         )
 
     def create(self, kind: str, body: JsonFields) -> Document:
-        created = credentials.timestamp(datetime.fromtimestamp(self._principals.now(), UTC))
+        created = timestamps.from_unix(self._principals.now())
         document: Document = {
             "id": new_id(),
             "createdDateTime": created,

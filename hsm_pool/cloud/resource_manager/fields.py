@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from typing import Final
 
 from hsm_pool import limits
@@ -29,11 +28,6 @@ def location_of(body: JsonFields) -> str:
     if not _LOCATION.fullmatch(location):
         raise body.field_error("must be the name of a region", "location")
     return location
-
-
-def timestamp(seconds: int) -> str:
-    """Format Unix seconds as Resource Manager does."""
-    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
 def tags_of(body: JsonFields, default: Mapping[str, str]) -> Mapping[str, str]:

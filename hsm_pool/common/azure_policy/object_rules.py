@@ -10,6 +10,7 @@ import json
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 
+from hsm_pool.common import timestamps
 from hsm_pool.common.azure_policy.model import (
     AUDIT_EFFECT,
     EFFECT,
@@ -37,7 +38,7 @@ def _date(time_ms: int | None) -> str | None:
     if time_ms is None:
         return None
     try:
-        return f"{_EPOCH + timedelta(milliseconds=time_ms):%Y-%m-%dT%H:%M:%SZ}"
+        return timestamps.from_datetime(_EPOCH + timedelta(milliseconds=time_ms))
     except OverflowError:
         return f"Unix time {time_ms // 1000}"
 

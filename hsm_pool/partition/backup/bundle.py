@@ -12,7 +12,6 @@ import os
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from typing import Any
 
 from cryptography.exceptions import InvalidTag
@@ -21,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from hsm_pool.common import timestamps
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused
 from hsm_pool.limits import BACKUP_MANIFEST_BYTES_MAX, KEY_BACKUP_BYTES_MAX
@@ -136,7 +136,7 @@ class Sealer:
             "source_pool_id": snapshot.source_pool_id,
             "security_domain_pool_id": self._domain.pool_id,
             "generation": self._domain.generation,
-            "created": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+            "created": timestamps.now("seconds"),
             "sequence": snapshot.sequence,
             "head_digest": encode(snapshot.head_digest),
             "keys": snapshot.keys,

@@ -15,6 +15,7 @@ from hsm_pool import limits
 from hsm_pool.client import audit_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
+from hsm_pool.common import timestamps
 from hsm_pool.errors import AccessError, MHSMError, NotFresh, Overloaded
 from mhsm.audit.v1 import audit_pb2
 
@@ -180,4 +181,4 @@ def _implies_running(partition: int, index: int, record: Record) -> bool:
 
 def _shift(timestamp: str, change: timedelta) -> str:
     shifted = datetime.fromisoformat(timestamp) + change
-    return shifted.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return timestamps.from_datetime(shifted, "milliseconds")

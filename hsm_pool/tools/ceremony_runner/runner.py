@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from rich.console import Console
 
+from hsm_pool.common import timestamps
 from hsm_pool.tools.ceremony_runner import command
 from hsm_pool.tools.ceremony_runner.command import Output
 from hsm_pool.tools.ceremony_runner.display import show, show_plan, show_step
@@ -30,7 +31,6 @@ from hsm_pool.tools.ceremony_runner.transcript import (
     Identity,
     Journal,
     evidence,
-    now,
 )
 
 OUTPUT_TEXT_TOTAL_BYTES_MAX: Final = 1024 * 1024
@@ -184,7 +184,7 @@ class Runner:
             "command": list(step.command),
             "expected": step.expected,
             "answer": "",
-            "started": now(),
+            "started": timestamps.now(),
             "inputs": [],
             "outputs": [],
             "result": ABORTED,
@@ -214,7 +214,7 @@ class Runner:
             stdout=recorded.decode(errors="replace"),
             stdout_sha256=output.stdout.hexdigest(),
             stderr_sha256=output.stderr.hexdigest(),
-            ended=now(),
+            ended=timestamps.now(),
         )
         return fields
 

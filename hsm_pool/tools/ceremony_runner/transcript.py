@@ -18,7 +18,6 @@ import os
 import stat
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
@@ -26,6 +25,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from hsm_pool.common import timestamps
 from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.tools.ceremony_runner.plan import Plan
 from security_domain import fingerprints, key_files
@@ -64,11 +64,6 @@ class Identity:
     @property
     def certificate_pem(self) -> str:
         return self.certificate.public_bytes(serialization.Encoding.PEM).decode()
-
-
-def now() -> str:
-    """Return the current UTC time in ISO 8601, with milliseconds."""
-    return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def load_identity(certificate_pem: bytes, key_pem: bytes, pool_id: str) -> Identity:
@@ -142,7 +137,7 @@ def make_header(
         "plan": {"title": plan.title, "digest": plan.digest, "words": plan.words, "text": plan.text},
         "parameters": dict(parameters),
         "answers": answers,
-        "started": now(),
+        "started": timestamps.now(),
         "certificate": identity.certificate_pem,
     }
 
@@ -199,7 +194,7 @@ class Journal:
             audit_checkpoints: The latest audit log checkpoints of the partitions that responded.
         """
         self.append({"result": result, "reason": reason, "audit_checkpoints": list(audit_checkpoints)})
-        body = {**self.header, "entries": self.entries, "ended": now()}
+        body = {**self.header, "entries": self.entries, "ended": timestamps.now()}
         signature = identity.key.sign(canonical(body), SIGNATURE_ALGORITHM)
         return canonical({**body, "signature": encode(signature)})
 

@@ -13,9 +13,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import limits
+from hsm_pool.common.file_locks import try_lock
 from hsm_pool.seed import Seed
 from hsm_pool.tools.reuse import fingerprint, reaper
-from hsm_pool.tools.reuse.slots import Slot, all_slots, try_lock
+from hsm_pool.tools.reuse.slots import Slot, all_slots
 
 _PREPARE_SECONDS: Final = 120
 

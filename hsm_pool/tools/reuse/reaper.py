@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.common.file_locks import try_lock
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
-from hsm_pool.tools.reuse.slots import Slot, process_files, try_lock
+from hsm_pool.tools.reuse.slots import Slot, process_files
 
 _POLL_SECONDS: Final = 1.0
 _START_SECONDS: Final = 300.0

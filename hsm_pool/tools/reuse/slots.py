@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import stat
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -52,21 +50,6 @@ def all_slots() -> list[Slot]:
     """Return this user's slots, the most recently used first."""
     slots = (Slot(path) for path in _parent().iterdir() if path.is_dir())
     return sorted(slots, key=Slot.last_used, reverse=True)
-
-
-@contextmanager
-def try_lock(path: Path) -> Iterator[int | None]:
-    """Yield a descriptor that holds an exclusive lock, or None if the path is locked or missing."""
-    descriptor = locked = None
-    try:
-        with suppress(FileNotFoundError, BlockingIOError):
-            descriptor = os.open(path, os.O_RDONLY)
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            locked = descriptor
-        yield locked
-    finally:
-        if descriptor is not None:
-            os.close(descriptor)
 
 
 def process_files(name: str) -> dict[int, bytes]:

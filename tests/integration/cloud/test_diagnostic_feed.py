@@ -10,8 +10,7 @@ import pytest
 
 from hsm_pool.client import tokens
 from hsm_pool.cloud.diagnostics.records import Resource, to_line
-from hsm_pool.cloud.resource_manager.providers.diagnostic_settings import current_time
-from hsm_pool.common import diagnostic_feed
+from hsm_pool.common import diagnostic_feed, timestamps
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS
 from tests.support.azure_rbac import ASSIGNMENTS, READER, Principal, new_group
 from tests.support.running_pool import until
@@ -36,7 +35,7 @@ def admin(pool):
 
 @pytest.fixture
 def read(pool):
-    reader, since = Principal(pool, "log-reader"), current_time()
+    reader, since = Principal(pool, "log-reader"), timestamps.now()
 
     def converted(resource_id, last_operation):
         resource = Resource(resource_id, "tenant")

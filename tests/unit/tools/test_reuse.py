@@ -13,9 +13,10 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import NoEncryption, pkcs12
 
 from hsm_pool import limits, seed
+from hsm_pool.common.file_locks import try_lock
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load
 from hsm_pool.tools.reuse import fingerprint, leases, reaper, seeded_state
-from hsm_pool.tools.reuse.slots import Slot, all_slots, try_lock
+from hsm_pool.tools.reuse.slots import Slot, all_slots
 
 FILES = {
     "seed.yaml": "vaults: {kv1: {secrets: {a: old, b: {file: secret.txt}}}}\n"

@@ -11,12 +11,12 @@ import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
+from hsm_pool.common import timestamps
 from hsm_pool.common.resource_ids import ResourceId
 
 TYPE: Final = "Microsoft.Resources/deployments"
@@ -104,7 +104,7 @@ class Record:
 
 def timing(started: float) -> Document:
     """Return the current ``timestamp``, and the ``duration`` since a monotonic time."""
-    now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    now = timestamps.now("microseconds")
     return {"timestamp": now, "duration": f"PT{time.monotonic() - started:.3f}S"}
 
 

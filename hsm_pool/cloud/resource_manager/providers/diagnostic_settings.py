@@ -11,7 +11,6 @@ from __future__ import annotations
 import uuid
 from collections.abc import Callable
 from dataclasses import replace
-from datetime import UTC, datetime
 from functools import partial
 from typing import Final, Protocol
 
@@ -25,7 +24,7 @@ from hsm_pool.cloud.resource_manager.providers import hsm_documents, storage_acc
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
 from hsm_pool.cloud.resource_manager.recorded_types import field_at
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources
-from hsm_pool.common import compat_rules
+from hsm_pool.common import compat_rules, timestamps
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
@@ -64,11 +63,6 @@ class Delivery(Protocol):
 
     def status(self, instance: str) -> Document:
         """Return a setting's counters and its current error."""
-
-
-def current_time() -> str:
-    """Return the real time in the format of audit records."""
-    return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 class DiagnosticSettings:
@@ -156,7 +150,7 @@ class DiagnosticSettings:
             "sku": field_at(parent, "sku", "name") or "",
         }
         names = {"id": str(call.id), "instance": str(uuid.uuid4())}
-        return {**names, "resource": resource, "account": account, "since": current_time()}
+        return {**names, "resource": resource, "account": account, "since": timestamps.now()}
 
     def _destination(self, call: ArmCall, setting: Document, parent: Document) -> str:
         """Return the id of the setting's storage account, or "" if nothing may be written to one."""

@@ -12,11 +12,10 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager import encrypted
 from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources, Encryption, folded
-from hsm_pool.cloud.resource_manager.fields import timestamp
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyUrl
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
-from hsm_pool.common import compat_rules
+from hsm_pool.common import compat_rules, timestamps
 from hsm_pool.common.json_fields import JsonFields
 
 TYPE: Final = "Microsoft.Compute/diskEncryptionSets"
@@ -76,7 +75,7 @@ def _choose(resource: Document) -> KeyChoice:
 def _show(properties: Document, state: RootKey) -> None:
     properties["activeKey"]["keyUrl"] = state.url
     if state.wrapped:
-        properties["lastKeyRotationTimestamp"] = timestamp(state.wrapped_ms // 1000)
+        properties["lastKeyRotationTimestamp"] = timestamps.from_unix(state.wrapped_ms // 1000)
     if state.is_revoked or (state.cause and not state.wrapped):
         code = _SERVICE.error_codes[Cause(state.cause)]
         properties["autoKeyRotationError"] = {"code": code, "message": state.message}

@@ -14,10 +14,10 @@ from ipaddress import IPv4Address, ip_network
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.cloud.resource_manager.fields import location_of, tags_of, timestamp
+from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.state import ManagedHsm
 from hsm_pool.cloud.routes import HsmRoute, Status
-from hsm_pool.common import azure_hosts
+from hsm_pool.common import azure_hosts, timestamps
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema, Unsupported
@@ -176,7 +176,7 @@ def document(hsm: ManagedHsm, route: HsmRoute, subscription: str, tenant_id: str
         "tags": hsm.tags,
         "sku": {"family": "B", "name": "Standard_B1", **written.get("sku", {})},
         **({"identity": written["identity"]} if "identity" in written else {}),
-        "systemData": {"createdAt": timestamp(hsm.created_at)},
+        "systemData": {"createdAt": timestamps.from_unix(hsm.created_at)},
         "properties": {
             "tenantId": written.get("tenantId", tenant_id),
             "hsmUri": f"https://{hsm.name.lower()}.{azure_hosts.HSM_DOMAIN}/",
@@ -207,8 +207,8 @@ def deleted_document(hsm: ManagedHsm, subscription: str) -> dict[str, Any]:
         "properties": {
             "mhsmId": resource_id(hsm, subscription),
             "location": hsm.location,
-            "deletionDate": timestamp(hsm.deleted_at),
-            "scheduledPurgeDate": timestamp(hsm.purge_at),
+            "deletionDate": timestamps.from_unix(hsm.deleted_at),
+            "scheduledPurgeDate": timestamps.from_unix(hsm.purge_at),
             "purgeProtectionEnabled": hsm.purge_protection,
             "tags": hsm.tags,
         },

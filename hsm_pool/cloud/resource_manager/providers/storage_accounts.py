@@ -16,11 +16,10 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager import encrypted
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, EncryptedResources, Encryption, folded
-from hsm_pool.cloud.resource_manager.fields import timestamp
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyUrl
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
-from hsm_pool.common import compat_rules
+from hsm_pool.common import compat_rules, timestamps
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 
@@ -228,7 +227,7 @@ def _choose(account: Document) -> KeyChoice | None:
 def _show(properties: Document, state: RootKey) -> None:
     properties["encryption"]["keyvaultproperties"] |= {
         "currentVersionedKeyIdentifier": state.url,
-        "lastKeyRotationTimestamp": timestamp(state.wrapped_ms // 1000),
+        "lastKeyRotationTimestamp": timestamps.from_unix(state.wrapped_ms // 1000),
     }
 
 

@@ -5,8 +5,7 @@ Source: Azure Key Vault, key attributes.
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
-
+from hsm_pool.common import timestamps
 from hsm_pool.common.key_kinds import contract_name, enum_message
 from hsm_pool.errors import KeyNotUsable, OperationNotPermitted
 from hsm_pool.partition.core.model import KeyOperation, ObjectVersion
@@ -23,7 +22,7 @@ Azure/azure-sdk-for-python issue 45342): disabling a key is how its owner stops 
 
 
 def _utc(time_ms: int) -> str:
-    return datetime.fromtimestamp(time_ms // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return timestamps.from_unix(time_ms // 1000)
 
 
 def check_enabled(version: ObjectVersion, operation: str = "release") -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from hsm_pool.cloud.diagnostics import delivery
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.resource_manager.providers.diagnostic_settings import current_time
+from hsm_pool.common import timestamps
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.objects.ids import ObjectId
@@ -23,8 +23,8 @@ AUDIT = {"storageAccountId": ACCOUNT, "logs": [{"category": "AuditEvent", "enabl
 
 
 def next_millisecond():
-    now = current_time()
-    while current_time() == now:
+    now = timestamps.now()
+    while timestamps.now() == now:
         pass
 
 

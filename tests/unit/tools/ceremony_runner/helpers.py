@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.common import timestamps
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.tools.ceremony_runner import transcript
 from hsm_pool.tools.ceremony_runner.plan import Plan, parse_plan
@@ -112,7 +113,7 @@ def entry_fields(plan: Plan, number: int, values: dict[str, str], **changed: Any
         "command": list(step.command),
         "expected": step.expected,
         "answer": "continue",
-        "started": transcript.now(),
+        "started": timestamps.now(),
         "inputs": evidence(step.inputs),
         "outputs": evidence(step.outputs),
         "result": "done",
@@ -121,7 +122,7 @@ def entry_fields(plan: Plan, number: int, values: dict[str, str], **changed: Any
         "stdout": step.expected_output,
         "stdout_sha256": transcript.sha256(step.expected_output.encode()),
         "stderr_sha256": transcript.sha256(b""),
-        "ended": transcript.now(),
+        "ended": timestamps.now(),
         **changed,
     }
 
