@@ -1,7 +1,7 @@
 """Pytest plugin that decides which tests run, in which order and in which process.
 
 The selection depends only on markers, the named paths, ``--quick``, ``--full``, ``--soak`` and ``--shard``.
-The seed chooses inputs within a test, never tests.
+The seed chooses inputs within a test, never tests. ``--shuffle`` changes only the order.
 
 PYTEST_DONT_REWRITE: conftest.py imports this module before pytest loads it.
 """
@@ -9,6 +9,7 @@ PYTEST_DONT_REWRITE: conftest.py imports this module before pytest loads it.
 from __future__ import annotations
 
 import argparse
+import random
 import re
 import zlib
 from collections.abc import Iterable
@@ -67,7 +68,7 @@ SHARED_POOLS = (
     ),
     *_SHARED_BY_DEFAULT,
 )
-"""The modules of a group run in this order on one pool, cleared of keys and ceremonies in between."""
+"""The modules of a group run on one pool, cleared of keys and ceremonies in between."""
 
 OWN_POOL_WITH_FULL = frozenset({"tests/integration/fabric_controller/test_hostile_controller.py"}).union(
     *_SHARED_BY_DEFAULT
@@ -103,6 +104,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--soak", action="store_true", help="run the long chaos runs, mutants and schedules")
     group.addoption("--quick", action="store_true", help="leave out slow, chaos and mutant tests")
     group.addoption("--shard", type=_shard, metavar="K/N", help="run part K of N of the selected tests")
+    group.addoption("--shuffle", type=int, metavar="SEED", help="run the tests in a random order")
     group.addoption(
         "--write-needs",
         type=Path,
@@ -122,6 +124,25 @@ def pytest_configure(config: pytest.Config) -> None:
     if sum(config.getoption(option) for option in ("--quick", "--full", "--soak")) > 1:
         raise pytest.UsageError("--quick, --full and --soak cannot be combined")
     config.pluginmanager.register(_DeselectedCount())
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    seed = config.getoption("--shuffle")
+    return [] if seed is None else [f"shuffle: {seed}"]
+
+
+def pytest_collection(session: pytest.Session) -> None:
+    """Load pytest-random-order for ``--shuffle``.
+
+    The plugin that is loaded last reorders first. Pytest can therefore still group the shuffled tests by
+    their fixtures' parameters, so that no fixture is set up more often.
+    """
+    config = session.config
+    if (seed := config.getoption("--shuffle")) is not None:
+        config.option.random_order_seed = str(seed)
+        if hasattr(config, "workerinput"):
+            config.workerinput["random_order_seed"] = str(seed)
+        config.pluginmanager.import_plugin("random_order.plugin")
 
 
 def is_full(config: pytest.Config) -> bool:
@@ -156,12 +177,13 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         (selected if runs else deselected).append(item)
     if deselected:
         config.hook.pytest_deselected(items=deselected)
-    items[:] = _long_modules_first(selected, full=full)
+    items[:] = _long_modules_first(selected, full=full, shuffled=config.getoption("--shuffle") is not None)
     if (output := getattr(config, "workeroutput", None)) is not None:
         output["deselected"] = len(deselected)
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
+    random.seed()  # a shuffle leaves the same state in every test process
     if (path := session.config.getoption("--write-needs")) is not None:
         groups = {
             group for item in session.items for mark in item.iter_markers("needs") for group in mark.args
@@ -182,7 +204,7 @@ def shared_pool_of(module: str, *, full: bool) -> int | None:
 
 
 def scope_of(nodeid: str, *, full: bool) -> str:
-    """Return the name of the tests that must run in one process, in order."""
+    """Return the name of the tests that must run in one process."""
     module = module_of(nodeid)
     if (number := shared_pool_of(module, full=full)) is not None:
         return f"shared pool {number}"
@@ -198,14 +220,14 @@ def _markers(item: pytest.Item) -> set[str]:
     return {marker.name for marker in item.iter_markers()}
 
 
-def _long_modules_first(items: list[pytest.Item], *, full: bool) -> list[pytest.Item]:
+def _long_modules_first(items: list[pytest.Item], *, full: bool, shuffled: bool) -> list[pytest.Item]:
     """Sort the short modules last, so that the test processes finish at about the same time."""
     long = {module_of(item.nodeid) for item in items if _markers(item) & _LONG}
 
     def position(item: pytest.Item) -> tuple[int, int]:
         module = module_of(item.nodeid)
         if (number := shared_pool_of(module, full=full)) is not None:
-            return number, SHARED_POOLS[number].index(module)
+            return number, 0 if shuffled else SHARED_POOLS[number].index(module)
         return len(SHARED_POOLS), int(module not in long)
 
     return sorted(items, key=position)

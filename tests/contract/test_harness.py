@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import subprocess
 import sys
@@ -10,6 +11,7 @@ import textwrap
 import pytest
 
 from tests.mutants.verdict import FAILURES_VARIABLE, is_expected, read_failures
+from tests.selection import SHARED_POOLS, module_of
 from tests.support.running_pool import ROOT
 
 pytestmark = pytest.mark.slow
@@ -21,10 +23,10 @@ def run(tmp_path):
 
     def run_pytest(modules, *options):
         (tmp_path / "pytest.ini").write_text(
-            "[pytest]\nmarkers =\n  full\n  slow\n  soak\n  longer_with_soak\n  needs\n"
+            "[pytest]\nmarkers =\n  full\n  slow\n  soak\n  longer_with_soak\n  needs\n  pool\n"
         )
-        (tmp_path / "tests").mkdir(exist_ok=True)
         for name, text in modules.items():
+            (tmp_path / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
             (tmp_path / "tests" / name).write_text("import pytest\n" + textwrap.dedent(text))
         plugins = ["tests.selection", "tests.support.retries", "tests.mutants.verdict", "pytest_timeout"]
         command = [sys.executable, "-P", "-m", "pytest", "--disable-plugin-autoload", "-q"]
@@ -121,6 +123,41 @@ def test_a_tier_selects_its_tests_and_lists_only_their_programs(run, tmp_path, o
     output = run({"test_tiers.py": module}, "--collect-only", "--write-needs=needs.txt", *options)
     assert {line.partition("::test_")[2] for line in output.splitlines() if "::" in line} == expected
     assert (tmp_path / "needs.txt").read_text().split() == sorted(expected)
+
+
+def test_a_shuffle_is_reproducible_and_keeps_the_users_of_a_fixture_together(run):
+    module = """
+        @pytest.fixture(scope="module", params=["a", "b"])
+        def server(): pass
+        @pytest.mark.parametrize("number", range(5))
+        def test_case(server, number): pass
+    """
+    shared = list(max(SHARED_POOLS, key=len))
+    long, short = ([f"tests/test_{kind}_{number}.py" for number in range(5)] for kind in ("pool", "brief"))
+    modules = {name.removeprefix("tests/"): module for name in shared + short}
+    modules |= {name.removeprefix("tests/"): module + "    pytestmark = pytest.mark.pool" for name in long}
+
+    def collected(*options):
+        return [line for line in run(modules, "--collect-only", *options).splitlines() if "::" in line]
+
+    def module_order(tests):
+        names = [name for name, _ in itertools.groupby(tests, module_of)]
+        return names[: len(shared)], names[len(shared) : -len(short)], names[-len(short) :]
+
+    plain, shuffled = collected(), collected("--shuffle=1")
+    assert module_order(plain) == (shared, long, short)
+    assert collected("--shuffle=1") == shuffled != collected("--shuffle=2")
+    assert sorted(shuffled) == sorted(plain)
+    for before, after in zip(module_order(plain), module_order(shuffled), strict=True):
+        assert before != after
+        assert sorted(before) == sorted(after)
+    by_server = [
+        list(tests) for _, tests in itertools.groupby(shuffled, lambda test: test.rpartition("-")[0])
+    ]
+    assert len(by_server) == 2 * len(modules)
+    assert any(tests != sorted(tests) for tests in by_server)
+    # pytest-xdist runs nothing if its workers collect different orders.
+    assert f"{len(plain)} passed" in run(modules, "--shuffle=1", "-pxdist.plugin", "--numprocesses=2")
 
 
 def test_extra_retries_are_listed_once_by_test(run):
