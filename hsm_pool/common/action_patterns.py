@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from hsm_pool.common import wildcards
+
 
 def allows(patterns: Iterable[str], excluded: Iterable[str], action: str) -> bool:
     """Return whether ``action`` matches one of ``patterns`` and none of ``excluded``, ignoring case."""
@@ -17,12 +19,4 @@ def _matches(pattern: str, action: str) -> bool:
     """As in Azure, ``vaults/*/read`` also matches ``vaults/read``."""
     if "/*/" in pattern and _matches(pattern.replace("/*/", "/"), action):
         return True
-    first, *rest = pattern.lower().split("*")
-    if not rest:
-        return action == first
-    position = len(first)
-    for part in rest[:-1]:
-        if (position := action.find(part, position)) < 0:
-            return False
-        position += len(part)
-    return action.startswith(first) and action[position:].endswith(rest[-1])
+    return wildcards.matches(pattern.lower(), action)

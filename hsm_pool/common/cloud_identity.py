@@ -8,6 +8,7 @@ simulator and older firmware images would reject that file if it had unknown fie
 from __future__ import annotations
 
 import json
+import uuid
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -54,3 +55,9 @@ def load(settings: PartitionSettings) -> CloudIdentity | None:
         return None
     stored = json.loads(settings_file.read_bytes())
     return CloudIdentity(stored["tenant_id"], stored["hsm_name"], str(settings_file), str(certificate_file))
+
+
+def principal_id(settings: PartitionSettings, name: str) -> str:
+    """Return the object id of a named principal in the tenant that the partition belongs to."""
+    cloud = load(settings)
+    return str(uuid.uuid5(uuid.UUID(cloud.tenant_id if cloud else settings.pool_id), name))

@@ -7,6 +7,7 @@ from typing import Any
 from hsm_pool.cloud.templates.budget import Budget
 from hsm_pool.cloud.templates.functions import text
 from hsm_pool.cloud.templates.signatures import ArgumentError, Function, check_items
+from hsm_pool.common import wildcards
 
 _PADDED_LENGTH_MAX = 16
 _WHITE_SPACE = "\t\n\v\f\r \x85\xa0\u1680\u2028\u2029\u202f\u205f\u3000" + "".join(
@@ -21,17 +22,8 @@ def _join(budget: Budget, items: list[Any], delimiter: str) -> str:
 
 
 def _like(budget: Budget, value: str, pattern: str) -> bool:
-    """Only ``*`` is a wildcard. ``fnmatch`` would cache the pattern, which can be secret."""
     budget.spend(pattern.count("*"))
-    value, (first, *others) = text.upper(value), text.upper(pattern).split("*")
-    if not others:
-        return value == first
-    position = len(first)
-    for part in others[:-1]:
-        if (found := value.find(part, position)) < 0:
-            return False
-        position = found + len(part)
-    return value.startswith(first) and value.endswith(others[-1], position)
+    return wildcards.matches(text.upper(pattern), text.upper(value))
 
 
 def _pad_left(value: str | int, width: int, character: str = " ") -> str:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import uuid
-
 from hsm_pool.common import cloud_identity
 from hsm_pool.common.azure_policy import pool_policy
 from hsm_pool.errors import InvalidField, PermissionDenied
@@ -14,9 +12,7 @@ from hsm_pool.partition.services.pipeline.call import Call
 class AzurePolicy:
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
-        cloud = cloud_identity.load(partition.settings)
-        tenant_id = cloud.tenant_id if cloud else partition.settings.pool_id
-        self._writer = str(uuid.uuid5(uuid.UUID(tenant_id), pool_policy.WRITER))
+        self._writer = cloud_identity.principal_id(partition.settings, pool_policy.WRITER)
 
     def set(self, call: Call, document: bytes) -> None:
         if call.identity.principals[0] != self._writer:

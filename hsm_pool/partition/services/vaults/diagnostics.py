@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import uuid
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,9 +32,7 @@ class DiagnosticFeed:
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
-        cloud = cloud_identity.load(partition.settings)
-        tenant_id = cloud.tenant_id if cloud else partition.settings.pool_id
-        self._reader = str(uuid.uuid5(uuid.UUID(tenant_id), diagnostic_feed.READER))
+        self._reader = cloud_identity.principal_id(partition.settings, diagnostic_feed.READER)
         self._offsets: query.Offsets = {}
         self._reset = ("", "")
         """The id and time of the latest reset."""
