@@ -28,6 +28,12 @@ _STABLE_SECONDS = 10.0
 _STOP_CHECK_SECONDS = 0.05
 _DOUBLINGS_MAX = 16
 """Caps the backoff exponent, which would otherwise overflow a float."""
+_IF_PARENT_IS = '[ "$PPID" = "$0" ] && exec "$@"'
+"""Runs a command only if the process that started it is still its parent.
+
+The kernel sends no signal if the parent was killed before setpriv requested one. The child would keep
+running, and its locks and ports would block its successor.
+"""
 
 
 def state_of(process_id: int | None) -> str:
@@ -137,9 +143,10 @@ class Child:
         inherited: tuple[int, ...] = ()
         if self.rest_socket is not None:
             environment[REST_SOCKET], inherited = str(self.rest_socket), (self.rest_socket,)
+        command = ["/bin/sh", "-c", _IF_PARENT_IS, str(os.getpid()), *self.command]
         try:
             self.process = subprocess.Popen(
-                with_parent_death_signal(self.command, self.run_as),
+                with_parent_death_signal(command, self.run_as),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE if self.pipe_output else output,
                 stderr=output,

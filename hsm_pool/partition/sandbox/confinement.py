@@ -113,7 +113,7 @@ def confine_agent(settings: NodeSettings, partition: PartitionSettings) -> HeldF
     return _confine(
         # Skip paths in the node's directory: the agent cannot open all of them to create rules.
         readable=[path for path in _read_by_partition(partition) if not path.is_relative_to(node)],
-        executable=[Path(found) for name in ("setpriv", "env") if (found := shutil.which(name))]
+        executable=[Path(found) for name in ("setpriv", "/bin/sh", "env") if (found := shutil.which(name))]
         + ([Path(member.binary)] if member else []),
         writable=[node],
         connect_ports=[

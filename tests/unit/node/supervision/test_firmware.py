@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
-import signal
 import subprocess
 import sys
 import time
@@ -86,11 +84,6 @@ def test_an_image_that_does_not_serve_is_rolled_back(node: Path, program: str, e
             process.kill()
             os.close(reader)
             process.wait()
-            # The agent may have just started the previous image, too recently for that child to die with it.
-            for found in Path("/proc").glob("[0-9]*/cmdline"):
-                with contextlib.suppress(OSError):
-                    if str(node).encode() in found.read_bytes():
-                        os.kill(int(found.parent.name), signal.SIGKILL)
     exits = [event for event in seen if event["event"] == "exited" and event["name"] == "partition"]
     assert [(event["exit_code"], event["firmware_version"]) for event in exits] == [
         (exit_code, 7)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -273,6 +274,30 @@ def test_a_child_dies_with_its_parent(number: signal.Signals) -> None:
         finally:
             child.close()
             parent.kill()
+
+
+_LATE_SETPRIV = """#!/bin/sh
+kill -KILL $PPID
+while read -r _ _ _ parent _ </proc/$$/stat && [ "$parent" = $PPID ]; do :; done
+exec {} "$@"
+"""
+_STARTS_A_CHILD = """
+from hsm_pool.node.supervision.processes import Child
+child = Child("orphan", ["echo", "running"], None, (1, 1))
+child.start()
+child.process.wait()
+"""
+
+
+def test_a_child_does_not_run_if_its_parent_is_killed_while_starting_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "setpriv").write_text(_LATE_SETPRIV.format(shutil.which("setpriv")))
+    (tmp_path / "setpriv").chmod(0o700)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    command = [sys.executable, "-c", _STARTS_A_CHILD]
+    parent = subprocess.run(command, capture_output=True, timeout=SECONDS_MAX, check=False)
+    assert (parent.returncode, parent.stdout, parent.stderr) == (-signal.SIGKILL, b"", b"")
 
 
 # -- a child's environment ---------------------------------------------------------------
