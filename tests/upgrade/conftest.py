@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.selection import default_cases
 from tests.upgrade.released import RELEASES, NoHistory, Program, Release, unpack
 from tests.upgrade.stored_pool import PoolKind, StoredPool
 
@@ -17,10 +16,10 @@ _STORED_POOLS = Path(__file__).with_name("test_stored_pools.py")
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the tests of one stored pool together and in file order, so that each pool is created once."""
+    """Run the tests of one stored pool together, so that each pool is created once."""
 
-    def key(item: pytest.Function) -> tuple[str, int]:
-        return str(item.callspec.params["created"]), item.function.__code__.co_firstlineno
+    def key(item: pytest.Function) -> str:
+        return str(item.callspec.params["created"])
 
     positions = [index for index, item in enumerate(items) if item.path == _STORED_POOLS]
     for index, item in zip(positions, sorted((items[index] for index in positions), key=key), strict=True):
@@ -28,29 +27,32 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 @pytest.fixture(scope="session")
-def program_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Release], Program]:
+def program_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Program]:
     """Unpack each release once; without the history of the repository the test is skipped."""
+    directory = tmp_path_factory.mktemp("released")
 
     @functools.cache
-    def program(release: Release) -> Program:
+    def program(release: Release, *, compiled: bool = True) -> Program:
         try:
-            return unpack(release, tmp_path_factory.mktemp("released"))
+            return unpack(
+                release,
+                directory / release.commit / ("compiled" if compiled else "source"),
+                compiled=compiled,
+            )
         except NoHistory as missing:
             pytest.skip(f"no released program to compare with: {missing}")
 
     return program
 
 
-@pytest.fixture(
-    scope="module", params=default_cases(RELEASES, RELEASES[-1]), ids=lambda release: release.commit
-)
+@pytest.fixture(params=RELEASES, ids=lambda release: release.commit)
 def release(request: pytest.FixtureRequest) -> Release:
-    """Each release; without --full, only the newest."""
+    """Each release."""
     found: Release = request.param
     return found
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def released(release: Release, program_of: Callable[[Release], Program]) -> Program:
     """The program of that release."""
     return program_of(release)
@@ -67,14 +69,9 @@ def created(
     pool = StoredPool(tmp_path_factory.mktemp("stored") / kind.seal)
     script = str(Path(__file__).with_name("make_content.py"))
     features = [name for name in ("vaults", "cloud", "documents") if getattr(kind.release, f"has_{name}")]
+    if any(item.get_closest_marker("full") for item in request.session.items if item.path == _STORED_POOLS):
+        features.append("full")
     program_of(kind.release).python(script, str(pool.directory), kind.seal, *features)
     pool.hold_ports()
     yield pool
     pool.end()
-
-
-@pytest.fixture
-def stored(created: StoredPool) -> StoredPool:
-    """That pool, running with the current program."""
-    created.upgrade()
-    return created

@@ -5,7 +5,8 @@
 pools only), and ``content.json``, which records the pool's contents and its keys' outputs. It uses only
 documented names. With ``vaults`` it also stores vaults, PKCS #11 objects and REST responses. With ``cloud``
 it also stores a role condition and LMKs; a platform pool is then a testing pool with Resource Manager's
-resources. With ``documents`` that pool also has the content of control_plane_content.py.
+resources. With ``documents`` that pool also has the content of control_plane_content.py. ``full`` adds
+the content that needs more processes: a second Managed HSM and a blob.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ import sys
 import tempfile
 from contextlib import redirect_stderr, redirect_stdout
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -361,7 +363,7 @@ def make_vault_content(directory: Path, pool: Pool, administrator: Pool) -> dict
     }
 
 
-def make_cloud_content(directory: Path, pool: Pool, *, testing: bool) -> dict[str, Any]:
+def make_cloud_content(directory: Path, pool: Pool, *, testing: bool, full: bool) -> dict[str, Any]:
     """Create a role condition and LMKs. In a testing pool, also use test controls and Resource Manager."""
     import payment_content
     import resource_content
@@ -386,12 +388,12 @@ def make_cloud_content(directory: Path, pool: Pool, *, testing: bool) -> dict[st
         command("key delete signer --vault seeded")
         command("fault add --status 429 --operation SecretSet --vault seeded")
         content["resources"] = resource_content.create(
-            directory / "mhsm", lambda data: activate_with_commands(directory, data, "second-")
+            directory / "mhsm", partial(activate_with_commands, directory, prefix="second-") if full else None
         )
     return content
 
 
-def make_control_plane_content(directory: Path, administrator: Pool) -> dict[str, Any]:
+def make_control_plane_content(directory: Path, administrator: Pool, *, full: bool) -> dict[str, Any]:
     """Fill documents.db, and fail a vault over. Blobs are stored only if Azurite is installed."""
     import control_plane_content
 
@@ -399,10 +401,11 @@ def make_control_plane_content(directory: Path, administrator: Pool) -> dict[str
 
     administrator.create_vault("standby", administrators=["client/application"])
     administrator.fail_over_vault("standby")
-    return {"control_plane": control_plane_content.create(directory / "mhsm", blobs=bool(azurite.find()))}
+    blobs = full and bool(azurite.find())
+    return {"control_plane": control_plane_content.create(directory / "mhsm", blobs=blobs)}
 
 
-def make(directory: Path, kind: str, *, vaults: bool, cloud: bool, documents: bool) -> None:
+def make(directory: Path, kind: str, *, vaults: bool, cloud: bool, documents: bool, full: bool) -> None:
     """Create the pool, fill it, export the files that users retain, and stop it."""
     directory.mkdir(parents=True)
     (directory / "answers.txt").write_text("what is signed and encrypted")
@@ -426,8 +429,9 @@ def make(directory: Path, kind: str, *, vaults: bool, cloud: bool, documents: bo
                 pool.delete_key(f"keys/{name}")
             pool.purge_deleted_key("keys/saved")
             content = make_vault_content(directory, pool, administrator) if vaults else {}
-            content |= make_cloud_content(directory, pool, testing=testing) if cloud else {}
-            content |= make_control_plane_content(directory, administrator) if documents and testing else {}
+            content |= make_cloud_content(directory, pool, testing=testing, full=full) if cloud else {}
+            if documents and testing:
+                content |= make_control_plane_content(directory, administrator, full=full)
             content |= {"seal": kind, "made": made, **held(pool, administrator)}
             backups.take(administrator, open_location(str(directory / "backup")), lambda *_: None)
         if kind == "platform":
@@ -443,5 +447,5 @@ def make(directory: Path, kind: str, *, vaults: bool, cloud: bool, documents: bo
 
 
 if __name__ == "__main__":
-    features = {name: name in sys.argv[3:] for name in ("vaults", "cloud", "documents")}
+    features = {name: name in sys.argv[3:] for name in ("vaults", "cloud", "documents", "full")}
     make(Path(sys.argv[1]), sys.argv[2], **features)

@@ -13,7 +13,7 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -45,6 +45,8 @@ WITH_CLOUD = Release("5530338", 5, has_vaults=True, has_cloud=True)
 VERSION_1_0 = Release("31c39be8", 5, has_vaults=True, has_cloud=True, has_documents=True, version="1.0.0")
 RELEASES = (FIRST, WITH_VAULTS, WITH_CLOUD, VERSION_1_0)
 """Before changing a stored format, add the last commit that writes the old one."""
+WITH_POLICY = replace(VERSION_1_0, commit="00680abf")
+"""Adds record level 7 and new documents to 1.0. Only these additions and its public API are tested."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +125,7 @@ class Program:
 CURRENT = Program(ROOT)
 
 
-def unpack(release: Release, directory: Path) -> Program:
+def unpack(release: Release, directory: Path, *, compiled: bool = True) -> Program:
     """Write a released tree to a directory, and return it as a program.
 
     Raises:
@@ -147,9 +149,9 @@ def unpack(release: Release, directory: Path) -> Program:
         raise NoHistory(f"commit {release.commit} is not in {HISTORY} ({output})") from None
     directory.mkdir(parents=True, exist_ok=True)
     subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True, timeout=_SECONDS)
-    # Compile once; otherwise each process of a pool would compile the modules again.
-    compiled = [sys.executable, "-m", "compileall", "-q", "-x", "/(tests|benchmarks)/", str(directory)]
-    subprocess.run(compiled, check=True, timeout=_SECONDS, capture_output=True)
+    if compiled:  # otherwise each process of a pool would compile the modules again
+        command = [sys.executable, "-m", "compileall", "-q", "-x", "/(tests|benchmarks)/", str(directory)]
+        subprocess.run(command, check=True, timeout=_SECONDS, capture_output=True)
     (directory / ".azurite").symlink_to(ROOT / ".azurite")
     paths = os.pathsep.join(str(path) for path in (directory, directory / "proto" / "gen"))
     return Program(directory, {"PYTHONPATH": paths, "PYTHONDONTWRITEBYTECODE": "1"})

@@ -20,11 +20,11 @@ KEY = "https://second.managedhsm.azure.net/keys/signer"
 DIGEST = base64.urlsafe_b64encode(bytes(32)).decode().rstrip("=")
 LOCATION = {"location": "westeurope"}
 _FIRST_HSM = f"/resourceGroups/mhsm{PROVIDER}/managedHSMs/mhsm"
-_DOCUMENTS = ("", GROUP, "/resourceGroups/empty", "/resourceGroups/vaults", VAULT, _FIRST_HSM, DELETED_HSM)
+_DOCUMENTS = ("", GROUP, "/resourceGroups/empty", "/resourceGroups/vaults", VAULT, _FIRST_HSM)
 _LISTS = (
     *("/resourceGroups", "/resources", f"{GROUP}/resources", f"{GROUP}{PROVIDER}/vaults"),
     *(f"{PROVIDER}/managedHSMs", f"/resourceGroups/mhsm{PROVIDER}/managedHSMs", f"{_FIRST_HSM}/regions"),
-    *(f"{PROVIDER}/deletedManagedHSMs", f"{VAULT}/providers/Microsoft.Authorization/roleAssignments"),
+    f"{VAULT}/providers/Microsoft.Authorization/roleAssignments",
 )
 
 
@@ -53,18 +53,18 @@ class Cloud(GatewayClient):
 
         return until(reached, 120, f"the second Managed HSM is {activation}")
 
-    def documents(self) -> dict[str, Any]:
+    def documents(self, *, second_hsm: bool) -> dict[str, Any]:
         """Read each resource and list. The entries of a list are separate, because their order may change."""
-        found = {path: self.ask("GET", path) for path in _DOCUMENTS}
-        for path in _LISTS:
+        found = {path: self.ask("GET", path) for path in _DOCUMENTS + (DELETED_HSM,) * second_hsm}
+        for path in _LISTS + (f"{PROVIDER}/deletedManagedHSMs",) * second_hsm:
             entries = self.ask("GET", path)["value"]
             assert entries, path
             found |= {f"{path} {entry.get('id') or entry['name']}": entry for entry in entries}
         return found
 
 
-def create(data: Path, activate: Callable[[Path], None]) -> dict[str, Any]:
-    """Create groups, a vault, and a second Managed HSM that signs once and is then soft-deleted."""
+def create(data: Path, activate: Callable[[Path], None] | None) -> dict[str, Any]:
+    """Create groups and a vault. With ``activate``, also create a second Managed HSM."""
     cloud = Cloud(data)
     cloud.ask("PUT", GROUP, {**LOCATION, "tags": {"team": "payments", "Straße": ""}})
     cloud.ask("PUT", "/resourceGroups/empty", {"location": "eastus"})
@@ -76,6 +76,12 @@ def create(data: Path, activate: Callable[[Path], None]) -> dict[str, Any]:
     }
     cloud.ask("PUT", VAULT, {**LOCATION, "tags": {"use": "books"}, "properties": properties})
     cloud.ask("PUT", SECRET, {"value": "stored before"})
+    second = _create_second_hsm(cloud, data, activate) if activate else {}
+    return {"variables": cloud.variables, "documents": cloud.documents(second_hsm=bool(second)), **second}
+
+
+def _create_second_hsm(cloud: Cloud, data: Path, activate: Callable[[Path], None]) -> dict[str, Any]:
+    """Create a Managed HSM that signs once and is then soft-deleted."""
     properties = {
         "initialAdminObjectIds": [cloud.client_id],
         "softDeleteRetentionInDays": 30,
@@ -89,10 +95,4 @@ def create(data: Path, activate: Callable[[Path], None]) -> dict[str, Any]:
     key = cloud.ask("POST", f"{KEY}/create", {"kty": "EC-HSM"})
     signature = cloud.ask("POST", f"{KEY}/sign", {"alg": "ES256", "value": DIGEST})["value"]
     cloud.ask("DELETE", HSM)
-    return {
-        "variables": cloud.variables,
-        "documents": cloud.documents(),
-        "hsm": hsm,
-        "key": key,
-        "signature": signature,
-    }
+    return {"hsm": hsm, "key": key, "signature": signature}

@@ -7,8 +7,11 @@ import functools
 import json
 import os
 import re
+import shutil
 import signal
 import socket
+import subprocess
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -103,6 +106,21 @@ class StoredPool:
         """Stop the pool, if it runs; it can be started again."""
         self.commands("mhsm down")
         self.hold_ports()
+
+    @contextlib.contextmanager
+    def rolled_back(self) -> Iterator[None]:
+        """Undo all changes that the block makes to the running pool. This restarts the pool twice."""
+        saved = self.directory / "saved"
+        self.down()
+        subprocess.run(["cp", "--archive", "--sparse=always", self.data, saved], check=True)
+        self.up()
+        try:
+            yield
+        finally:
+            self.down()
+            shutil.rmtree(self.data)
+            saved.rename(self.data)
+            self.up()
 
     def hold_ports(self) -> None:
         """Reserve the stopped pool's ports, so that other tests' pools do not pick them.

@@ -1,6 +1,6 @@
 """The current program opens and uses everything that a release has stored, in the same directories.
 
-The tests of one pool run in file order. Comparisons come before tests that change the pool.
+The tests share each pool. Content that any of them changes is compared with the ``snapshot`` fixture.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ from tests.support.rest_client import RestClient
 from tests.support.running_pool import RunningPool, mhsm, until
 from tests.support.webhook import Webhook
 from tests.upgrade import control_plane_content as shop
-from tests.upgrade import resource_content, token_content, vault_content
+from tests.upgrade import make_content, resource_content, token_content, vault_content
 from tests.upgrade.payment_content import CHECK_DIGITS, LONG_LABEL, ask
-from tests.upgrade.released import CURRENT, RELEASES, WITH_VAULTS, Program, Release
+from tests.upgrade.released import CURRENT, RELEASES, VERSION_1_0, Program, Release
 from tests.upgrade.resource_content import DELETED_HSM, GROUP, HSM, KEY, LOCATION, PROVIDER, Cloud
 from tests.upgrade.rest_content import Application
 from tests.upgrade.stored_pool import PoolKind, StoredPool, kept, share
@@ -48,7 +48,7 @@ from tests.upgrade.vault_content import DIGEST, LEGACY, MAIN
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(1200)]
 
 KINDS = [PoolKind(release, seal) for release in RELEASES for seal in ("attended", "platform")]
-BY_DEFAULT = PoolKind(WITH_VAULTS, "platform")
+BY_DEFAULT = PoolKind(VERSION_1_0, "platform")
 """The other pools need --full."""
 
 
@@ -77,27 +77,18 @@ def lost(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
     return {name: (value, new.get(name)) for name, value in old.items() if not kept(value, new.get(name))}
 
 
-def assert_same_keys(stored: StoredPool, pool: Pool) -> None:
-    """Compare every key, version and deleted key with what the old program read."""
-    keys = {key.name: MessageToDict(key) for key in pool.list_keys()}
-    assert lost(stored.content["keys"], keys) == {}
-    names = {name.split("/versions/")[0] for name in stored.content["keys"]}
-    versions = {
-        version.name: MessageToDict(version) for name in names for version in pool.list_key_versions(name)
-    }
-    assert lost(stored.content["versions"], versions) == {}
-    deleted = {entry.key.name: MessageToDict(entry) for entry in pool.list_deleted_keys()}
-    assert lost(stored.content["deleted"], deleted) == {}
-    assert (len(keys), len(versions)) == (len(stored.content["keys"]), len(stored.content["versions"]))
-    assert kept(stored.content["policy"], MessageToDict(pool.get_key_rotation_policy("keys/p-256")))
+def read_objects(stored: StoredPool) -> dict[str, Any]:
+    """Read all keys, roles and vault objects, in the form of ``stored.content``."""
+    with stored.client() as pool, stored.client("administrator") as administrator:
+        vaults = vault_content.read(pool, administrator) if "vaults" in stored.content else {}
+        return {**make_content.held(pool, administrator), "vaults": vaults}
 
 
-def assert_same_roles(stored: StoredPool, administrator: Pool) -> None:
-    """Compare custom roles and all assignments."""
-    roles = {role.role_definition_id: MessageToDict(role) for role in administrator.list_role_definitions()}
-    assert lost(stored.content["roles"], roles) == {}
-    assignments = {entry.name: MessageToDict(entry) for entry in administrator.list_role_assignments("")}
-    assert lost(stored.content["assignments"], assignments) == {}
+def assert_same_keys_and_roles(before: dict[str, Any], after: dict[str, Any]) -> None:
+    for part in ("keys", "versions", "deleted", "policy", "roles", "assignments"):
+        assert lost(before[part], after[part]) == {}, part
+    for part in ("keys", "versions"):
+        assert after[part].keys() == before[part].keys()
 
 
 def assert_same_payment_responses(stored: StoredPool) -> None:
@@ -119,6 +110,47 @@ def opened(pool: Pool, entry: dict[str, str]) -> bytes:
     return pool.unwrap_key(key, algorithm, result)
 
 
+@pytest.fixture(scope="module")
+def snapshot(created: StoredPool) -> dict[str, Any]:
+    """What the current program reads directly after the upgrade, before any test changes the pool."""
+    created.upgrade()
+    before, after = created.content, read_objects(created)
+    if "vaults" in before:
+        after["documents"] = Application(before["environment"]).documents()
+        with token_content.server(created.data) as call:
+            after["token_objects"] = {
+                label: token_content.objects(call, token_content.log_in(call, token["slot"], before["pin"]))
+                for label, token in before["tokens"].items()
+            }
+    if "resources" in before:
+        cloud = shop.ControlPlane(created.data)
+        cloud.variables = before["resources"]["variables"]  # the old output of mhsm env --proxy
+        after["resources"] = cloud.documents(second_hsm="hsm" in before["resources"])
+        after["secret"] = cloud.ask("GET", resource_content.SECRET)["value"]
+        with created.client("administrator") as administrator:
+            after["clock"] = administrator.get_clock()
+        if "control_plane" in before:
+            after["control_plane"] = {path: cloud.read(path) for path in before["control_plane"]["documents"]}
+    return after
+
+
+@pytest.fixture(scope="module")
+def stored(created: StoredPool, snapshot: dict[str, Any]) -> StoredPool:
+    """The pool, running with the current program."""
+    return created
+
+
+@pytest.fixture(scope="module")
+def control_plane(stored: StoredPool) -> shop.ControlPlane:
+    return shop.ControlPlane(stored.data)
+
+
+@pytest.fixture
+def rolled_back(stored: StoredPool) -> Iterator[None]:
+    with stored.rolled_back():
+        yield
+
+
 @all_pools
 def test_the_current_version_starts_the_pool(created: StoredPool) -> None:
     created.upgrade()
@@ -128,19 +160,16 @@ def test_the_current_version_starts_the_pool(created: StoredPool) -> None:
 
 
 @all_pools
-def test_keys_versions_and_roles_are_unchanged(stored: StoredPool) -> None:
-    with stored.client() as pool, stored.client("administrator") as administrator:
-        assert_same_keys(stored, pool)
-        assert_same_roles(stored, administrator)
+def test_keys_versions_and_roles_are_unchanged(stored: StoredPool, snapshot: dict[str, Any]) -> None:
+    assert_same_keys_and_roles(stored.content, snapshot)
 
 
 @pools_with_vaults
-def test_vaults_secrets_and_certificates_are_unchanged(stored: StoredPool) -> None:
-    before = stored.content["vaults"]
+def test_vaults_secrets_and_certificates_are_unchanged(stored: StoredPool, snapshot: dict[str, Any]) -> None:
+    before, after = stored.content["vaults"], snapshot["vaults"]
     kinds = "vault secret value certificate policy operation key issuer contact deleted"
     assert {name.split()[0] for name in before} == set(kinds.split())
-    with stored.client() as pool, stored.client("administrator") as administrator:
-        after = vault_content.read(pool, administrator)
+    with stored.client() as pool:
         pool.verify(
             f"{MAIN}/keys/orders", "ES256", DIGEST, (stored.directory / "orders.signature").read_bytes()
         )
@@ -149,71 +178,62 @@ def test_vaults_secrets_and_certificates_are_unchanged(stored: StoredPool) -> No
 
 
 @pools_with_test_controls
-def test_resource_groups_tags_and_resources_are_unchanged(stored: StoredPool) -> None:
-    """The client has the old output of ``mhsm env --proxy``."""
-    before, cloud = stored.content["resources"], Cloud(stored.data)
-    cloud.variables = before["variables"]
-    assert lost(before["documents"], cloud.documents()) == {}
-    assert cloud.ask("GET", resource_content.SECRET)["value"] == "stored before"
-
-
-@pytest.fixture(scope="module")
-def control_plane(created: StoredPool) -> shop.ControlPlane:
-    created.upgrade()
-    return shop.ControlPlane(created.data)
+def test_resource_groups_tags_and_resources_are_unchanged(
+    stored: StoredPool, snapshot: dict[str, Any]
+) -> None:
+    assert lost(stored.content["resources"]["documents"], snapshot["resources"]) == {}
+    assert snapshot["secret"] == "stored before"
 
 
 @pools_with_documents
 def test_resources_deployments_and_directory_objects_are_unchanged(
-    stored: StoredPool, control_plane: shop.ControlPlane
+    stored: StoredPool, snapshot: dict[str, Any]
 ) -> None:
     before = stored.content["control_plane"]["documents"]
     assert len(before) > 30
-    assert lost(before, {path: control_plane.read(path) for path in before}) == {}
+    assert lost(before, snapshot["control_plane"]) == {}
 
 
 @pools_with_documents
-def test_stored_credentials_sign_in_with_the_roles_of_their_group(
-    stored: StoredPool, control_plane: shop.ControlPlane
+def test_a_web_app_keeps_its_readers_its_identity_and_its_lock(
+    stored: StoredPool, control_plane: shop.ControlPlane, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    """The readers sign in with stored credentials, and get their roles from a group."""
     allowed = (shop.SECRET, control_plane.subscription + shop.SITE)
-    denied = (resource_content.SECRET, control_plane.subscription + shop.ACCOUNT)
+    denied = ("https://main.vault.azure.net/secrets/password", control_plane.subscription + shop.ACCOUNT)
     for credential in stored.content["control_plane"]["credentials"]:
         assert [control_plane.status_as(credential, url) for url in allowed + denied] == [200, 200, 403, 403]
 
-
-@pools_with_documents
-def test_a_system_assigned_identity_resolves_a_reference(
-    stored: StoredPool, monkeypatch: pytest.MonkeyPatch
-) -> None:
     monkeypatch.setenv("PASSWORD", f"@Microsoft.KeyVault(SecretUri={shop.SECRET})")
     run = mhsm("run", "--data-dir", str(stored.data), "--identity", "storefront", "printenv", "PASSWORD")
     assert run.stdout == "deployed\n"
 
-
-@pools_with_documents
-def test_a_lock_and_a_failover_still_block_changes(
-    stored: StoredPool, control_plane: shop.ControlPlane
-) -> None:
     reply = control_plane.call("DELETE", control_plane.subscription + shop.SITE)
     assert (reply.status, reply.value["error"]["code"]) == (409, "ScopeLocked")
     control_plane.ask("DELETE", shop.LOCK)
     control_plane.ask("DELETE", shop.SITE)
+
+
+@pools_with_documents
+def test_a_failover_still_blocks_changes(stored: StoredPool) -> None:
     with stored.client() as pool, pytest.raises(VaultReadOnly):
         pool.set_secret("vaults/standby/secrets/password", "value")
 
 
+@pytest.mark.full
 @pytest.mark.needs("azurite")
 @pools_with_documents
 def test_blobs_are_unchanged(control_plane: shop.ControlPlane) -> None:
     assert control_plane.blob("GET", shop.BLOB).value == [1, 2]
 
 
+@pytest.mark.full
 @pools_with_test_controls
 def test_a_deleted_managed_hsm_recovers_with_its_keys(stored: StoredPool) -> None:
     before, cloud = stored.content["resources"], Cloud(stored.data)
     check_name = f"{PROVIDER}/checkMhsmNameAvailability"
     assert not cloud.ask("POST", check_name, {"name": "second"})["nameAvailable"]
+    cloud.ask("PUT", GROUP, LOCATION)  # another test deletes the group
     cloud.ask("PUT", HSM, {**LOCATION, "properties": {"createMode": "recover"}})
     assert lost(before["hsm"], cloud.wait_for_hsm("Active")) == {}
     assert lost(before["key"], cloud.ask("GET", KEY)) == {}
@@ -282,14 +302,14 @@ def test_the_gateway_serves_the_stored_keys_and_vaults(stored: StoredPool) -> No
 
 
 @pools_with_vaults
-def test_rest_works_with_the_old_output_of_mhsm_env(stored: StoredPool) -> None:
+def test_rest_works_with_the_old_output_of_mhsm_env(stored: StoredPool, snapshot: dict[str, Any]) -> None:
     """The URL, the credentials and the CA bundle still work, and the responses keep their fields."""
     environment = stored.content["environment"]
     application = Application(environment)
     # A vault without a tenant showed the subscription in the request's path. It now shows the pool's tenant.
     tenant = application.request("GET", "/tenants")[1]["value"][0]["tenantId"]
     before = json.dumps(stored.content["documents"]).replace('"tenantId": "any"', f'"tenantId": "{tenant}"')
-    assert lost(json.loads(before), application.documents()) == {}
+    assert lost(json.loads(before), snapshot["documents"]) == {}
     assert application.request("PUT", "/secrets/later", {"value": "new"}, vault="main")[0] == 200
     assert application.request("GET", "/secrets", vault="firewalled")[0] == 403, "only 10.0.0.0/8"
     (printed,) = stored.commands("mhsm env --json")
@@ -297,12 +317,12 @@ def test_rest_works_with_the_old_output_of_mhsm_env(stored: StoredPool) -> None:
 
 
 @pools_with_vaults
-def test_pkcs11_slots_pins_and_objects_are_unchanged(stored: StoredPool) -> None:
+def test_pkcs11_slots_pins_and_objects_are_unchanged(stored: StoredPool, snapshot: dict[str, Any]) -> None:
     with token_content.server(stored.data) as call:
         for label in token_content.TOKENS:
             before = stored.content["tokens"][label]
             session = token_content.log_in(call, before["slot"], stored.content["pin"])
-            assert set(before["objects"]) - set(token_content.objects(call, session)) == set()
+            assert set(before["objects"]) - set(snapshot["token_objects"][label]) == set()
             (public,), (private,), (_,) = (
                 pkcs11_caller.found(call, session, label=token_content.LABEL, **{"class": kind})
                 for kind in (ObjectClass.PUBLIC_KEY, ObjectClass.PRIVATE_KEY, ObjectClass.CERTIFICATE)
@@ -387,21 +407,19 @@ def test_pending_and_imported_certificates_are_completed(stored: StoredPool) -> 
 
 
 @pytest.fixture(scope="module")
-def tags_of_returned(created: StoredPool) -> list[dict[str, str]]:
+def recovered_key_tags(stored: StoredPool) -> list[dict[str, str]]:
     """Recover a key and restore another one; return their tags."""
-    created.upgrade()
-    backup = (created.directory / "saved.backup").read_bytes()
-    with created.client() as pool:
+    backup = (stored.directory / "saved.backup").read_bytes()
+    with stored.client() as pool:
         return [dict(key.tags) for key in (pool.recover_deleted_key("keys/gone"), pool.restore_key(backup))]
 
 
 @all_pools
-def test_deleted_keys_recover_and_a_key_backup_restores(tags_of_returned: list[dict[str, str]]) -> None:
-    """Both keys signed before the upgrade; the next test verifies those signatures with the others."""
-    assert tags_of_returned == [{"state": "gone"}, {"state": "saved"}]
+def test_deleted_keys_recover_and_a_key_backup_restores(recovered_key_tags: list[dict[str, str]]) -> None:
+    assert recovered_key_tags == [{"state": "gone"}, {"state": "saved"}]
 
 
-@pytest.mark.usefixtures("tags_of_returned")
+@pytest.mark.usefixtures("recovered_key_tags")
 @all_pools
 def test_old_signatures_verify_and_old_ciphertexts_decrypt(stored: StoredPool) -> None:
     entries = [entry for entry in stored.content["made"] if entry["what"] != "secure_wrap"]
@@ -471,6 +489,9 @@ def test_attributes_roles_and_rotation_policy_decide_as_before(stored: StoredPoo
 def test_keys_are_released_to_attested_environments_as_before(stored: StoredPool) -> None:
     """The stored release policies apply to an exportable key and to a securely wrapped one."""
     (wrapped,) = (entry for entry in stored.content["made"] if entry["what"] == "secure_wrap")
+    # The examples of the released docs add versions to these keys.
+    versions = {name.split("/")[1]: name for name in stored.content["keys"]}
+    payload, wrapping = versions["payload"], versions["wrapping"]
     environment = rsa.generate_private_key(65537, 2048).public_key().public_numbers()
     modulus = base64.urlsafe_b64encode(environment.n.to_bytes(256, "big")).rstrip(b"=").decode()
     key = {"kty": "RSA", "kid": "environment", "key_ops": ["encrypt"], "n": modulus, "e": "AQAB"}
@@ -479,11 +500,11 @@ def test_keys_are_released_to_attested_environments_as_before(stored: StoredPool
             development_attestation(pool.connection, {"tee": claim}, [key])["attestation_token"]
             for claim in ("good", "bad")
         )
-        assert pool.release_key("keys/payload", good).count(".") == 2
+        assert pool.release_key(payload, good).count(".") == 2
         blob = base64.b64decode(wrapped["made"])
-        assert pool.secure_unwrap_key("keys/wrapping", "A256KW", blob, good).count(".") == 2
+        assert pool.secure_unwrap_key(wrapping, "A256KW", blob, good).count(".") == 2
         with pytest.raises(KeyReleaseRefused):
-            pool.release_key("keys/payload", bad)
+            pool.release_key(payload, bad)
 
 
 def missing(old: Any, new: Any, path: str = "") -> Iterator[str]:
@@ -545,9 +566,8 @@ def test_old_and_new_audit_records_verify_together(stored: StoredPool) -> None:
 
 
 @pools_with_test_controls
-def test_the_clock_is_unchanged(stored: StoredPool) -> None:
-    with stored.client("administrator") as administrator:
-        assert administrator.get_clock().offset_seconds == 3 * DAY_SECONDS
+def test_the_clock_is_unchanged(snapshot: dict[str, Any]) -> None:
+    assert snapshot["clock"].offset_seconds == 3 * DAY_SECONDS
 
 
 @pools_with_documents
@@ -560,7 +580,7 @@ def test_a_subscription_delivers_its_pending_event_and_new_ones(
     until(lambda: control_plane.ask("GET", shop.SUBSCRIPTION)["delivery"]["pending"] == 2, 60, "two events")
     with Webhook() as webhook, stored.client("administrator") as administrator:
         control_plane.ask("PATCH", shop.SUBSCRIPTION, webhook.properties())
-        administrator.advance_clock("1h")
+        administrator.advance_clock("12h")  # the longest delay between two attempts
         events = {event["subject"]: event for event in (webhook.next().event, webhook.next().event)}
     assert events.keys() == {"db-before", "db-after"}
     assert events["db-before"] == stored.content["control_plane"]["pending_event"]
@@ -570,18 +590,26 @@ def test_a_subscription_delivers_its_pending_event_and_new_ones(
 def test_stored_root_keys_depend_on_their_customer_managed_key(
     stored: StoredPool, control_plane: shop.ControlPlane
 ) -> None:
-    for enabled, status in ((True, "Online"), (False, "Inaccessible")):
+    def enable_key(enabled: bool) -> None:
         control_plane.ask("PATCH", f"{shop.VAULT_URL}/keys/protector/", {"attributes": {"enabled": enabled}})
         with stored.client("administrator") as administrator:
             administrator.advance_clock("2h")
-        assert control_plane.read(shop.DATABASE)["properties"]["status"] == status
-        assert bool(control_plane.read(shop.DISKS)["properties"].get("autoKeyRotationError")) != enabled
-    assert control_plane.blob("HEAD", shop.BLOB).headers["x-ms-error-code"] == "KeyVaultEncryptionKeyNotFound"
+
+    try:
+        for enabled, status in ((True, "Online"), (False, "Inaccessible")):
+            enable_key(enabled)
+            assert control_plane.read(shop.DATABASE)["properties"]["status"] == status
+            assert bool(control_plane.read(shop.DISKS)["properties"].get("autoKeyRotationError")) != enabled
+        denied = control_plane.blob("HEAD", shop.BLOB)
+        assert denied.headers["x-ms-error-code"] == "KeyVaultEncryptionKeyNotFound"
+    finally:
+        enable_key(True)
 
 
+@pytest.mark.full
+@pytest.mark.usefixtures("rolled_back")
 @pools_with_test_controls
 def test_the_faults_and_baseline_are_unchanged(stored: StoredPool) -> None:
-    """The last test of its pool, because a reset destroys everything that was not seeded."""
     secret, client = "vaults/seeded/secrets/password", GatewayClient(stored.data)
     assert client.call("PUT", "https://seeded.vault.azure.net/secrets/new", {"value": "v"}).status == 429
     with stored.client() as pool, stored.client("administrator") as administrator:
@@ -609,12 +637,11 @@ def test_the_transcript_verifies(stored: StoredPool) -> None:
 @pytest.mark.full
 @attended_pools
 def test_the_full_backup_restores_in_a_new_pool(created: StoredPool, tmp_path: Path) -> None:
-    """The old pool is lost; its backup, its security-domain file and a quorum of officers are left."""
+    """The new pool gets only the backup, the security-domain file and a quorum of officers."""
     kept_files = ("backup", "officers", "security-domain.json", "content.json")
     for name in kept_files:
         source = created.directory / name
         (shutil.copytree if source.is_dir() else shutil.copy)(source, tmp_path / name)
-    created.down()
     new = StoredPool(tmp_path)
     try:
         new.commands(
@@ -625,13 +652,12 @@ def test_the_full_backup_restores_in_a_new_pool(created: StoredPool, tmp_path: P
             "mhsm backup check --from backup",
             "mhsm backup restore --from backup --yes",
         )
-        with new.client() as pool, new.client("administrator") as administrator:
-            assert_same_keys(new, pool)
-            assert_same_roles(new, administrator)
-            if "vaults" in new.content:
-                assert lost(new.content["vaults"], vault_content.read(pool, administrator)) == {}
-            if "payment" in new.content:
-                assert_same_payment_responses(new)
+        restored = read_objects(new)
+        assert_same_keys_and_roles(new.content, restored)
+        assert lost(new.content.get("vaults", {}), restored["vaults"]) == {}
+        if "payment" in new.content:
+            assert_same_payment_responses(new)
+        with new.client() as pool:
             for entry in new.content["made"]:
                 if entry["what"] in ("encrypt", "wrap"):
                     assert opened(pool, entry) == base64.b64decode(entry["given"]), entry

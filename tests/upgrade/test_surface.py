@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import functools
 import json
+import re
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.upgrade.released import CURRENT, FIRST, ROOT, Program, Release
-from tests.upgrade.surface import unlisted
+from tests.selection import default_cases
+from tests.upgrade.released import CURRENT, FIRST, RELEASES, ROOT, VERSION_1_0, WITH_POLICY, Program, Release
+from tests.upgrade.surface import section, unlisted
 
 pytestmark = pytest.mark.slow
 
@@ -43,9 +46,25 @@ print(json.dumps(found))
 """
 
 
-@pytest.fixture(scope="module")
-def surfaces(released: Program) -> tuple[dict[str, Any], dict[str, Any]]:
-    """The public API of the release, and the same names in the current tree."""
+@pytest.fixture(
+    params=default_cases((*RELEASES, WITH_POLICY), VERSION_1_0, WITH_POLICY),
+    ids=lambda release: release.commit,
+)
+def release(request: pytest.FixtureRequest) -> Release:
+    return request.param
+
+
+@pytest.fixture
+def surfaces(release: Release, program_of: Callable[..., Program]) -> tuple[dict[str, Any], dict[str, Any]]:
+    return read_surfaces(release, program_of)
+
+
+@functools.cache
+def read_surfaces(
+    release: Release, program_of: Callable[..., Program]
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the public API of the release, and the same names in the current tree."""
+    released = program_of(release, compiled=False)
     page = next(released.tree.glob("docs/**/python.md")).read_text()
     other_pages = "\n".join(file.read_text() for file in sorted(released.tree.glob("docs/**/*.md")))
     given = {"scripts": released.scripts, "page": page, "other_pages": other_pages}
@@ -105,9 +124,19 @@ def test_the_released_python_api_is_listed_as_public(surfaces: tuple[dict[str, A
     assert unlisted(set(surfaces[0]["python"]), page) == set()
 
 
-def test_modules_can_be_imported_by_their_former_names(program_of: Callable[[Release], Program]) -> None:
+def test_the_released_pytest_options_are_listed_as_public(program_of: Callable[..., Program]) -> None:
+    """test_public_api.py compares the current list with the plugin."""
+    old, new = (
+        set(re.findall("`(.+?)`", section(next(tree.glob("docs/**/public-api.md")).read_text(), "pytest")))
+        for tree in (program_of(WITH_POLICY, compiled=False).tree, ROOT)
+    )
+    assert "--mhsm-reuse" in old
+    assert old <= new
+
+
+def test_modules_can_be_imported_by_their_former_names(program_of: Callable[..., Program]) -> None:
     """Each is an alias of the current module, so classes are identical; a renamed one gives a warning."""
-    released = program_of(FIRST)
+    released = program_of(FIRST, compiled=False)
     files = [file for name in PACKAGES for file in released.tree.glob(f"{name}/**/[!_]*.py")]
     names = [".".join(file.relative_to(released.tree).with_suffix("").parts) for file in sorted(files)]
     found = json.loads(CURRENT.python("-c", IMPORTING, given=json.dumps(names)))
@@ -147,7 +176,7 @@ def test_rest_routes_remain(surfaces: tuple[dict[str, Any], dict[str, Any]], rel
 def test_pytest_finds_the_released_fixtures(tmp_path: Path) -> None:
     """The classes behind them are part of the documented Python. Unknown options are errors."""
     per_test = ["managed_hsm_chaos", "key_vault", "clean_managed_hsm"]
-    per_test += ["mhsm_seed", "mhsm_clock", "mhsm_faults", "mhsm_calls"]
+    per_test += ["mhsm_seed", "mhsm_clock", "mhsm_faults", "mhsm_calls", "key_vault_events"]
     (tmp_path / "test_suite.py").write_text(f"def test(managed_hsm, {', '.join(per_test)}): pass")
     settings = (
         "[pytest]\nmhsm_strict = true\nmhsm_strict_except = vault-key-types\nmhsm_seed_files = seed.yaml\n"
