@@ -23,6 +23,11 @@ _VAULT_READER = "21090545-7ca7-4776-b22c-e363652d74d2"
 def fill(pool: PoolAccess) -> None:
     """Create keys, a vault with objects, a client that may only read them, a denial and a finding."""
     mhsm("client", "create", READER, "--data-dir", str(pool.directory))
+    create_objects(pool)
+
+
+def create_objects(pool: PoolAccess) -> None:
+    """Create the part of the sample data that a reset removes."""
     with pool.client("administrator") as administrator:
         administrator.create_vault(
             VAULT, administrators=["client/application", pool.connection.rest.client_id]

@@ -1,4 +1,4 @@
-"""The console in Chromium, served by the installed wheel, on a real pool. The tests run in order."""
+"""The console in Chromium, served by the installed wheel, on a real pool."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.console import sample_data, served
 from tests.console.chromium import chromium, new_page, serious_findings
 from tests.console.sample_data import READER, VAULT
 from tests.support.installed_package import InstalledPackage
-from tests.support.running_pool import mhsm
+from tests.support.running_pool import mhsm, until
 
 pytestmark = [pytest.mark.full, pytest.mark.pool, pytest.mark.needs("browser")]
 
@@ -158,11 +158,12 @@ def test_a_killed_partition_heals(tab, pool):
     tab.open("/")
     expect(page.locator("#serving")).to_have_text("3 of 3")
     tab.act("Kill partition 1", "Kill")
+    until(lambda: pool.process_id(1, "partition") not in {killed, None}, 60, "a new process")
+    pool.await_states(["SERVING"] * 3)
     expect(page.locator("#lane-1 rect.bad").first).to_be_attached()
     expect(page.locator("#partition-1")).to_contain_text("peer")
     expect(page.locator("#partition-1 .badge")).to_have_text("Serving")
     expect(page.locator("#lane-1 rect").last).to_have_class("good")
-    assert pool.process_id(1, "partition") != killed
 
 
 def test_a_read_only_identity_can_change_nothing(new_tab, pool):
@@ -267,12 +268,13 @@ def test_an_unlock_is_followed_to_its_end(tab, pool, tmp_path):
     pool.await_states(["SERVING"] * 3)
 
 
-def test_a_patch_reaches_every_partition(tab):
+def test_a_patch_reaches_every_partition(tab, pool):
     page = tab.page
     tab.open("/")
     tab.act("Patch", "Patch", version="1")
     expect(page.locator("#controller")).to_contain_text("RESUME(2)")
     expect(page.locator(".boundary dd:last-child")).to_have_text(["1"] * 3)
+    pool.await_states(["SERVING"] * 3)
 
 
 def test_the_activation_form_never_takes_a_private_key(tab, pool, tmp_path):

@@ -147,8 +147,10 @@ def test_a_secret_is_stored_as_typed_after_its_name_is_corrected(page, pool):
     ids=["key", "secret", "role", "reset"],
 )
 def test_a_dialog_is_accessible_and_previews_the_command_that_runs(
-    page, path, link, button, fields, expected
+    page, pool, request, path, link, button, fields, expected
 ):
+    if button == "Reset":
+        request.addfinalizer(lambda: sample_data.create_objects(pool))
     page.goto(urljoin(page.url, path))
     page.get_by_role("link", name=link, exact=True).click()
     for name, value in fields.items():

@@ -65,6 +65,16 @@ def console(pool) -> Iterator[Visitor]:
         yield Visitor(link)
 
 
+@pytest.fixture
+def own_pool(make_api_pool, officers):
+    """A pool for a test that moves the clock or resets."""
+    pool = make_api_pool(testing=True)
+    pool.activate(officers, 2)
+    sample_data.fill(pool)
+    yield pool
+    pool.down()
+
+
 @pytest.fixture(scope="module")
 def reader(pool) -> Iterator[Visitor]:
     with served.in_thread(Clients(pool.directory, READER)) as link:
@@ -706,15 +716,14 @@ def test_a_new_token_does_not_close_a_client_that_is_in_use(pool, tmp_path):
         in_use.partition_status(0)
 
 
-def test_objects_expire_by_the_pools_clock(console):
-    assert "Offset from real time 13d" in text_of(
-        act(console, "clock/advance", duration="13d", confirm="yes")
-    )
-    assert "Current version Expired" in console.text("/keys/storage-kek")
+def test_objects_expire_by_the_pools_clock_and_a_confirmed_reset_empties_the_pool(own_pool):
+    with served.in_thread(Clients(own_pool.directory)) as link:
+        console = Visitor(link)
+        advanced = act(console, "clock/advance", duration="13d", confirm="yes")
+        assert "Offset from real time 13d" in text_of(advanced)
+        assert "Current version Expired" in console.text("/keys/storage-kek")
 
-
-def test_a_reset_needs_a_typed_confirmation_and_empties_the_pool(console):
-    assert console.post("/actions/reset", confirm="yes").status_code == 400
-    assert VAULT in names(console.get("/vaults"))
-    assert "Offset from real time None" in text_of(act(console, "reset", confirm="reset"))
-    assert "No vaults yet" in console.text("/vaults")
+        assert console.post("/actions/reset", confirm="yes").status_code == 400
+        assert VAULT in names(console.get("/vaults"))
+        assert "Offset from real time None" in text_of(act(console, "reset", confirm="reset"))
+        assert "No vaults yet" in console.text("/vaults")

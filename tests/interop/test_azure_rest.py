@@ -2,14 +2,12 @@
 
 ``azure-keyvault-securitydomain`` is the client that az uses; the functions are those behind
 ``az keyvault security-domain``. Both are unmodified; only az's login is left out.
-
-The tests run in file order, because the restore tests read files that earlier tests wrote.
 """
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -61,20 +59,12 @@ def client_of(pool: RunningPool, partition: int, credential: Any = None) -> Secu
 @pytest.fixture(scope="module")
 def workspace(tmp_path_factory: pytest.TempPathFactory, officers: list[TestOfficer]) -> Path:
     """A directory with the officers' keys and certificates, as az reads them."""
-    path = tmp_path_factory.mktemp("desk")
+    path = tmp_path_factory.mktemp("officers")
     for index, officer in enumerate(officers):
         (path / f"{index}.key").write_bytes(save_private_key(officer.key))
         certificate = x509.load_der_x509_certificate(officer.certificate_der)
         (path / f"{index}.cer").write_bytes(certificate.public_bytes(Encoding.PEM))
     return path
-
-
-@pytest.fixture(scope="module")
-def new_pool(make_pool: Callable[..., RunningPool]) -> Iterator[RunningPool]:
-    """An attended pool without a security domain."""
-    pool = make_pool(attended=True)
-    yield pool
-    pool.down()
 
 
 def certificates(workspace: Path) -> list[str]:
@@ -85,10 +75,22 @@ def keys(workspace: Path, *quorum: int) -> list[str]:
     return [str(workspace / f"{index}.key") for index in quorum]
 
 
-def test_az_downloads_and_the_pool_is_active(new_pool: RunningPool, workspace: Path) -> None:
-    """The challenge leads to a token. A second download and a caller without a role are rejected."""
-    credential = Credential(new_pool)
-    client = client_of(new_pool, 0, credential)
+def restore_blob(client: SecurityDomainClient, workspace: Path, output: Path) -> str:
+    """Encrypt the security domain for the exchange key of the client's pool, and return the file's path."""
+    exchange_key, blob = str(output / "exchange.pem"), str(output / "blob.json")
+    custom.security_domain_init_recovery(client, exchange_key)
+    custom.security_domain_restore_blob(
+        str(workspace / "domain.json"), exchange_key, keys(workspace, 2, 0), blob
+    )
+    return blob
+
+
+@pytest.fixture(scope="module")
+def pool(make_pool: Callable[..., RunningPool], workspace: Path) -> RunningPool:
+    """An attended pool that az has activated, with a token from the challenge. It saves domain.json."""
+    pool = make_pool(attended=True)
+    credential = Credential(pool)
+    client = client_of(pool, 0, credential)
     with pytest.raises(HttpResponseError, match="NotActivated"):
         client.get_download_status()
     assert credential.scopes[0] == "https://managedhsm.azure.net/.default"
@@ -96,39 +98,42 @@ def test_az_downloads_and_the_pool_is_active(new_pool: RunningPool, workspace: P
         client, certificates(workspace), str(workspace / "domain.json"), 2
     )
     assert status.status == "Success"
-    new_pool.await_states(["SERVING"] * 3)
-    with new_pool.client() as user:
-        user.create_key("kept", **EC)
+    pool.await_states(["SERVING"] * 3)
+    return pool
+
+
+def test_a_second_download_and_a_caller_without_a_role_are_rejected(
+    pool: RunningPool, workspace: Path
+) -> None:
+    client = client_of(pool, 0)
     with pytest.raises(HttpResponseError, match="AlreadyActivated"):
         custom.security_domain_download(client, certificates(workspace), str(workspace / "second.json"), 2)
     assert not (workspace / "second.json").exists()
-    stranger = client_of(new_pool, 1, Credential(new_pool, "stranger"))
+    stranger = client_of(pool, 1, Credential(pool, "stranger"))
     with pytest.raises(HttpResponseError, match="AccessDenied"):
         stranger.get_transfer_key()
 
 
-def test_az_restores_a_locked_pool(new_pool: RunningPool, workspace: Path) -> None:
+def test_az_restores_a_locked_pool(pool: RunningPool, workspace: Path, tmp_path: Path) -> None:
     """``init-recovery``, ``restore-blob`` on an offline machine, ``upload --restore-blob``."""
-    new_pool.kill_everything()
-    new_pool.await_states(["LOCKED"] * 3)
-    client = client_of(new_pool, 1)
-    custom.security_domain_init_recovery(client, str(workspace / "exchange.pem"))
-    custom.security_domain_restore_blob(
-        str(workspace / "domain.json"),
-        str(workspace / "exchange.pem"),
-        keys(workspace, 2, 0),
-        str(workspace / "blob.json"),
+    with pool.client() as user:
+        user.create_key("kept", **EC)
+    pool.kill_everything()
+    pool.await_states(["LOCKED"] * 3)
+    client = client_of(pool, 1)
+    status = custom.security_domain_upload(
+        client, restore_blob(client, workspace, tmp_path), restore_blob=True
     )
-    status = custom.security_domain_upload(client, str(workspace / "blob.json"), restore_blob=True)
     assert status.status == "Success"
-    new_pool.await_states(["SERVING"] * 3)
-    with new_pool.client() as user:
+    pool.await_states(["SERVING"] * 3)
+    with pool.client() as user:
         user.sign("keys/kept", "ES256", bytes(32))
 
 
 @pytest.mark.full
+@pytest.mark.usefixtures("pool")
 def test_az_restores_a_lost_domain_into_a_new_pool(
-    make_pool: Callable[..., RunningPool], workspace: Path
+    make_pool: Callable[..., RunningPool], workspace: Path, tmp_path: Path
 ) -> None:
     """One-step ``upload`` with keys and file; a bad token and a blob for another key are rejected first."""
     pool = make_pool(attended=True)
@@ -139,10 +144,13 @@ def test_az_restores_a_lost_domain_into_a_new_pool(
 
     with pytest.raises(ClientAuthenticationError):
         client_of(pool, 0, Bad(pool)).get_transfer_key()
+    for_another_key = restore_blob(client_of(pool, 1), workspace, tmp_path)
+    with pool.client("administrator") as administrator:
+        administrator.cancel_ceremony(1, administrator.get_ceremony(1).attempt_id)
     client = client_of(pool, 2)
     custom.security_domain_init_recovery(client, str(workspace / "other.pem"))
     with pytest.raises(HttpResponseError, match="BadParameter"):
-        custom.security_domain_upload(client, str(workspace / "blob.json"), restore_blob=True)
+        custom.security_domain_upload(client, for_another_key, restore_blob=True)
     status = custom.security_domain_upload(
         client,
         str(workspace / "domain.json"),

@@ -156,17 +156,10 @@ def test_a_host_needs_a_certificate_of_the_pool_and_the_role(pool):
         == "ND17"
     )
     data_dir = ("--data-dir", str(pool.directory))
-    mhsm(
-        "role",
-        "assignment",
-        "create",
-        "--role",
-        "Payment HSM Host",
-        "--assignee",
-        "client/application",
-        *data_dir,
-    )
-    assert exchange(pool, "NC", client="application").startswith("ND00" + LMK.check_value)
+    mhsm("client", "create", "new-host", *data_dir)
+    assert exchange(pool, "NC", client="new-host") == "ND17"
+    mhsm("role", "assignment", "create", "--role=Payment HSM Host", "--assignee=client/new-host", *data_dir)
+    assert exchange(pool, "NC", client="new-host").startswith("ND00" + LMK.check_value)
 
 
 @pytest.mark.parametrize("client", ["application", "payment-host"])
@@ -311,6 +304,7 @@ def test_a_killed_partition_costs_its_hosts_only_the_requests_in_flight(pool, hs
     assert +lost == {1: 1}
     assert exchange(pool, requests[0].decode(), partition=1) == expected[0].decode()
     assert pool.process_id(1, "partition") != victim
+    pool.await_states(["SERVING"] * 3)
 
 
 def reconnect(pool):

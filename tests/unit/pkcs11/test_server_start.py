@@ -50,17 +50,17 @@ def test_only_one_of_two_concurrently_started_servers_serves(
     socket_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second starts just after the first has found the socket unused."""
-    seconds: list[bool] = []
+    second_refused: list[bool] = []
 
-    def responds_and_waits(path: Path) -> bool:
+    def probe_then_start_second(path: Path) -> bool:
         found = is_listening(path)
         monkeypatch.undo()
-        seconds.append(refused(path))
+        second_refused.append(refused(path))
         return found
 
-    monkeypatch.setattr(server, "is_listening", responds_and_waits)
+    monkeypatch.setattr(server, "is_listening", probe_then_start_second)
     first = Server(TOKENS, socket_path)
-    assert seconds == [True]
+    assert second_refused == [True]
     assert is_listening(socket_path)
     assert refused(socket_path)
     first.close()

@@ -14,14 +14,14 @@ def status(
     )
 
 
-def test_one_chain_is_fine_also_after_a_restart() -> None:
+def test_a_lagging_or_restarted_partition_is_not_reported() -> None:
     watch = ChainWatch()
     statuses = [status(0, 5, "a"), status(1, 4, "b"), status(1, 5, "a"), status(0, 4, "b", incarnation=2)]
-    assert [watch.look(one) for one in statuses] == [[]] * 4
+    assert [watch.look(reported) for reported in statuses] == [[]] * 4
     assert not differing_heads([status(index, 5, "a") for index in range(3)])
 
 
-def test_g6_two_digests_of_one_sequence_are_two_chains() -> None:
+def test_g6_different_digests_at_one_sequence_are_reported() -> None:
     watch = ChainWatch()
     assert watch.look(status(0, 5, "a")) == []
     assert "partition 1 has b at sequence 5" in watch.look(status(1, 5, "b"))[0]
@@ -29,7 +29,7 @@ def test_g6_two_digests_of_one_sequence_are_two_chains() -> None:
     assert differing_heads([status(0, 5, "a"), None, status(2, 5, "a")])
 
 
-def test_g1_a_partition_that_goes_back_has_lost_something() -> None:
+def test_g1_a_decreasing_sequence_is_reported() -> None:
     watch = ChainWatch()
     watch.look(status(0, 5, "a"))
     assert "went back from 5 to 4" in watch.look(status(0, 4, "b"))[0]
