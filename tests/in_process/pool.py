@@ -69,10 +69,10 @@ class InProcessPool(PoolAccess):
     def down(self) -> None:
         """Stop the partitions and the cloud process."""
         servers, self.servers = self.servers, []
-        self._cloud.kill()
+        self._cloud.terminate()  # a killed process saves no coverage data
         with ThreadPoolExecutor(3) as closing:
             list(closing.map(PartitionServer.close, servers))
-        self._cloud.wait()
+        self._cloud.wait(60)
 
     def records(self) -> dict[RecordName, Record | None]:
         """Return the replicated state, without the audit checkpoints that change by themselves."""
