@@ -11,3 +11,8 @@ jobs:
     with:
       tier: --full
       shards: "[1, 2, 3, 4]"
+  shuffled-with-coverage:
+    uses: ./.github/workflows/suite.yaml
+    with:
+      newest-python: true
+      coverage: true

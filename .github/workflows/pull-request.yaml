@@ -8,3 +8,7 @@ concurrency:
 jobs:
   gate:
     uses: ./.github/workflows/suite.yaml
+  newest-python:
+    uses: ./.github/workflows/suite.yaml
+    with:
+      newest-python: true

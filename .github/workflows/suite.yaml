@@ -11,6 +11,14 @@ on:
         description: the shard numbers from 1, as a JSON list
         type: string
         default: "[1]"
+      newest-python:
+        description: use the newest Python for which all dependencies have wheels, instead of Debian's
+        type: boolean
+        default: false
+      coverage:
+        description: run the gate in a shuffled order and publish its branch coverage
+        type: boolean
+        default: false
 permissions:
   contents: read
 jobs:
@@ -39,10 +47,23 @@ jobs:
       - uses: actions/setup-node@v6
         with:
           node-version: 22 # the oldest that Azurite supports
-      - if: inputs.tier == '--full'
+      - if: inputs.tier == '--full' || inputs.newest-python
         uses: mamba-org/setup-micromamba@v3
-      - if: inputs.tier == ''
+      - if: inputs.newest-python
+        name: Install Python from conda-forge, because the builds of actions/setup-python are for Ubuntu
+        run: | # orjson has no wheel for 3.15
+          micromamba create --yes --override-channels --channel conda-forge --prefix /opt/python python=3.14
+          echo PYTHON=/opt/python/bin/python >>"$GITHUB_ENV"
+      - if: inputs.tier == '' && !inputs.coverage
         run: .ci/run
+      - if: inputs.coverage
+        run: ./scripts/coverage .ci/run --shuffle "$GITHUB_RUN_NUMBER"
+      - if: inputs.coverage && !cancelled()
+        uses: actions/upload-artifact@v7
+        with:
+          name: coverage
+          path: build/coverage
+          if-no-files-found: error
       - if: inputs.tier != ''
         run: ./scripts/test "$TIER" --shard "$SHARD" --durations 20
         env:
