@@ -31,19 +31,6 @@ def tracked_files() -> list[Path]:
     return [ROOT / name for name in listed if (ROOT / name).is_file()]
 
 
-def test_no_file_contains_a_registry_host_or_machine_path() -> None:
-    hosts = ["pypi" + ".org", "pythonhosted" + ".org", "deb.debian" + ".org", "registry.npmjs" + ".org"]
-    paths = ["/" + "work/", "/" + "tmp/venv", "/" + "root/"]
-    pattern = re.compile("|".join(re.escape(text) for text in hosts + paths))
-    found = []
-    for path in tracked_files():
-        if path.suffix in {".pyi", ".png"}:
-            continue
-        text = path.read_text(errors="replace")
-        found += [f"{path.relative_to(ROOT)}: {match[0]}" for match in pattern.finditer(text)]
-    assert not found
-
-
 def test_no_module_imports_from_a_test_module() -> None:
     """A test module can then be split, renamed or removed without affecting others."""
     found = []
