@@ -33,6 +33,8 @@ def issue(directory: Path, uris: list[str], *, expired: bool = False) -> tuple[b
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - timedelta(days=2))
         .not_valid_after(now + timedelta(days=-1 if expired else 1))
+        # Python 3.13 and newer reject a certificate without this extension.
+        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(issuer_key.public_key()), False)
     )
     if uris:
         names = [x509.UniformResourceIdentifier(uri) for uri in uris]
