@@ -78,7 +78,7 @@ def _member(node: Node, fields: Mapping[str, Node]) -> PolicyMember:
             break
     else:
         raise fields["definition"].error(
-            "must be the GUID or display name of a supported built-in definition", "mhsm help azure-policy"
+            "must be the GUID or display name of a supported built-in definition", "mhsm help policy-rules"
         )
     declared = {parameter.name: parameter for parameter in definition.parameters}
     given = fields["parameters"].fields(declared) if "parameters" in fields else {}

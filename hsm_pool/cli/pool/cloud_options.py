@@ -138,7 +138,7 @@ def running_gateway(data_dir: Path) -> tuple[Connection, GatewayConnection]:
         )
     if cloud_settings.is_supported(directory):
         fail("this pool was started by a version without a gateway", "mhsm down\nmhsm up")
-    fail("only a pool on one machine with the development issuer has a gateway", "mhsm help run")
+    fail("only a pool on one machine with the development issuer has a gateway", "mhsm help gateway")
 
 
 def report_recorded_types(connection: Connection, since_ms: int) -> None:

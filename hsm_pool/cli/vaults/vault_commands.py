@@ -57,7 +57,7 @@ def vault_group() -> None:
     "--sku",
     type=click.Choice(["standard", "premium"]),
     help="Azure's pricing tier. Azure rejects HSM keys in a standard vault, so the pool reports "
-    "them (mhsm help compatibility).",
+    "them (mhsm help compatibility-rules).",
 )
 @request_id_option
 @as_administrator
@@ -133,9 +133,9 @@ def show(name: str, common: CommonOptions) -> None:
     "--allow-network",
     "networks",
     multiple=True,
-    help="Allow REST requests only from this network, e.g. 203.0.113.0/24; repeatable.",
+    help="Allow REST and gRPC requests only from this network, e.g. 203.0.113.0/24; repeatable.",
 )
-@click.option("--allow-all-networks", is_flag=True, help="Allow REST requests from any network.")
+@click.option("--allow-all-networks", is_flag=True, help="Allow requests from any network.")
 @request_id_option
 @as_administrator
 def update(

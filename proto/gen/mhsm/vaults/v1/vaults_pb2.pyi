@@ -55,7 +55,7 @@ class Vault(_message.Message):
 
     @_builtins.property
     def allowed_networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Networks that may access the vault over REST, such as 10.0.0.0/8. Empty allows all."""
+        """Networks that may access the vault over REST and gRPC, such as 10.0.0.0/8. Empty allows all."""
 
     @_builtins.property
     def deleted_time(self) -> _timestamp_pb2.Timestamp:
@@ -324,7 +324,7 @@ class UpdateVaultRequest(_message.Message):
 
     @_builtins.property
     def allowed_networks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Networks that may access the vault over REST. Empty allows all."""
+        """Networks that may access the vault over REST and gRPC. Empty allows all."""
 
     def __init__(
         self,
