@@ -7,9 +7,8 @@ import gc
 import itertools
 import os
 import random
-import shutil
 import signal
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -19,7 +18,7 @@ import structlog
 
 from hsm_pool.client import calls, channels, hedging
 from hsm_pool.common import logs
-from tests.selection import SHARED_POOLS, is_full, is_soak, module_of, shared_pool_of
+from tests.selection import is_full, is_last_of_group, is_soak
 from tests.support.running_pool import (
     CHANNEL_OPTIONS,
     ROOT,
@@ -31,6 +30,8 @@ from tests.support.running_pool import (
 
 if TYPE_CHECKING:
     from tests.in_process.pool import InProcessPool
+    from tests.support.second_hsm import SecondHsm
+    from tests.support.temporary_data import TemporaryData
 
 SHARED = ROOT.parent / "shared"
 """Test data next to the project in its development environment; users never need it."""
@@ -39,7 +40,12 @@ DEFAULT_SEED = 2026
 _OWN_VARIABLES = ("MHSM_HISTORY", "MHSM_TEST_FAILURES")
 """Variables that the tests read themselves."""
 
-pytest_plugins = ("tests.selection", "tests.support.retries")
+pytest_plugins = (
+    "tests.selection",
+    "tests.support.pool_slots",
+    "tests.support.retries",
+    "tests.support.temporary_data",
+)
 
 # No deadline: the benchmarks measure speed. No database: a run must not depend on earlier ones.
 hypothesis.settings.register_profile("untimed", deadline=None, database=None)
@@ -115,26 +121,22 @@ def other_officers() -> list[TestOfficer]:
 
 @pytest.fixture(scope="module")
 def make_pool(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+    tmp_path_factory: pytest.TempPathFactory, temporary_data: TemporaryData
 ) -> Iterator[Callable[..., RunningPool]]:
-    """Create pools that stop with the module at the latest, because idle pools slow down other tests.
+    """Create pools. A test's pool stops with the test, and a module fixture's pool with the module."""
+    with contextlib.ExitStack() as stack:
 
-    Their etcd data, about 250 MB for each pool, is then deleted, unless a test has failed.
-    """
-    pools: list[RunningPool] = []
+        def make(**options: Any) -> RunningPool:
+            directory = tmp_path_factory.mktemp("pool")
+            pool = RunningPool(directory / "data", **options)
+            if test := temporary_data.test:
+                test.addfinalizer(pool.down)
+                temporary_data.delete_after_test(directory)
+            else:
+                stack.callback(pool.down)
+            return pool
 
-    def make(**options: object) -> RunningPool:
-        pool = RunningPool(tmp_path_factory.mktemp("pool") / "data", **options)  # type: ignore[arg-type]
-        pools.append(pool)
-        return pool
-
-    yield make
-    for pool in pools:
-        pool.down()
-    if not request.session.testsfailed:
-        for pool in pools:
-            for member in pool.directory.glob("nodes/*/store/member"):
-                shutil.rmtree(member, ignore_errors=True)
+        yield make
 
 
 @pytest.fixture(scope="module")
@@ -180,71 +182,91 @@ def no_hedging() -> Iterator[None]:
         yield
 
 
-class _SharedPool:
-    """The pool of a group in SHARED_POOLS. It stops after the group's last module, to free the CPU."""
-
-    def __init__(self, modules: set[str]) -> None:
-        self._modules = modules
-        self.pool: RunningPool | None = None
-
-    def leave(self, module: str) -> None:
-        """Record that a module has finished."""
-        self._modules.discard(module)
-        if self.pool and self._modules:
-            self.pool.await_states(["SERVING"] * 3)
-            self.pool.clear()
-        else:
-            self.down()
-
-    def down(self) -> None:
-        """Stop the pool, if it runs."""
-        if self.pool:
-            self.pool.down()
-            self.pool = None
+_shared_pools: dict[str, RunningPool] = {}
+"""The pools of the running module or its group in SHARED_POOLS, by fixture name."""
 
 
-@pytest.fixture(scope="session")
-def shared_pools(request: pytest.FixtureRequest, full: bool) -> Iterator[list[_SharedPool]]:
-    """Hold the pools that modules share."""
-    modules = {module_of(item.nodeid) for item in request.session.items}
-    held = [
-        _SharedPool({module for module in modules if shared_pool_of(module, full=full) == number})
-        for number in range(len(SHARED_POOLS))
-    ]
-    yield held
-    for shared in held:
-        shared.down()
+def _stop_shared_pools() -> None:
+    while _shared_pools:
+        _shared_pools.popitem()[1].down()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
+    try:
+        return (yield)
+    finally:
+        if is_last_of_group(item, nextitem):
+            _stop_shared_pools()
+
+
+def pytest_unconfigure() -> None:
+    _stop_shared_pools()  # after an interrupt
+
+
+@contextlib.contextmanager
+def _preparing_shared_pool() -> Iterator[None]:
+    """Give the next module a new pool if this one is damaged."""
+    try:
+        yield
+    except BaseException:
+        _stop_shared_pools()
+        raise
 
 
 @pytest.fixture(scope="module")
 def pool(
     request: pytest.FixtureRequest,
-    make_pool: Callable[..., RunningPool],
-    shared_pools: list[_SharedPool],
     tmp_path_factory: pytest.TempPathFactory,
     officers: list[TestOfficer],
     full: bool,
-) -> Iterator[RunningPool]:
-    """An active, attended pool (quorum 2 of 3), one per module or group of SHARED_POOLS.
+) -> RunningPool:
+    """An active, attended pool (quorum 2 of 3) without keys, one per module or group of SHARED_POOLS.
 
     A module marked ``in_process`` gets a real pool only with --full.
     """
     if request.node.get_closest_marker("in_process") and not full:
-        yield request.getfixturevalue("api_pool")
-        return
-    module = request.node.nodeid
-    if (number := shared_pool_of(module, full=full)) is None:
-        pool = make_pool(attended=True)
-        pool.activate(officers, 2)
-        yield pool
-        pool.down()
-        return
-    shared = shared_pools[number]
-    if shared.pool is None:
-        shared.pool = RunningPool(tmp_path_factory.mktemp("pool") / "data")
-        shared.pool.activate(officers, 2)
-    yield shared.pool
-    shared.leave(module)
+        return request.getfixturevalue("api_pool")
+    with _preparing_shared_pool():
+        if pool := _shared_pools.get("pool"):
+            pool.await_states(["SERVING"] * 3)
+            pool.clear()
+        else:
+            pool = _shared_pools["pool"] = RunningPool(tmp_path_factory.mktemp("pool") / "data")
+            pool.activate(officers, 2)
+    return pool
+
+
+@pytest.fixture(scope="module")
+def shared_testing_pool(tmp_path_factory: pytest.TempPathFactory, officers: list[TestOfficer]) -> RunningPool:
+    """An active, unattended testing pool named "first", one per module or group of SHARED_POOLS."""
+    if "testing_pool" not in _shared_pools:
+        directory, options = tmp_path_factory.mktemp("pool") / "data", ("--testing", "--name=first")
+        with _preparing_shared_pool():
+            _shared_pools["testing_pool"] = RunningPool(directory, attended=False, options=options)
+            _shared_pools["testing_pool"].activate(officers, 2)
+    return _shared_pools["testing_pool"]
+
+
+@pytest.fixture
+def testing_pool(shared_testing_pool: RunningPool) -> RunningPool:
+    """The shared testing pool, emptied for this test. Only its audit log shows the earlier tests."""
+    from tests.support.testing_pool import reset
+
+    shared_testing_pool.await_states(["SERVING"] * 3)
+    reset(shared_testing_pool)
+    return shared_testing_pool
+
+
+@pytest.fixture
+def second_hsm(testing_pool: RunningPool) -> Iterator[SecondHsm]:
+    """A second Managed HSM of the testing pool, which the test creates with ``put``."""
+    from tests.support.second_hsm import SecondHsm
+
+    hsm = SecondHsm(testing_pool)
+    yield hsm
+    if hsm.directory.exists():
+        hsm.delete_and_purge()
 
 
 @pytest.fixture

@@ -12,6 +12,7 @@ import argparse
 import random
 import re
 import zlib
+from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -28,6 +29,7 @@ _SHARED_BY_DEFAULT = (
     ),
     (
         "tests/integration/vaults/test_certificates.py",
+        "tests/console/test_real_pool.py",
         "tests/integration/ceremony/test_ceremonies.py",
     ),
 )
@@ -37,6 +39,7 @@ SHARED_POOLS = (
         "tests/integration/access/test_authorization.py",
         "tests/integration/ceremony/test_ceremony_refusals.py",
         "tests/integration/keys/test_key_transfer.py",
+        "tests/integration/keys/test_key_release.py",
         "tests/integration/access/test_tokens.py",
         "tests/integration/partition/test_attestation.py",
         "tests/cli/test_commands.py",
@@ -67,6 +70,16 @@ SHARED_POOLS = (
         "tests/integration/partition/test_overload.py",
     ),
     *_SHARED_BY_DEFAULT,
+    (  # these use the fixture testing_pool
+        "tests/cli/test_testing_pool.py",
+        "tests/console/test_cloud_pages.py",
+        "tests/console/test_events_page.py",
+        "tests/integration/cloud/test_blob_endpoints.py",
+        "tests/integration/cloud/test_diagnostic_logs.py",
+        "tests/integration/cloud/test_run_identity.py",
+        "tests/integration/policy/test_policy_report.py",
+        "tests/integration/resource_manager/test_deployments.py",
+    ),
 )
 """The modules of a group run on one pool, cleared of keys and ceremonies in between."""
 
@@ -211,6 +224,22 @@ def scope_of(nodeid: str, *, full: bool) -> str:
     return nodeid if module in INDEPENDENT_TESTS else module
 
 
+def is_last_of_group(item: pytest.Item, nextitem: pytest.Item | None) -> bool:
+    """Return whether the next test of this process shares neither a module nor a pool with this one."""
+    if nextitem is None:
+        return True
+    full = is_full(item.config)
+    scopes = {scope_of(test.nodeid, full=full) for test in (item, nextitem)}
+    return item.path != nextitem.path and len(scopes) == 2
+
+
+def pools_of(item: pytest.Item, *, full: bool) -> int:
+    """Return how many real pools a test runs at once, according to its markers."""
+    if item.get_closest_marker("in_process") and not full:
+        return 0
+    return max((mark.kwargs.get("count", 1) for mark in item.iter_markers() if mark.name in _LONG), default=0)
+
+
 def shard_of(nodeid: str, count: int, *, full: bool) -> int:
     """Return a test's shard, from 1 to ``count``. Adding a test moves no other test."""
     return zlib.crc32(scope_of(nodeid, full=full).encode()) % count + 1
@@ -221,14 +250,20 @@ def _markers(item: pytest.Item) -> set[str]:
 
 
 def _long_modules_first(items: list[pytest.Item], *, full: bool, shuffled: bool) -> list[pytest.Item]:
-    """Sort the short modules last, so that the test processes finish at about the same time."""
-    long = {module_of(item.nodeid) for item in items if _markers(item) & _LONG}
+    """Sort the short modules last, so that the test processes finish at about the same time.
+
+    Modules with two pools follow those with one, so that no process has to wait for their slots.
+    """
+    pools: Counter[str] = Counter()
+    for item in items:
+        module = module_of(item.nodeid)
+        pools[module] = max(pools[module], pools_of(item, full=full))
 
     def position(item: pytest.Item) -> tuple[int, int]:
         module = module_of(item.nodeid)
         if (number := shared_pool_of(module, full=full)) is not None:
             return number, 0 if shuffled else SHARED_POOLS[number].index(module)
-        return len(SHARED_POOLS), int(module not in long)
+        return len(SHARED_POOLS) + (not pools[module]), pools[module]
 
     return sorted(items, key=position)
 
@@ -241,6 +276,12 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
     class ByScope(LoadScopeScheduling):
         def _split_scope(self, nodeid: str) -> str:
             return scope_of(nodeid, full=is_full(config))
+
+        def _assign_work_unit(self, node: Any) -> None:
+            if self.numnodes > 2 and node is self.nodes[-1]:
+                # There is no pool slot for this process, so it starts with the tests that need none.
+                self.workqueue.move_to_end(next(reversed(self.workqueue)), last=False)
+            super()._assign_work_unit(node)
 
     return ByScope(config, log)
 

@@ -176,3 +176,47 @@ def test_upgrade_tests_and_mutants_are_collected_together():
     command = [sys.executable, "-m", "pytest", "--full", "--collect-only", "-q", *modules]
     completed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert completed.returncode == 0, completed.stdout[-2000:]
+
+
+def test_only_the_data_that_a_failed_test_could_have_used_is_kept(run, tmp_path):
+    fixtures = """
+        def filled(directory, name):
+            (directory / f"{name}.data").touch()
+            return directory
+        @pytest.fixture(scope="session")
+        def lasting(tmp_path_factory): return filled(tmp_path_factory.mktemp("s"), "session")
+        @pytest.fixture(scope="module", autouse=True)
+        def of_module(tmp_path_factory, request): filled(tmp_path_factory.mktemp("m"), request.path.stem)
+        @pytest.fixture(autouse=True)
+        def of_test(tmp_path, request): filled(tmp_path, request.node.name)
+    """
+    last = """
+        def test_last(lasting):
+            found = {path.stem for path in lasting.parent.glob("*/*.data")}
+            assert found == {"session", "test_a", "test_fails", "test_c", "test_last"}
+    """
+    modules = {
+        "conftest.py": fixtures,
+        "test_a.py": "def test_before(): pass\ndef test_fails(): assert False\ndef test_after(): pass",
+        "test_b.py": "def test_passes(lasting): pass",
+        "test_c.py": last,
+    }
+    assert "1 failed, 4 passed" in run(modules, "-ptests.support.temporary_data", "--basetemp=base")
+    assert {path.stem for path in tmp_path.glob("base/*/*.data")} == {"test_a", "test_fails"}
+
+
+def test_three_processes_run_at_most_two_pools(run):
+    module = """
+        import pathlib, time
+        @pytest.mark.pool(count={count})
+        def test_pools():
+            pools = [pathlib.Path(f"{{__name__}}-{{number}}.pool") for number in range({count})]
+            for pool in pools: pool.touch()
+            time.sleep(0.1)
+            assert len(list(pathlib.Path().glob("*.pool"))) <= 2
+            for pool in pools: pool.unlink()
+    """
+    modules = {f"test_{number}.py": module.format(count=1 + number % 2) for number in range(6)}
+    assert "6 passed" in run(
+        modules, "-pxdist.plugin", "-ptests.support.pool_slots", "-n3", "--basetemp=base"
+    )

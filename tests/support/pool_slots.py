@@ -1,0 +1,69 @@
+"""Pytest plugin that keeps one of three or more test processes away from real pools.
+
+Tests on real pools often wait, so an additional process can use the idle CPU for the other tests. An
+additional pool would make leases lapse instead. A process therefore holds a slot for each pool of the module
+or group that it runs: one, or as many as a marker ``pool(count=N)`` says.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import time
+from collections import Counter
+from collections.abc import Generator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.selection import is_full, is_last_of_group, pools_of, scope_of
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if worker := getattr(config, "workerinput", None):
+        shared_directory = Path(config.getoption("--basetemp")).parent
+        config.pluginmanager.register(_PoolSlots(shared_directory, max(2, worker["workercount"] - 1)))
+
+
+class _PoolSlots:
+    """The slots are file locks, so a process that crashes releases them."""
+
+    def __init__(self, directory: Path, count: int) -> None:
+        self._directory, self._count = directory, count
+        self._needed: Counter[str] = Counter()
+        self._held: set[Any] = set()
+        self._files = contextlib.ExitStack()
+
+    def pytest_collection_finish(self, session: pytest.Session) -> None:
+        full = is_full(session.config)
+        for item in session.items:
+            scope = scope_of(item.nodeid, full=full)
+            self._needed[scope] = max(self._needed[scope], pools_of(item, full=full))
+
+    @pytest.hookimpl(wrapper=True, tryfirst=True)  # the wait does not count towards the test's timeout
+    def pytest_runtest_protocol(
+        self, item: pytest.Item, nextitem: pytest.Item | None
+    ) -> Generator[None, Any, Any]:
+        if not self._held and (needed := self._needed[scope_of(item.nodeid, full=is_full(item.config))]):
+            self._acquire(min(needed, self._count))
+        try:
+            return (yield)
+        finally:
+            if is_last_of_group(item, nextitem):
+                self._files.close()
+                self._held.clear()
+
+    def _acquire(self, needed: int) -> None:
+        paths = [self._directory / f"pool-slot-{number}" for number in range(self._count)]
+        slots = [self._files.enter_context(path.open("w")) for path in paths]
+        with (self._directory / "pool-queue").open("w") as queue:
+            fcntl.flock(queue, fcntl.LOCK_EX)  # two processes with half of their slots would deadlock
+            while True:
+                for slot in slots:
+                    with contextlib.suppress(BlockingIOError):
+                        fcntl.flock(slot, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                        self._held.add(slot)
+                    if len(self._held) == needed:
+                        return
+                time.sleep(0.1)
