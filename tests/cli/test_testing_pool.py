@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.selection import full_only
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm
 
@@ -22,12 +23,9 @@ def document(pool: RunningPool, command: str) -> Any:
     return json.loads(run(pool, f"{command} --json"))
 
 
-@pytest.mark.full
-def test_the_clock_and_faults_survive_a_restart(
-    make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
-) -> None:
-    pool = make_pool(attended=False, options=("--testing",))
-    pool.activate(officers, 2)
+@pytest.mark.parametrize("restart", [False, full_only(True)], ids=["running", "restarted"])
+def test_the_clock_and_faults_hold_at_every_partition(testing_pool: RunningPool, restart: bool) -> None:
+    pool = testing_pool
     with pool.client() as user:
         user.create_key("rotated", key_type="EC", curve="P-256")
         user.update_key_rotation_policy("keys/rotated", time_after_create="P30D")
@@ -37,9 +35,10 @@ def test_the_clock_and_faults_survive_a_restart(
     roles = "/providers/Microsoft.Authorization/roleDefinitions"
     assert RestClient(pool).call("GET", roles).status == 429
 
-    pool.down()
-    pool.up()
-    pool.await_states(["SERVING"] * 3)
+    if restart:
+        pool.down()
+        pool.up()
+        pool.await_states(["SERVING"] * 3)
 
     assert "the clock is 31d ahead; active faults: 1" in run(pool, "status")
     assert document(pool, "clock show")["offset_seconds"] == 31 * 86_400
@@ -48,7 +47,6 @@ def test_the_clock_and_faults_survive_a_restart(
     assert "2 of 2" in run(pool, "fault list")
     over_http = rest.call("GET", "/_mhsm/faults", version="").value
     assert document(pool, "fault clear") == over_http == {"faults": [added | {"matched": 2, "injected": 2}]}
-    pool.down()
 
 
 @pytest.mark.full

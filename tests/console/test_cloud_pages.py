@@ -17,7 +17,7 @@ from tests.support.azure_rbac import ASSIGNMENTS, DEFINITIONS, OWNER
 from tests.support.gateway_client import MANAGEMENT, GatewayClient
 from tests.support.vault_client import body_of
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 GRAPH = "https://graph.microsoft.com/v1.0"
 HERE = {"location": "westeurope"}
@@ -76,10 +76,8 @@ class Shop:
 
 
 @pytest.fixture(scope="module")
-def real(make_pool):
-    pool = make_pool(attended=False, options=("--activate", "--testing"))
-    yield pool
-    pool.down()
+def real(shared_testing_pool):
+    return shared_testing_pool
 
 
 @pytest.fixture(scope="module")
@@ -94,9 +92,7 @@ def owner(real) -> GatewayClient:
 
 
 @pytest.fixture
-def shop(real, owner) -> Shop:
-    with real.client("administrator") as administrator:
-        administrator.reset()
+def shop(testing_pool, owner) -> Shop:
     return Shop(owner)
 
 
@@ -117,8 +113,8 @@ def test_resources_are_listed_by_group(console, shop):
     found = console.text("/resources?search=FRONT")
     assert ("front" in found, "worker" in found, "mhsm" in found) == (True, False, False)
     log = "/requests?caller=administrator"
-    assert 'href="/requests/' in console.get(f"{log}&operation=ListVaults").text
-    assert 'href="/requests/' not in console.get(log).text  # the console hides its own reads
+    newest = re.search(r'href="/requests/\d+/\d+"', console.get(f"{log}&operation=ListVaults").text)[0]
+    assert newest not in console.get(log).text  # the console hides its own reads
 
 
 def test_identities_are_listed_with_their_ids(console, shop):

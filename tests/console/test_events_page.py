@@ -18,11 +18,40 @@ from tests.support.running_pool import until
 from tests.support.vault_client import body_of
 from tests.support.webhook import SECONDS, Webhook
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 SECRETS = "https://shop-vault.vault.azure.net/secrets"
 
 
+def subscribe(owner, webhook):
+    """Create a vault whose events go to the webhook, and return the URL of its topic."""
+
+    def put(url, **properties):
+        return body_of(owner.call("PUT", url, {"location": "westeurope", "properties": properties}))
+
+    group = f"{owner.subscription}/resourceGroups/shop"
+    topic = f"{group}/providers/Microsoft.EventGrid/systemTopics/topic"
+    put(group)
+    source = put(f"{group}/providers/Microsoft.KeyVault/vaults/shop-vault", enableRbacAuthorization=True)[
+        "id"
+    ]
+    put(topic, source=source, topicType="Microsoft.KeyVault.vaults")
+    put(f"{topic}/eventSubscriptions/rotation", **webhook.properties("?code=hidden"))
+    return topic
+
+
+def test_a_new_version_is_delivered_and_shown(testing_pool):
+    owner = GatewayClient(testing_pool.directory)
+    with Webhook() as webhook, served.in_thread(Clients(testing_pool.directory)) as link:
+        subscribe(owner, webhook)
+        body_of(owner.call("PUT", f"{SECRETS}/db", {"value": "v"}))
+        event = webhook.next().event
+        assert (event["eventType"], event["subject"]) == ("Microsoft.KeyVault.SecretNewVersionCreated", "db")
+        console = served.Visitor(link)
+        until(lambda: "1 delivered 0 pending" in console.text("/events"), SECONDS, "the delivery on the page")
+
+
+@pytest.mark.full
 def test_deliveries_survive_a_kill_are_shown_and_end_with_a_reset(make_pool, tmp_path, monkeypatch):
     request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=hook -addext subjectAltName=IP:127.0.0.1"
     files = "-keyout hook.key -out hook.crt"
@@ -42,26 +71,10 @@ def test_deliveries_survive_a_kill_are_shown_and_end_with_a_reset(make_pool, tmp
     table = routes.read(pool.directory / routes.FILE)
     assert (table.webhook_hosts, table.loopback_webhooks) == (("127.0.0.1",), False)
     assert {table.api_port, table.first_pool.port, *ports.own_ports(pool.directory)} == set(table.pool_ports)
-    group = f"{owner.subscription}/resourceGroups/shop"
-    vault, topic = (
-        f"{group}/providers/{name}"
-        for name in ("Microsoft.KeyVault/vaults/shop-vault", "Microsoft.EventGrid/systemTopics/topic")
-    )
-
-    def put(url, **properties):
-        reply = owner.call("PUT", url, {"location": "westeurope", "properties": properties})
-        assert reply.status < 300, reply.value
-        return reply.value
-
-    def subscribe(webhook):
-        put(group)
-        source = put(vault, enableRbacAuthorization=True)["id"]
-        put(topic, source=source, topicType="Microsoft.KeyVault.vaults")
-        put(f"{topic}/eventSubscriptions/rotation", **webhook.properties("?code=hidden"))
 
     with Webhook(tls) as webhook, served.in_thread(Clients(pool.directory)) as link:
         console = served.Visitor(link)
-        subscribe(webhook)
+        topic = subscribe(owner, webhook)
         webhook.status = 503
         webhook.released.clear()
         body_of(owner.call("PUT", f"{SECRETS}/first", {"value": "v"}))
@@ -83,6 +96,6 @@ def test_deliveries_survive_a_kill_are_shown_and_end_with_a_reset(make_pool, tmp
         with pool.client("administrator") as administrator:
             administrator.reset()
         assert "No event subscriptions" in console.text("/events")
-        subscribe(webhook)
+        subscribe(owner, webhook)
         assert "0 delivered 0 pending" in console.text("/events")
     pool.down()

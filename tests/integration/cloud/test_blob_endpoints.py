@@ -14,8 +14,10 @@ from hsm_pool.node.supervision.processes import is_running
 from tests.support.azurite_process import azurite_of
 from tests.support.gateway_client import GatewayClient
 from tests.support.running_pool import mhsm, until
+from tests.support.vault_client import body_of
+from tests.support.vault_site import ENCRYPTION_USER, PLACED, WITH_IDENTITY
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.needs("azurite")]
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.needs("azurite")]
 
 BLOB = "https://shop.blob.core.windows.net/files/one"
 READER = "2a2b9908-6ea1-4ae2-8e65-a410df84e7d1"
@@ -38,8 +40,34 @@ def upload(client):
     assert status(client, "PUT", BLOB, b"figures") == 201
 
 
-def test_blobs_follow_their_account_and_their_pool(make_pool):
-    pool = make_pool(attended=False, options=("--activate", "--testing"))
+def test_blobs_are_unreadable_while_their_customer_managed_key_is_disabled(testing_pool):
+    owner = GatewayClient(testing_pool.directory)
+    group = f"{owner.subscription}/resourceGroups/shop"
+    vault = f"{group}/providers/Microsoft.KeyVault/vaults/shop"
+    account = f"{group}/providers/Microsoft.Storage/storageAccounts/shop"
+
+    def send(method, url, body=PLACED, **properties):
+        return body_of(owner.call(method, url, {**body, "properties": properties}))
+
+    send("PUT", group)
+    send("PUT", vault, enableRbacAuthorization=True, enablePurgeProtection=True)
+    created = body_of(owner.call("POST", "https://shop.vault.azure.net/keys/master/create", {"kty": "RSA"}))
+    principal_id = send("PUT", account, WITH_IDENTITY)["identity"]["principalId"]
+    assignment = f"{vault}/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
+    send("PUT", assignment, {}, roleDefinitionId=ENCRYPTION_USER, principalId=principal_id)
+    key = {"keyvaulturi": "https://shop.vault.azure.net/", "keyname": "master"}
+    send("PATCH", account, {}, encryption={"keySource": "Microsoft.Keyvault", "keyvaultproperties": key})
+    upload(owner)
+
+    for enabled, expected in ((False, 403), (True, 200)):
+        body_of(owner.call("PATCH", created["key"]["kid"], {"attributes": {"enabled": enabled}}))
+        mhsm("clock", "advance", "1h", "--data-dir", str(testing_pool.directory))
+        assert status(owner, "HEAD", BLOB) == expected
+
+
+@pytest.mark.full
+def test_blobs_follow_their_account_and_their_pool(testing_pool):
+    pool = testing_pool
     here = ("--data-dir", str(pool.directory))
     owner, alice = GatewayClient(pool.directory), GatewayClient(pool.directory, "--as", "alice")
     group = f"{owner.subscription}/resourceGroups/shop"

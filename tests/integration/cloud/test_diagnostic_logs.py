@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import http.client
 import json
 import os
@@ -13,13 +14,14 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from hsm_pool import seed
 from tests.support.azurite_process import azurite_of
 from tests.support.gateway_client import MANAGEMENT, GatewayClient
 from tests.support.running_pool import mhsm, until
-from tests.support.second_hsm import SECOND, SecondHsm
+from tests.support.second_hsm import SECOND
 from tests.support.vault_client import body_of
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.needs("azurite")]
+pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.needs("azurite")]
 
 PLACED = {"location": "westeurope"}
 
@@ -72,25 +74,38 @@ def printed(directory, *options):
     ).stdout.splitlines()
 
 
-def test_delivery_survives_a_restart_kills_and_a_reset(make_pool, tmp_path):
-    seed = tmp_path / "seed.yaml"
-    seed.write_text("vaults:\n  shop: {}\n")
-    pool = make_pool(attended=False, options=("--activate", "--testing", "--seed-file", str(seed)))
-    owner, here = GatewayClient(pool.directory), ("--data-dir", str(pool.directory))
-    logs = Logs(owner, f"{owner.subscription}/resourceGroups/vaults/providers/Microsoft.KeyVault/vaults/shop")
+@pytest.fixture
+def logs(testing_pool):
+    seed.apply(testing_pool.directory, {"vaults": {"shop": {}}})
+    owner = GatewayClient(testing_pool.directory)
+    return Logs(owner, f"{owner.subscription}/resourceGroups/vaults/providers/Microsoft.KeyVault/vaults/shop")
 
-    def use(name):
-        body_of(owner.call("PUT", f"https://shop.vault.azure.net/secrets/{name}", {"value": "hunter2"}))
 
+def set_secret(owner, name):
+    body_of(owner.call("PUT", f"https://shop.vault.azure.net/secrets/{name}", {"value": "hunter2"}))
+
+
+def test_records_are_delivered_once_the_firewall_admits_azure_services(testing_pool, logs):
     def set_bypass(bypass):
         rules = {"networkAcls": {"defaultAction": "Deny", "bypass": bypass}}
-        body_of(owner.call("PATCH", logs.account, {"properties": rules}))
+        body_of(logs.owner.call("PATCH", logs.account, {"properties": rules}))
 
     set_bypass("None")
-    use("first")
-    until(lambda: "bypass" in owner.call("GET", logs.setting).value["delivery"]["error"], 60, "the error")
+    set_secret(logs.owner, "first")
+    until(
+        lambda: "bypass" in logs.owner.call("GET", logs.setting).value["delivery"]["error"], 60, "the error"
+    )
     set_bypass("AzureServices")
-    assert logs.lines_with("first") == printed(pool.directory, "--operation", "SecretSet")
+    assert logs.lines_with("first") == printed(testing_pool.directory, "--operation", "SecretSet")[-1:]
+
+
+@pytest.mark.full
+def test_delivery_survives_a_restart_kills_and_a_reset(testing_pool, logs):
+    pool, owner = testing_pool, logs.owner
+    here = ("--data-dir", str(pool.directory))
+    use = functools.partial(set_secret, owner)
+    use("first")
+    logs.lines_with("first")
 
     os.kill(azurite_of(pool.connection.token_issuer["process_id"]), signal.SIGKILL)
     use("second")
@@ -112,8 +127,9 @@ def test_delivery_survives_a_restart_kills_and_a_reset(make_pool, tmp_path):
     assert len(logs.lines_with("fifth")) == 1
 
 
-def test_a_second_managed_hsm_delivers_its_own_log(make_pool, officers):
-    second = SecondHsm(make_pool(attended=False, options=("--name", "first")))
+@pytest.mark.full
+def test_a_second_managed_hsm_delivers_its_own_log(second_hsm, officers):
+    second = second_hsm
     second.put(initialAdminObjectIds=[second.alice.client_id])
     logs = Logs(second.owner, second.url)
     second.activate(officers)

@@ -11,7 +11,7 @@ import pytest
 from tests.support.gateway_client import GatewayClient, proxy_variables
 from tests.support.running_pool import mhsm
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 SECRETS_USER = "4633458b-17de-408a-b874-0445c86b69e6"
 HERE = {"location": "local"}
@@ -39,7 +39,9 @@ for _ in range(2):
 """
 
 
-def test_a_program_has_exactly_the_roles_of_its_identity(pool):
+def test_a_program_has_exactly_the_roles_of_its_identity(testing_pool):
+    pool = testing_pool
+
     def run(*arguments, **options):
         return mhsm("run", "--data-dir", str(pool.directory), *arguments, **options)
 
@@ -73,8 +75,10 @@ def test_a_program_has_exactly_the_roles_of_its_identity(pool):
     created = run(sys.executable, "-c", CREATE_SITE, site, json.dumps({**HERE, "identity": block}))
     assert created.stderr.count("had no effect: Microsoft.Web/sites\n") == 1
 
-    as_reader = run("--identity", "reader", sys.executable, "-c", READ_SECRET)
+    as_reader = run("--identity", "reader", "--access-report", sys.executable, "-c", READ_SECRET)
     assert as_reader.stdout.split() == ["hello", "hello"]
+    assert "reader (managed identity)" in as_reader.stderr
+    assert "secrets/getSecret/action (2)" in as_reader.stderr
     assert "had no effect" not in as_reader.stderr
     as_app = run("--identity", "app", sys.executable, "-c", READ_SECRET, client_id)
     assert as_app.stdout.split() == ["403", "403", "hello"]

@@ -9,7 +9,7 @@ import pytest
 from tests.support.running_pool import ROOT
 from tests.support.unprivileged_machine import MHSM, TOKEN, Machine, unprivileged_machine
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 PRIVATE = ("--network", "private")
 SECRET = "https://closed.vault.azure.net/secrets/one?api-version=7.5"
@@ -72,6 +72,7 @@ def test_only_a_private_run_with_a_role_reads_the_secret(machine, options, scrip
     assert (response.get("value") or response["error"]["innererror"]["code"]) == expected
 
 
+@pytest.mark.full
 def test_a_denied_run_names_the_address_that_the_firewall_admits(machine):
     url = SECRET.replace("closed", "office")
     read = ("sh", "-c", WITH_SECRET, url, "--fail")
@@ -82,6 +83,7 @@ def test_a_denied_run_names_the_address_that_the_firewall_admits(machine):
 
 
 @pytest.mark.needs("az")
+@pytest.mark.full
 def test_az_does_not_reuse_a_token_from_the_other_network(machine):
     show = (ROOT / ".programs/az/bin/az", "keyvault", "secret", "show", "--id", SECRET.partition("?")[0])
     assert json.loads(machine.run(*MHSM, "run", *PRIVATE, *show).stdout)["value"] == "plaintext"

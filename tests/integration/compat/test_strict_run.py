@@ -12,7 +12,7 @@ import pytest
 
 from hsm_pool.common.compat_rules import RULES
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 MHSM = [sys.executable, "-m", "hsm_pool.cli"]
 PROGRAM = """

@@ -20,7 +20,7 @@ from tests.support.rest_client import Reply, RestClient
 from tests.support.retries import report_retry
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 SECRET = b"k" * 32
 ALGORITHM = "A256KWP"
@@ -116,6 +116,7 @@ def test_an_external_key_works_at_every_partition(connected: RunningPool, user: 
         assert (refused.status, refused.code) == (403, "Forbidden")
 
 
+@pytest.mark.full
 def test_the_connection_and_its_keys_are_audited_and_survive_a_restart(
     connected: RunningPool, user: RestClient, officers: list[TestOfficer]
 ) -> None:

@@ -33,25 +33,15 @@ from hsm_pool.partition.core.model import KeyOperation
 from mhsm.keys.v1 import keys_pb2
 from security_domain.encoding import decode, encode
 from tests.support.released_keys import unwrap_released_key
-from tests.support.running_pool import SECONDS_MIN, RunningPool, TestOfficer, mhsm
+from tests.support.running_pool import SECONDS_MIN, RunningPool, mhsm
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 ENVIRONMENT = rsa.generate_private_key(65_537, 2048)
-KEYS_MAX = 20
+KEYS_MAX = 3
 SECRET = bytes(range(100, 132))
 EXPORTABLE = keys_pb2.KeyAttributes(exportable=True)
 CLAIMS = {"sdk-test": True, "x-ms": {"svn": 3}}
-
-
-@pytest.fixture(scope="module")
-def pool(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> Iterator[RunningPool]:
-    """A pool whose key limit is only slightly above what this module creates."""
-    limits = ("--keys-max", str(KEYS_MAX), "--versions-per-key-max", "2")
-    pool = make_pool(attended=True, options=limits)
-    pool.activate(officers, 2)
-    yield pool
-    pool.down()
 
 
 def policy(pool: RunningPool, claim: str = "sdk-test", value: Any = True) -> bytes:
@@ -425,8 +415,11 @@ def test_the_secure_wrap_commands_work_and_are_audited(pool: RunningPool, tmp_pa
     } <= noted
 
 
-def test_the_configured_key_and_version_limits_are_enforced(pool: RunningPool) -> None:
+@pytest.mark.full
+def test_the_configured_key_and_version_limits_are_enforced(make_pool: Callable[..., RunningPool]) -> None:
     """``mhsm up --keys-max --versions-per-key-max`` hold on every partition; soft-deleted keys count."""
+    limits = ("--keys-max", str(KEYS_MAX), "--versions-per-key-max", "2")
+    pool = make_pool(attended=False, options=("--activate", *limits))
     kind: dict[str, Any] = {"key_type": keys_pb2.KEY_TYPE_OCT, "size_bits": 128}
     with pool.client() as client:
         for _ in range(2):

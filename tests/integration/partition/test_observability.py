@@ -24,7 +24,7 @@ from tests.support.operation_tables import PERMISSIONS
 from tests.support.running_pool import ROOT, RunningPool, TestOfficer, until
 from tests.unit.partition.observability.trace_collector import PARENT_ID, SAMPLED, TRACE_ID, Collector
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 KEY = "canary-of-a-key"
 LABELS = {

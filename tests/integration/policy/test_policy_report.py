@@ -7,9 +7,10 @@ import pytest
 from hsm_pool import limits, seed
 from hsm_pool.cloud.client import CloudClient
 from hsm_pool.common.azure_policy.model import DEFINITIONS_PATH, FACTS_PATH
+from hsm_pool.errors import DisallowedByPolicy
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import mhsm
-from tests.support.second_hsm import SECOND, SecondHsm
+from tests.support.second_hsm import SECOND
 from tests.support.vault_client import VaultClient
 
 DAY_MS = 86_400_000
@@ -49,30 +50,26 @@ def test_facts_need_list_rights_and_omit_values_and_backing_objects(api_pool):
     assert (web["issuer_name"], web["issuer_common_name"], web["validity_months"]) == ("Self", "Shop", 3)
 
 
-@pytest.mark.full
-@pytest.mark.pool
-@pytest.mark.slow
-def test_the_report_follows_the_clock_scopes_rights_and_firewalls(make_pool, officers):
-    pool = make_pool(attended=False, options=("--name", "first", "--testing"))
-    pool.activate(officers, 2)
-    seed.apply(pool.directory, SEED)
-    cloud, directory = (
-        CloudClient.of_principal(pool.connection, "development"),
-        f"--data-dir={pool.directory}",
-    )
+class Governance:
+    """Assigns policies in a seeded pool, and reads their report."""
 
-    def assign(definition, excluded=(), **values):
+    def __init__(self, pool):
+        seed.apply(pool.directory, SEED)
+        self.cloud = CloudClient.of_principal(pool.connection, "development")
+        self.directory = f"--data-dir={pool.directory}"
+
+    def assign(self, definition, excluded=(), **values):
         properties = {
             "policyDefinitionId": f"{DEFINITIONS_PATH}/{definition}",
             "parameters": {name: {"value": value} for name, value in values.items()},
-            "notScopes": [f"{cloud.subscription}/resourceGroups/{group}" for group in excluded],
+            "notScopes": [f"{self.cloud.subscription}/resourceGroups/{group}" for group in excluded],
         }
-        path = f"{cloud.subscription}/providers/Microsoft.Authorization/policyAssignments/{definition}"
-        cloud.call("PUT", f"{path}?api-version=2023-04-01", {"properties": properties})
+        path = f"{self.cloud.subscription}/providers/Microsoft.Authorization/policyAssignments/{definition}"
+        self.cloud.call("PUT", f"{path}?api-version=2023-04-01", {"properties": properties})
 
-    def report(*options):
+    def report(self, *options):
         """Return the names that violate a rule, and those that were not checked."""
-        ended = mhsm("policy", "report", "--json", directory, *options, check=False)
+        ended = mhsm("policy", "report", "--json", self.directory, *options, check=False)
         assert ended.stdout, ended.stderr
         result = json.loads(ended.stdout)
         assert ended.returncode == bool(result["violations"] or result["not_checked"])
@@ -80,6 +77,12 @@ def test_the_report_follows_the_clock_scopes_rights_and_firewalls(make_pool, off
             gap.split(":")[0] for gap in result["not_checked"]
         ]
 
+
+@pytest.mark.pool
+@pytest.mark.slow
+def test_the_report_follows_the_clock_rights_and_firewalls(testing_pool):
+    governance = Governance(testing_pool)
+    assign, report, directory = governance.assign, governance.report, governance.directory
     assign("e8d99835-8a06-45ae-a8e0-87a91941ccfe", maximumValidityInDays=10)  # the age of secrets
     assert report() == ([], [])
     mhsm("clock", "advance", "11d", directory)
@@ -88,12 +91,28 @@ def test_the_report_follows_the_clock_scopes_rights_and_firewalls(make_pool, off
     assert report("--deny-only") == ([], [])
     assert mhsm("policy", "report", "--as=app", directory, check=False).returncode == 1
 
-    with pool.client("administrator") as administrator:
+    with testing_pool.client("administrator") as administrator:
         administrator.update_vault("kv1", allowed_networks=["192.0.2.0/24"])
     assert report() == ([], ["vaults/kv1/secrets"])
     assert report("--network=192.0.2.7") == (secrets, [])
 
-    second = SecondHsm(pool)
+
+@pytest.mark.pool
+@pytest.mark.slow
+def test_a_deny_assignment_rejects_new_keys_and_reports_existing_ones(testing_pool):
+    governance = Governance(testing_pool)
+    governance.assign("1d478a74-21ba-4b9f-9d8f-8e6fced0eec5", effect="Deny")  # HSM keys must expire
+    with testing_pool.client() as user, pytest.raises(DisallowedByPolicy):
+        user.create_key("lasting", key_type="EC", curve="P-256")
+    assert governance.report("--deny-only") == (["managedHSMs/first/keys/signer"], [])
+
+
+@pytest.mark.full
+@pytest.mark.pool
+@pytest.mark.slow
+def test_the_report_follows_scopes_and_covers_a_second_hsm(testing_pool, second_hsm, officers):
+    governance, second = Governance(testing_pool), second_hsm
+    assign, report, directory = governance.assign, governance.report, governance.directory
     second.put(initialAdminObjectIds=[second.alice.client_id])
     assign("1d478a74-21ba-4b9f-9d8f-8e6fced0eec5")  # HSM keys must expire
     assign("c39ba22d-4428-4149-b981-70acb31fc383", ["mhsm"], effect="Deny")  # purge protection

@@ -26,17 +26,10 @@ from tests.unit.cloud.deployments import (
     values,
 )
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 PASSWORD = "[parameters('password')]"
 SECURE = {"password": {"type": "securestring"}}
-
-
-@pytest.fixture(scope="module")
-def testing_pool(make_pool):
-    pool = make_pool(attended=False, options=("--testing", "--activate"))
-    yield pool
-    pool.down()
 
 
 class Group:
@@ -121,6 +114,7 @@ def test_secure_values_reach_only_the_vault(testing_pool):
             assert SECRET.encode() not in content and base64.b64encode(SECRET.encode()) not in content, path
 
 
+@pytest.mark.full
 def test_only_a_template_may_exceed_the_usual_request_size(testing_pool):
     group = Group(testing_pool, "large")
     body = request(template(metadata={"padding": "x" * (limits.DEPLOYMENT_BYTES_MAX - 1000)}))
@@ -131,6 +125,7 @@ def test_only_a_template_may_exceed_the_usual_request_size(testing_pool):
     assert reply.value["error"]["message"] == "The request body must not exceed 4,194,304 bytes."
 
 
+@pytest.mark.full
 def test_a_killed_deployment_fails_and_succeeds_when_repeated(testing_pool):
     group, body = Group(testing_pool, "killed"), request(slow_template(limits.TEMPLATE_RESOURCES_MAX))
     process_id = testing_pool.connection.token_issuer["process_id"]
@@ -141,6 +136,7 @@ def test_a_killed_deployment_fails_and_succeeds_when_repeated(testing_pool):
     assert len(group.deploy(body)["outputResources"]) == limits.TEMPLATE_RESOURCES_MAX
 
 
+@pytest.mark.full
 def test_a_reset_leaves_nothing_of_a_running_deployment(testing_pool):
     group = Group(testing_pool, "reset")
     group.start(request(slow_template(limits.TEMPLATE_RESOURCES_MAX)))

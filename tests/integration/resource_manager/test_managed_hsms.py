@@ -15,7 +15,7 @@ from tests.support.rest_client import DOWNLOAD, download_body
 from tests.support.running_pool import mhsm, until
 from tests.support.second_hsm import SECOND, SecondHsm
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool(count=2), pytest.mark.slow]
 
 FIRST = "https://first.managedhsm.azure.net"
 
@@ -47,6 +47,7 @@ def test_a_created_hsm_is_a_separate_pool_that_only_its_administrators_can_use(s
         second.alice.call("GET", f"{SECOND}/settings")
 
 
+@pytest.mark.full
 def test_a_created_hsm_keeps_its_data_across_a_restart_and_a_recovery(second, officers):
     second.activate(officers)
     assignments = f"{SECOND}/providers/Microsoft.Authorization/roleAssignments"
@@ -65,6 +66,7 @@ def test_a_created_hsm_keeps_its_data_across_a_restart_and_a_recovery(second, of
 
 
 @pytest.mark.parametrize("killed", [False, True])
+@pytest.mark.full
 def test_a_temporary_pool_is_removed(killed):
     script = '"$0" -m hsm_pool.cli key list >/dev/null && echo "$AZURE_MANAGEDHSM_URL $MHSM_DATA_DIR"'
     program = [sys.executable, "-m", "hsm_pool.cli", "run", "--temporary", "--name", "brief"]
