@@ -85,7 +85,13 @@ def set_secret(owner, name):
     body_of(owner.call("PUT", f"https://shop.vault.azure.net/secrets/{name}", {"value": "hunter2"}))
 
 
-def test_records_are_delivered_once_the_firewall_admits_azure_services(testing_pool, logs):
+def test_the_storage_account_gets_the_records_that_the_command_prints(testing_pool, logs):
+    set_secret(logs.owner, "first")
+    assert logs.lines_with("first") == printed(testing_pool.directory, "--operation", "SecretSet")[-1:]
+
+
+@pytest.mark.full
+def test_records_are_delivered_once_the_firewall_admits_azure_services(logs):
     def set_bypass(bypass):
         rules = {"networkAcls": {"defaultAction": "Deny", "bypass": bypass}}
         body_of(logs.owner.call("PATCH", logs.account, {"properties": rules}))
@@ -96,7 +102,7 @@ def test_records_are_delivered_once_the_firewall_admits_azure_services(testing_p
         lambda: "bypass" in logs.owner.call("GET", logs.setting).value["delivery"]["error"], 60, "the error"
     )
     set_bypass("AzureServices")
-    assert logs.lines_with("first") == printed(testing_pool.directory, "--operation", "SecretSet")[-1:]
+    assert len(logs.lines_with("first")) == 1
 
 
 @pytest.mark.full

@@ -13,7 +13,7 @@ from mhsm.keys.v1 import keys_pb2
 from tests.support.running_pool import RunningPool, TestOfficer
 from tests.support.store_access import StoreAccess
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool(count=2), pytest.mark.slow]
 
 
 def test_a_pool_runs_on_an_external_etcd_cluster(

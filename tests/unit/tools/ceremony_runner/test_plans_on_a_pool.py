@@ -16,15 +16,13 @@ from tests.unit.tools.ceremony_runner.helpers import ceremony
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 
-@pytest.mark.full
 def test_a_pools_life_cycle_runs_from_the_bundled_plans(
-    make_pool: Callable[..., RunningPool], tmp_path: Path
+    make_pool: Callable[..., RunningPool], tmp_path: Path, full: bool
 ) -> None:
-    """Runs every plan to its end, and aborts one ceremony after it has begun."""
+    """Runs the activation plan. With --full, runs every plan and aborts one ceremony after it has begun."""
     pool = make_pool(attended=True)
     at = ("--data-dir", str(pool.directory))
-    for directory in ("officers", "new"):
-        mhsm("officers", "make", "--output-dir", str(tmp_path / directory))
+    mhsm("officers", "make", "--output-dir", str(tmp_path / "officers"))
 
     def hold(name: str) -> None:
         """Hold a ceremony with the plan's own defaults."""
@@ -38,6 +36,10 @@ def test_a_pools_life_cycle_runs_from_the_bundled_plans(
         assert json.loads(verified.stdout)["steps_done"] == steps
 
     hold("activation")
+    pool.await_states(["SERVING"] * 3)
+    if not full:
+        return
+    mhsm("officers", "make", "--output-dir", str(tmp_path / "new"))
     # Aborted after it began: the output names the pool's ceremony and the correct command to end it.
     (tmp_path / "answers.json").write_text(json.dumps({"confirm": ["continue"] * 4 + ["abort"]}))
     broken = ("ceremony", "run", "officer-change", "--answers", "answers.json", "--output", "t.json", *at)
