@@ -1,4 +1,4 @@
-"""The tutorials work as written, from the wheel, without root or a network."""
+"""The tutorials work as written, from a wheel and from a Git URL, without root or a network."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import tutorials
-from tests.support.installed_package import InstalledPackage
+from tests.support.installed_package import InstalledPackage, git_url, wheel_from_source_archive
 from tests.support.running_pool import ROOT
 from tests.support.unprivileged_machine import unprivileged_machine
 
@@ -20,9 +20,9 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.
 Follow = Callable[[str], None]
 
 
-@pytest.fixture(scope="module")
-def installed(tmp_path_factory: pytest.TempPathFactory) -> InstalledPackage:
-    package = InstalledPackage(tmp_path_factory.mktemp("installed"))
+@pytest.fixture(scope="module", params=[wheel_from_source_archive, git_url])
+def installed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> InstalledPackage:
+    package = InstalledPackage(tmp_path_factory.mktemp("installed"), request.param)
     package.install_etcd()
     package.environment["PATH"] += f":{ROOT}/.programs/bicep/bin:{ROOT}/.programs/terraform/bin"
     mirror = f'filesystem_mirror {{\npath = "{ROOT}/.programs/terraform/plugins"\n}}'
@@ -49,6 +49,12 @@ def page(name: str) -> str:
 @pytest.mark.parametrize("name", ["run-a-program", "test-with-pytest", "first-ceremony"])
 def test_tutorial(follow: Follow, name: str) -> None:
     follow(page(name))
+
+
+def test_the_readme_shows_grpc_a_chaos_test_and_a_ceremony(follow: Follow) -> None:
+    sections = (ROOT / "README.md").read_text().split("\n## ")
+    (section,) = (section for section in sections if section.startswith("gRPC, chaos tests and ceremonies"))
+    follow(section)
 
 
 @pytest.mark.parametrize(
