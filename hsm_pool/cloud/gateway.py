@@ -30,7 +30,6 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Final, cast
 
-import structlog
 import uvloop
 
 from hsm_pool import limits
@@ -55,7 +54,7 @@ _RETRY_SECONDS: Final = 0.05
 _WATCHER_BUFFER_BYTES_MAX: Final = 64 * 1024
 _SPARE_FILES: Final = 64
 
-_log = structlog.get_logger()
+_log = logs.ProblemLogger()
 
 
 @dataclass(frozen=True, slots=True)
@@ -454,7 +453,6 @@ def main() -> None:
     parser.add_argument("--public-address", default="", help="the address that the credential proves")
     arguments = parser.parse_args()
     credential = arguments.private_credential
-    logs.configure()
     sockets = [socket.socket(fileno=descriptor) for descriptor in arguments.socket]
     gateway = Gateway(
         partial(routes.read, arguments.routes),

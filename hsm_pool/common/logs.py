@@ -7,6 +7,7 @@ type and the field's name does not suggest a secret.
 
 from __future__ import annotations
 
+import json
 import logging
 import re
 import sys
@@ -17,8 +18,7 @@ from pathlib import PurePath
 from types import FrameType
 from typing import Any, Final, TextIO, cast
 
-import structlog
-from structlog.typing import EventDict, WrappedLogger
+from hsm_pool.common import timestamps
 
 REDACTED: Final = "[redacted]"
 _TEXT_LENGTH_MAX = 2_000
@@ -41,7 +41,7 @@ The JWT pattern is bounded so that a search takes linear time.
 """
 
 
-def redact(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
+def redact(_logger: object, _method: str, event: Mapping[str, Any]) -> dict[str, Any]:
     """Redact sensitive fields and values from an event. This is a structlog processor."""
     return _clean_fields(event, 0)
 
@@ -99,8 +99,28 @@ class _Lossy:
             self._stream.flush()
 
 
+class ProblemLogger:
+    """Writes the same lines as :func:`configure`, for processes that log only warnings and errors.
+
+    Importing structlog would be a third of their start time, because it loads rich and asyncio.
+    """
+
+    def warning(self, event: str, **fields: object) -> None:
+        self._write({**fields, "event": event, "level": "warning"})
+
+    def error(self, event: str, **fields: object) -> None:
+        self._write({**fields, "event": event, "level": "error"})
+
+    @staticmethod
+    def _write(fields: dict[str, object]) -> None:
+        line = json.dumps(_clean_fields({**fields, "timestamp": timestamps.now("microseconds")}, 0))
+        print(line, file=_Lossy(sys.stderr), flush=True)
+
+
 def configure() -> None:
-    """Send log events at level INFO and above to standard error."""
+    """Send structlog's events at level INFO and above to standard error."""
+    import structlog
+
     structlog.configure(
         processors=[
             structlog.processors.add_log_level,

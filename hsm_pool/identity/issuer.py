@@ -15,7 +15,6 @@ Blob Storage. If it is started with ``--cloud``, the same port also serves the A
 
 from __future__ import annotations
 
-from hsm_pool.cloud import internal_errors
 from hsm_pool.common import fast_imports
 
 # isort: split
@@ -49,6 +48,7 @@ from joserfc.jwk import ECKey
 from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.client.development_client import object_id
+from hsm_pool.cloud import internal_errors
 from hsm_pool.cloud.api import RUN_PATHS, CloudApi, CloudHandler
 from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.settings import API_CERTIFICATE

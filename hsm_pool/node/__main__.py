@@ -11,7 +11,6 @@ import os
 import sys
 from pathlib import Path
 
-from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
@@ -34,7 +33,6 @@ def main() -> int:
     users = None
     if arguments.partition_user is not None and arguments.store_user is not None:
         users = NodeUsers(os.getuid(), arguments.partition_user, arguments.store_user)
-    logs.configure()
     hardening.harden_process()
     settings = store_member.with_binary(settings_module.load(NodeSettings, arguments.settings))
     hardening.filter_system_calls(system_calls.NODE_AGENT)

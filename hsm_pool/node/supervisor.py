@@ -24,8 +24,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import structlog
-
 from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import CONNECTION_FORMAT, SUPERVISOR_LOCK
@@ -78,7 +76,7 @@ _TEXT_LENGTH_MAX = 64
 _RECREATED_DIRECTORIES = ("partition", "store", "audit", "logs")
 """Node subdirectories that are recreated if missing, so restoring a node's identity files is enough."""
 
-_log = structlog.get_logger()
+_log = logs.ProblemLogger()
 
 
 class AgentReport(NamedTuple):
@@ -597,7 +595,6 @@ def main() -> int:
         os.environ["PYTHONPATH"] = os.pathsep.join(import_path)
     try:
         _lock(directory)
-        logs.configure()
         os.umask(0o022)  # private files are created with explicit modes
         supervisor = Supervisor(directory)
         supervisor.start()

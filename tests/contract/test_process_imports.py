@@ -12,10 +12,10 @@ _UNWANTED = {
     "hsm_pool.partition.__main__": {"click", "hsm_pool.partition.api.payment.server"},
     "hsm_pool.partition.ceremony.child": {"asyncio", "grpc", "rich", "ssl", "structlog"},
     "fabric_controller.controller": {"cryptography", "rich", "structlog"},
-    "hsm_pool.node.__main__": {"cryptography"},
-    "hsm_pool.node.supervisor": {"grpc"},
+    "hsm_pool.node.__main__": {"cryptography", "structlog"},
+    "hsm_pool.node.supervisor": {"grpc", "structlog"},
     "hsm_pool.identity.issuer": {"google.protobuf", "grpc", "importlib.abc"},
-    "hsm_pool.cloud.gateway": {"cryptography", "google.protobuf", "grpc", "importlib.abc"},
+    "hsm_pool.cloud.gateway": {"cryptography", "google.protobuf", "grpc", "importlib.abc", "structlog"},
 }
 
 

@@ -13,13 +13,12 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-import structlog
-
+from hsm_pool.common import logs
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.node.etcd import store_member
 
-_log = structlog.get_logger()
+_log = logs.ProblemLogger()
 _FILE = "store-member.json"
 
 

@@ -15,8 +15,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-import structlog
-
+from hsm_pool.common import logs
 from hsm_pool.common.settings import REST_SOCKET, NodeSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import store_member
@@ -32,7 +31,7 @@ from hsm_pool.partition.firmware.slots import INSTALLED, Slots
 from hsm_pool.partition.sandbox import hardening
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 
-_log = structlog.get_logger()
+_log = logs.ProblemLogger()
 _PARTITION_BACKOFF_SECONDS = (0.05, 3.0)
 _STORE_BACKOFF_SECONDS = (0.05, 3.0)
 _PARTITION_STOP_SECONDS = 5.0

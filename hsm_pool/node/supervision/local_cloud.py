@@ -17,14 +17,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-import structlog
-
 from hsm_pool import limits
 from hsm_pool.client.data_directory import DirectoryRefused
 from hsm_pool.cloud import routes
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.common import azure_hosts, compat_rules
+from hsm_pool.common import azure_hosts, compat_rules, logs
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.common.guids import GUID
@@ -42,7 +40,7 @@ _FAILURES_MAX: Final = 3
 _SERVING_MIN: Final = 2
 _PROVISIONING_SECONDS_MAX: Final = 300.0
 
-_log = structlog.get_logger()
+_log = logs.ProblemLogger()
 
 
 class _Observer:
@@ -209,8 +207,8 @@ class LocalCloud:
                 self._listeners.append(_listen(address, settings.grpc_port, "--grpc-port"))
                 command.append(f"--grpc-socket={self._listeners[-1].fileno()}")
         descriptors = tuple(listener.fileno() for listener in self._listeners)
-        logs = directory / routes.DIRECTORY
-        self._gateway = Child("gateway", command, logs, _BACKOFF_SECONDS, descriptors=descriptors)
+        log_directory = directory / routes.DIRECTORY
+        self._gateway = Child("gateway", command, log_directory, _BACKOFF_SECONDS, descriptors=descriptors)
         self._routes = self._reconciled()
         routes.write(directory / routes.FILE, self._routes)
 

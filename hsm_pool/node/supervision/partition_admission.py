@@ -19,9 +19,8 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 import grpc
-import structlog
 
-from hsm_pool.common import inner_channels
+from hsm_pool.common import inner_channels, logs
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
@@ -31,7 +30,7 @@ from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.partition.firmware.slots import Slots
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
-_log = structlog.get_logger()
+_log = logs.ProblemLogger()
 _RETAINED_GENERATIONS = 2
 """How many generations of replaced directories are retained. An etcd member's takes 60 MB.
 

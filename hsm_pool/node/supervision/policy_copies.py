@@ -7,10 +7,9 @@ import time
 from pathlib import Path
 from typing import Final
 
-import structlog
-
 from hsm_pool import limits
 from hsm_pool.client.data_directory import ADMISSION_POLICY
+from hsm_pool.common import logs
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.azure_policy.pool_policy import FILE, PoolPolicy
 from hsm_pool.common.regular_files import read_own_file
@@ -19,7 +18,7 @@ _SOURCE: Final = Path("token-issuer", FILE)
 _COPY: Final = Path(ADMISSION_POLICY).with_name(FILE)
 _POLL_SECONDS: Final = 0.05
 
-_log = structlog.get_logger()
+_log = logs.ProblemLogger()
 
 
 class PolicyCopies:

@@ -13,12 +13,11 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 
-import structlog
-
+from hsm_pool.common import logs
 from hsm_pool.common.regular_files import open_own_file
 from hsm_pool.common.settings import REST_SOCKET
 
-_log = structlog.get_logger()
+_log = logs.ProblemLogger()
 _LOGS_RETAINED = 5
 _LOG_BYTES_MAX = 16 * 1024 * 1024
 """The size at which a log is rotated. A limit is needed because a process may run for a year, and any caller

@@ -16,15 +16,14 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-import structlog
-
+from hsm_pool.common import logs
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.etcd.store_member import other_members_listen
 from hsm_pool.node.supervision.processes import Child
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 
-_log = structlog.get_logger()
+_log = logs.ProblemLogger()
 _FAILURES_MIN: Final = 2
 """The number of consecutive failed partition starts after which the agent may exit. A partition that exited
 for an unrelated reason starts successfully before this number is reached.

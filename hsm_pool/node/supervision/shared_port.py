@@ -24,13 +24,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-import structlog
-
+from hsm_pool.common import logs
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning.ports import first_taken
 from hsm_pool.node.supervision.processes import state_of
 
-_log = structlog.get_logger()
+_log = logs.ProblemLogger()
 CHECK_SECONDS: Final = 0.25
 _MIGRATES: Final = Path("/proc/sys/net/ipv4/tcp_migrate_req")
 _PAUSED_OR_GONE: Final = frozenset(["T", "t", "Z", "X", ""])

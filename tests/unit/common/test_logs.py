@@ -6,6 +6,7 @@ import io
 import json
 import subprocess
 import sys
+from contextlib import redirect_stderr
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +22,7 @@ CANARY = "canary-7f3a91"
 
 
 def line(**fields: Any) -> str:
-    """Return what is written for an event."""
+    """Return what is written for an event, which must be the same for both loggers."""
     written = io.StringIO()
     logs.configure()
     configured = structlog.get_config()
@@ -32,7 +33,11 @@ def line(**fields: Any) -> str:
     structlog.reset_defaults()
     text = written.getvalue()
     assert text.count("\n") == 1
-    json.loads(text)
+    with redirect_stderr(io.StringIO()) as problems:
+        logs.ProblemLogger().warning("event", **fields)
+    event, problem = json.loads(text), json.loads(problems.getvalue())
+    assert event.pop("timestamp")[:19] <= problem.pop("timestamp")[:19]
+    assert event == problem
     return text
 
 
@@ -124,7 +129,8 @@ def test_logging_to_a_full_disk_does_not_crash_the_process() -> None:
     """A crashing supervisor would take down the whole pool."""
     program = (
         "import structlog\nfrom hsm_pool.common import logs\n"
-        "logs.configure()\nstructlog.get_logger().warning('full')\nprint('goes on')"
+        "logs.configure()\nstructlog.get_logger().warning('full')\n"
+        "logs.ProblemLogger().error('full')\nprint('goes on')"
     )
     with Path("/dev/full").open("w") as full:
         ended = subprocess.run(
