@@ -96,7 +96,8 @@ CREATED: dict[str, tuple[list[str], Kind | str]] = {
 
 
 @pytest.fixture(scope="module")
-def identities(pool: RunningPool) -> dict[str, Identity]:
+def identities(pool: RunningPool) -> Iterator[dict[str, Identity]]:
+    """Every identity by name. Their calls must create no key, and leave every partition serving."""
     pool_id = pool.connection.pool_id
     prefix = f"spiffe://{pool_id}/"
     application = f"{prefix}client/application"
@@ -124,7 +125,10 @@ def identities(pool: RunningPool) -> dict[str, Identity]:
     )
     found["officer"] = Identity(certificate, own_key, None, NOBODY, "officer")
     found["no certificate"] = Identity(None, None, None, NOBODY, "no certificate")
-    return found
+    yield found
+    pool.await_states(["SERVING"] * 3)
+    with pool.client() as client:
+        assert list(client.list_keys()) == []
 
 
 OTHERS = ("another pool", "pool id as a prefix", "another scheme")
@@ -217,13 +221,6 @@ def test_a_client_with_health_check_load_balancing_connects(
             pool_pb2.GetPartitionStatusRequest(), timeout=60, wait_for_ready=True
         )
     assert response.pool_id == pool.connection.pool_id
-
-
-def test_the_access_attempts_left_the_pool_unchanged(pool: RunningPool) -> None:
-    """After all the tests above, no key was created and every partition is serving."""
-    pool.await_states(["SERVING"] * 3)
-    with pool.client() as client:
-        assert list(client.list_keys()) == []
 
 
 # -- the table itself --------------------------------------------------------------------

@@ -17,7 +17,7 @@ from tests.support.rest_client import Reply, send
 from tests.support.role_tables import GUIDS
 from tests.support.running_pool import SECONDS_MIN, RetryingPool, RunningPool, TestOfficer, mhsm, until
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 GROUPS = [str(uuid.UUID(int=number)) for number in range(1, limits.TOKEN_GROUPS_MAX + 1)]
 MEMBER = GROUPS[-1:]
@@ -49,8 +49,8 @@ def trusting(
     return pool
 
 
-def list_keys(pool: RunningPool, token: str, host: str = "localhost") -> Reply:
-    port = int(pool.connection.partitions[0].rest_endpoint.rpartition(":")[2])
+def list_keys(pool: RunningPool, token: str, host: str = "localhost", partition: int = 0) -> Reply:
+    port = int(pool.connection.partitions[partition].rest_endpoint.rpartition(":")[2])
     headers = {"Host": f"{host}:{port}"} | ({"Authorization": f"Bearer {token}"} if token else {})
 
     def attempt() -> Reply | None:
@@ -76,6 +76,7 @@ def test_both_services_accept_the_resource_they_ask_for(trusting: RunningPool, i
         list_keys_over_grpc(trusting, for_vaults)
 
 
+@pytest.mark.full
 def test_the_largest_token_passes_rest_and_grpc(trusting: RunningPool, issuer: MockIssuer) -> None:
     spare_bytes = (limits.TOKEN_BYTES_MAX - len(issuer.token(groups=GROUPS, other=""))) * 3 // 4 - 2
     assert spare_bytes > 4096, "200 groups leave room for other claims"
@@ -85,6 +86,7 @@ def test_the_largest_token_passes_rest_and_grpc(trusting: RunningPool, issuer: M
     assert list_keys_over_grpc(trusting, token) == []
 
 
+@pytest.mark.full
 def test_a_denial_names_group_overage(trusting: RunningPool, issuer: MockIssuer) -> None:
     oid, endpoint = str(uuid.uuid4()), f"{issuer.url}/getMemberObjects"
     token = issuer.token(
@@ -103,6 +105,7 @@ def test_a_denial_names_group_overage(trusting: RunningPool, issuer: MockIssuer)
     assert "/getMemberObjects" not in issuer.requests
 
 
+@pytest.mark.full
 def test_an_outage_is_reported_and_a_rotation_followed(trusting: RunningPool, issuer: MockIssuer) -> None:
     def status(*options: str) -> str:
         return mhsm("status", "--data-dir", str(trusting.directory), *options, check=False).stdout
@@ -113,6 +116,10 @@ def test_an_outage_is_reported_and_a_rotation_followed(trusting: RunningPool, is
     assert list_keys(trusting, old).status == 200
     issuer.rotate()
     new = issuer.token(groups=MEMBER)
-    until(lambda: list_keys(trusting, new).status == 200, 60, "the new key")
+    until(
+        lambda: all(list_keys(trusting, new, partition=index).status == 200 for index in range(3)),
+        60,
+        "the new key",
+    )
     assert list_keys(trusting, old).status == 401
     assert json.loads(status("--json"))["issuer_keys"]["error"] == ""

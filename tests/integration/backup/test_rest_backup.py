@@ -44,7 +44,7 @@ def container(storage: Azurite, **more: Any) -> dict[str, Any]:
     return {"storageResourceUri": f"{storage.url}/{CONTAINER}", **more}
 
 
-def ended(user: RestClient, begun: Reply) -> Any:
+def await_job(user: RestClient, begun: Reply) -> Any:
     """Wait for a job, asking each partition in turn; return how it ended."""
     assert begun.status == 202, begun.value
     assert begun.value["status"] == "InProgress"
@@ -61,7 +61,7 @@ def ended(user: RestClient, begun: Reply) -> Any:
     return seen[-1]
 
 
-def make(user: RestClient, name: str) -> str:
+def create_key(user: RestClient, name: str) -> str:
     """Create a key; return its id without the server URL."""
     created = user.call("POST", f"/keys/{name}/create", {"kty": "EC-HSM"})
     assert created.status == 200, created.value
@@ -88,18 +88,18 @@ def test_a_full_backup_restores_all_keys(user: RestClient, storage: Azurite, by_
         if by_identity
         else container(storage, token=storage.shared_access_signature(CONTAINER))
     )
-    kept = make(user, f"kept-{by_identity}")
-    assert ended(user, user.call("POST", "/prebackup", opened))["status"] == "Succeeded"
-    taken = ended(user, user.call("POST", "/backup", opened))
+    kept = create_key(user, f"kept-{by_identity}")
+    assert await_job(user, user.call("POST", "/prebackup", opened))["status"] == "Succeeded"
+    taken = await_job(user, user.call("POST", "/backup", opened))
     assert taken["status"] == "Succeeded", taken
     folder = taken["azureStorageBlobContainerUri"].removeprefix(f"{storage.url}/{CONTAINER}/")
     assert folder.startswith("mhsm-")
     remove(user, f"kept-{by_identity}")
-    make(user, f"new-{by_identity}")
+    create_key(user, f"new-{by_identity}")
 
     back = {"sasTokenParameters": opened, "folderToRestore": folder}
-    assert ended(user, user.call("PUT", "/prerestore", back))["status"] == "Succeeded"
-    restored = ended(user, user.call("PUT", "/restore", back))
+    assert await_job(user, user.call("PUT", "/prerestore", back))["status"] == "Succeeded"
+    restored = await_job(user, user.call("PUT", "/restore", back))
     assert restored["status"] == "Succeeded", restored
     assert newest(user, f"kept-{by_identity}") == kept
     assert newest(user, f"new-{by_identity}") is None
@@ -110,26 +110,26 @@ def test_a_full_backup_restores_all_keys(user: RestClient, storage: Azurite, by_
 def test_a_single_key_is_restored(user: RestClient, storage: Azurite) -> None:
     """A purged key is restored, an intact one is kept, and a recreated one is not overwritten."""
     opened = container(storage, useManagedIdentity=True)
-    purged, present = make(user, "purged"), make(user, "present")
-    make(user, "made-anew")
-    folder = ended(user, user.call("POST", "/backup", opened))["azureStorageBlobContainerUri"]
+    purged, present = create_key(user, "purged"), create_key(user, "present")
+    create_key(user, "recreated")
+    folder = await_job(user, user.call("POST", "/backup", opened))["azureStorageBlobContainerUri"]
     back = {"sasTokenParameters": opened, "folder": folder.rpartition("/")[2]}
     remove(user, "purged")
-    remove(user, "made-anew")
-    other = make(user, "made-anew")
-    rotated = make(user, "present")
+    remove(user, "recreated")
+    other = create_key(user, "recreated")
+    rotated = create_key(user, "present")
     assert rotated != present
 
     def restore(name: str) -> Any:
-        return ended(user, user.call("PUT", f"/keys/{name}/restore", back))
+        return await_job(user, user.call("PUT", f"/keys/{name}/restore", back))
 
     assert restore("purged")["status"] == "Succeeded"
     assert newest(user, "purged") == purged
     assert restore("present")["status"] == "Succeeded"
     assert newest(user, "present") == rotated, "versions that came after the backup are lost"
-    refused = restore("made-anew")
+    refused = restore("recreated")
     assert (refused["status"], refused["error"]["code"]) == ("Failed", "KeyExists")
-    assert newest(user, "made-anew") == other
+    assert newest(user, "recreated") == other
 
 
 @pytest.mark.full
@@ -143,14 +143,14 @@ def test_a_failed_job_reports_its_cause(user: RestClient, storage: Azurite) -> N
         (nowhere, "InvalidField", "no container"),
     ):
         for path in ("/prebackup", "/backup"):
-            failed = ended(user, user.call("POST", path, body))
+            failed = await_job(user, user.call("POST", path, body))
             assert (failed["status"], failed["error"]["code"]) == ("Failed", code), failed
             assert message in failed["error"]["message"]
             assert wrong["token"][-20:] not in str(failed), "the signature is shown"
     opened = container(storage, useManagedIdentity=True)
     back = {"sasTokenParameters": opened, "folderToRestore": "mhsm-never"}
     for path in ("/prerestore", "/restore"):
-        failed = ended(user, user.call("PUT", path, back))
+        failed = await_job(user, user.call("PUT", path, back))
         assert "no complete backup" in failed["error"]["message"]
 
 
@@ -212,13 +212,16 @@ def test_only_a_partition_can_submit_jobs_to_the_courier(pool: RunningPool) -> N
 
 
 def test_a_job_is_throttled_while_the_courier_is_busy(user: RestClient) -> None:
-    """G8: jobs are slow when the storage is unresponsive; this test runs last so that no others wait."""
+    """G8: jobs are slow when the storage is unresponsive."""
     # A job gives up on a closed port at once or within seconds, but on a silent server after 30 seconds.
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"https://127.0.0.1:{silent.getsockname()[1]}/account/container"
         body = {"storageResourceUri": url, "useManagedIdentity": True}
         replies = [user.call("POST", "/prebackup", body) for _ in range(5)]
-    # Not always the last one: a job of an earlier test may end meanwhile.
+    for reply in replies:
+        if reply.status == 202:
+            assert await_job(user, reply)["status"] == "Failed"  # frees its slot
+    # Not always the last one: a job of another test may end meanwhile.
     refused = next(reply for reply in replies if reply.status != 202)
     assert (refused.status, refused.code) == (429, "Throttled"), refused.value
     assert int(refused.headers["retry-after"]) >= 1

@@ -36,23 +36,30 @@ Attempt = security_domain_pb2.Ceremony
 
 
 @pytest.fixture(scope="module")
-def existing_key(pool: RunningPool) -> None:
-    """A key that is created before the pool is first locked."""
+def lockable(pool: RunningPool) -> Iterator[RunningPool]:
+    """The pool, with a key from before it was first locked. It is unlocked when the module ends."""
     with pool.client() as application:
         application.create_key("kept", **EC)
+    yield pool
+    unlock(pool)
 
 
 @pytest.fixture
-def locked(pool: RunningPool, existing_key: None) -> RunningPool:
+def locked(lockable: RunningPool) -> RunningPool:
     """The module's pool, locked: all partitions were killed at once."""
-    lock(pool)
-    return pool
+    lock(lockable)
+    return lockable
 
 
 def lock(pool: RunningPool) -> None:
     if pool.states() != ["LOCKED"] * 3:
         pool.kill_everything()
         pool.await_states(["LOCKED"] * 3)
+
+
+def unlock(pool: RunningPool) -> None:
+    if "LOCKED" in pool.states():
+        pool.unlock(pool.officers[:2])
 
 
 def context(pool: RunningPool, begun: Attempt) -> Context:
@@ -228,8 +235,7 @@ def test_only_one_attempt_runs_at_a_time_and_its_id_must_match(locked: RunningPo
 
 def test_recovery_is_rejected_while_the_pool_is_serving(pool: RunningPool) -> None:
     """G4: a pool that is not locked is not recovered."""
-    if "LOCKED" in pool.states():
-        pool.unlock(pool.officers[:2])
+    unlock(pool)
     with pool.client("administrator") as client, pytest.raises(CeremonyState):
         client.init_recovery(0)
 
@@ -261,7 +267,7 @@ def test_an_unattended_pool_restarts_by_itself(
 # -- activation ---------------------------------------------------------------------------
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def provisioned(request: pytest.FixtureRequest, full: bool) -> Iterator[RunningPool]:
     """A pool that is not active yet; in-process except with --full."""
     pool = request.getfixturevalue("make_pool" if full else "make_api_pool")(attended=True)

@@ -52,7 +52,7 @@ INTERNALS = ("Traceback", "hsm_pool", "Error(", ".py", "httptools", "uvloop", "o
 
 @pytest.fixture(scope="module")
 def new_pool(make_pool: Callable[..., RunningPool]) -> Iterator[RunningPool]:
-    """An attended pool without a security domain; this module's tests change it and must run in order."""
+    """An attended pool without a security domain, for tests that do not activate it."""
     pool = make_pool(attended=True)
     yield pool
     pool.down()
@@ -210,7 +210,7 @@ _BODIES = st.binary(max_size=200) | (
 ).map(lambda value: json.dumps(value).encode())
 
 
-def test_no_body_is_an_accident(new_pool: RunningPool, seed: int, full: bool) -> None:
+def test_an_arbitrary_body_gets_a_400(new_pool: RunningPool, seed: int, full: bool) -> None:
     """G8: any body gets an error in Azure's format; never a 5xx, a hang or Python exception text."""
     client = RestClient(new_pool)
     context = ssl.create_default_context(cafile=new_pool.connection.client_ca_file)
@@ -271,34 +271,36 @@ def poll_during_replacement(
 
 
 def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
-    new_pool: RunningPool, officers: list[TestOfficer], others: list[TestOfficer]
+    make_pool: Callable[..., RunningPool], officers: list[TestOfficer], others: list[TestOfficer]
 ) -> None:
     """G1, G4: a lost response loses nothing; after the first poll the current domain cannot be replaced.
 
     The partition that created the last domain is killed before the poll, which goes to another one.
     """
-    client = RestClient(new_pool)
+    pool = make_pool(attended=True)
+    client = RestClient(pool)
     lost, wanted = download_body(officers, 2), download_body(others, 3)
+    refused(RestClient(pool, name="stranger").call("POST", DOWNLOAD, lost), 403, "AccessDenied")
     original, again = accepted(client, lost), accepted(client.at(1), lost)
     assert original.value == again.value, "the same request, at any partition: the same file"
-    assert "SERVING" not in new_pool.states()
-    assert new_pool.states()[:2] == ["PROVISIONED"] * 2, "both hold the keys, and neither serves yet"
-    new_pool.await_states(["PROVISIONED"] * 3)  # the third partition may still be taking the keys
-    with new_pool.client() as user, pytest.raises(Exception, match="not active"):
+    assert "SERVING" not in pool.states()
+    assert pool.states()[:2] == ["PROVISIONED"] * 2, "both hold the keys, and neither serves yet"
+    pool.await_states(["PROVISIONED"] * 3)  # the third partition may still be taking the keys
+    with pool.client() as user, pytest.raises(Exception, match="not active"):
         user.create_key("early", **EC)
     replaced = accepted(client.at(2), wanted)
     assert replaced.value != original.value
-    new_pool.signal(2, "partition", signal.SIGKILL)
+    pool.signal(2, "partition", signal.SIGKILL)
     refused(client.at(1).follow(original), 400, "CeremonyState")
-    assert new_pool.states()[:2] == ["PROVISIONED"] * 2, "the poll of a replaced download activates nothing"
+    assert pool.states()[:2] == ["PROVISIONED"] * 2, "the poll of a replaced download activates nothing"
     refused(client.at(1).call("GET", UPLOAD), 400, "CeremonyState")
-    with new_pool.client("administrator") as administrator:
+    with pool.client("administrator") as administrator:
         for begin in (administrator.verify_security_domain, administrator.rotate_key_encryption_key):
             with pytest.raises(NotActivated):
                 begin(partition=0)
     # The poll arrives while another partition creates a replacement domain; only the first succeeds.
     for required in (2, 3, 2):
-        first, reply = poll_during_replacement(new_pool, client, replaced, download_body(others, required))
+        first, reply = poll_during_replacement(pool, client, replaced, download_body(others, required))
         if reply.status != 202:
             break
         refused(first, 400, "CeremonyState")
@@ -309,17 +311,17 @@ def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
     refused(reply, 400, reply.code)
     assert reply.code in {"CeremonyState", "AlreadyActivated"}
     assert first.headers["retry-after"] == "1"
-    new_pool.await_states(["SERVING"] * 3)
+    pool.await_states(["SERVING"] * 3)
     for index in range(3):
         polled = client.at(index).follow(replaced)
         assert (polled.status, polled.value["status"]) == (200, SUCCESS)
         for body in (lost, wanted, download_body(others, 2)):
             refused(client.at(index).call("POST", DOWNLOAD, body), 400, "AlreadyActivated")
-    with new_pool.client() as user:
+    with pool.client() as user:
         user.create_key("kept", **EC)
 
-    new_pool.kill_everything()
-    new_pool.await_states(["LOCKED"] * 3)
+    pool.kill_everything()
+    pool.await_states(["LOCKED"] * 3)
     key = client.call("GET", UPLOAD)
     assert key.value == client.call("GET", UPLOAD).value, "a GET may be repeated"
     assert key.value["key_format"] == "jwk"
@@ -330,17 +332,19 @@ def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
     assert client.call("GET", f"{UPLOAD}/pending").value["status"] == IN_PROGRESS
     uploaded = client.call("POST", UPLOAD, upload_body(key, replaced.value["value"], others))
     assert (uploaded.status, uploaded.value["status"]) == (202, IN_PROGRESS)
-    new_pool.await_states(["SERVING"] * 3)
+    pool.await_states(["SERVING"] * 3)
     assert client.follow(uploaded).value["status"] == SUCCESS
-    with new_pool.client() as user:
+    with pool.client() as user:
         user.sign("keys/kept", "ES256", bytes(32))
+    check_audit_records(pool)
+    pool.down()
 
 
-def test_the_routes_are_audited_as_their_underlying_calls(new_pool: RunningPool) -> None:
+def check_audit_records(pool: RunningPool) -> None:
     """G7: records have Azure's operation names, the token's principal and the status, for errors too."""
     seen = set()
     for index in range(3):
-        for _, line in query.records_from(new_pool.directory / f"nodes/{index}/audit", 0):
+        for _, line in query.records_from(pool.directory / f"nodes/{index}/audit", 0):
             entry = json.loads(line)
             if entry["identity"].startswith("token/"):
                 assert entry["callerIpAddress"] == "127.0.0.1"

@@ -18,6 +18,7 @@ from pathlib import Path
 import grpc
 import pytest
 
+from hsm_pool import limits
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, PartitionDrained
 from hsm_pool.pkcs11.gcm import decrypt_with_iv, encrypt_with_iv
@@ -63,7 +64,7 @@ def test_a_drained_partition_rejects_calls_and_the_pool_keeps_serving(
         for number in range(20):
             client.sign("keys/drain", "ES256", digest)
             client.create_key(f"drained-{number}", key_type=keys_pb2.KEY_TYPE_OCT, size_bits=128)
-    assert fabric.drain(1) == "drained", "a repeat changes nothing"
+    assert fabric.drain(1) == "drained", "a retry changes nothing"
     assert fabric.drain(0) == "FAILED_PRECONDITION", "two partitions must keep serving"
     assert fabric.drain(2) == "FAILED_PRECONDITION"
     fabric.resume(1)
@@ -178,7 +179,7 @@ def test_a_drained_partition_stays_drained_when_it_is_killed(pool: RunningPool, 
     fabric.drain_now(1)
     incarnation = pool.status(1).incarnation
     pool.signal(1, "partition", signal.SIGKILL)
-    until(lambda: (s := pool.status(1)) is not None and s.incarnation > incarnation, 30, "it is back")
+    until(lambda: (s := pool.status(1)) is not None and s.incarnation > incarnation, 30, "the restart")
     pool.await_states(["SERVING", "DRAINED", "SERVING"])
     assert fabric.drain(0) == "FAILED_PRECONDITION"
     fabric.resume(1)
@@ -205,7 +206,7 @@ def winner(fabric: Fabric, indices: Sequence[int]) -> int:
         assert len(won) <= 1
         return won
 
-    (won,) = until(race, 60, "one goes out")
+    (won,) = until(race, 60, "one successful drain")
     return won
 
 
@@ -290,45 +291,46 @@ def test_g5_calls_are_rate_limited(fabric: Fabric) -> None:
 
     with ThreadPoolExecutor(4) as threads:
         list(threads.map(flood, range(4)))
+    # Let the token bucket refill. Polling it would use up the tokens.
+    time.sleep(limits.ENCLAVE_CALLS_BURST / limits.ENCLAVE_CALLS_PER_SECOND)
     assert codes == {"OK", "RESOURCE_EXHAUSTED"}
-    until(lambda: code_of(fabric, method, b"") == "OK", 10, "calls are let through again")
+    assert code_of(fabric, method, b"") == "OK"
 
 
 def test_concurrent_status_calls_do_not_block_each_other(fabric: Fabric) -> None:
     """The controller and operator commands share one identity; on a busy machine their calls are slow."""
-    # Use partition 1: the previous test exhausted the rate limit of partition 0.
     proceed = threading.Event()
 
-    def later() -> Iterator[bytes]:
+    def delayed_request() -> Iterator[bytes]:
         proceed.wait(60)
         yield b""
 
     call = fabric.channels[1].stream_unary(f"{SERVICE}/GetStatus")
     # With the call below and the controller's own two, this is the limit of concurrent request reads.
-    looks = [call.future(later(), timeout=60) for _ in range(3)]
+    status_calls = [call.future(delayed_request(), timeout=60) for _ in range(3)]
     try:
         assert fabric.state(1) == SERVING
     finally:
         proceed.set()
-    for look in looks:
-        assert look.result(60)
+    for status_call in status_calls:
+        assert status_call.result(60)
 
 
 def test_g5_a_command_cannot_be_replayed_even_after_a_crash(pool: RunningPool, fabric: Fabric) -> None:
     """A used counter is rejected forever: immediately, and by the next incarnation."""
 
-    def obeyed() -> dict[str, int] | None:
+    def executed() -> dict[str, int] | None:
         """Drain partition 1 with a new stamp; return the stamp, or None while others have no lease."""
         stamp = fabric.stamp()
         return stamp if fabric.send("Drain", 1, **stamp) == "OK" else None
 
-    drain = until(obeyed, 60, "partition 1 is drained")
+    drain = until(executed, 60, "partition 1 is drained")
     assert fabric.send("Resume", 1) == "OK"
     until(lambda: fabric.state(1) == SERVING, 10, "it serves again")
     assert fabric.send("Drain", 1, **drain) == "ABORTED"
     incarnation = fabric.status(1).incarnation
     pool.signal(1, "partition", signal.SIGKILL)
-    until(lambda: (s := pool.status(1)) is not None and s.incarnation > incarnation, 30, "it is back")
+    until(lambda: (s := pool.status(1)) is not None and s.incarnation > incarnation, 30, "the restart")
     pool.await_states(["SERVING"] * 3)
     assert fabric.send("Drain", 1, **drain) == "ABORTED"
     now_ms = time.time_ns() // 1_000_000
@@ -344,7 +346,7 @@ def test_g5_only_a_drained_partition_is_restarted(pool: RunningPool, fabric: Fab
     fabric.drain_now(1)
     incarnation = fabric.status(1).incarnation
 
-    def obeyed() -> bool:
+    def executed() -> bool:
         """Send Restart; return whether it took effect, since the restart may drop the response."""
         if fabric.send("Restart", 1) == "OK":
             return True
@@ -352,8 +354,8 @@ def test_g5_only_a_drained_partition_is_restarted(pool: RunningPool, fabric: Fab
             until(lambda: pool.status(1), 60, "a response from partition 1").incarnation > incarnation
         )
 
-    until(obeyed, 60, "it restarts")
-    until(lambda: (s := pool.status(1)) is not None and s.incarnation > incarnation, 30, "it is back")
+    until(executed, 60, "it restarts")
+    until(lambda: (s := pool.status(1)) is not None and s.incarnation > incarnation, 30, "the restart")
     pool.await_states(["SERVING", "DRAINED", "SERVING"])
     assert fabric.status(1).incarnation == incarnation + 1
     fabric.resume(1)
@@ -377,9 +379,9 @@ def test_the_housekeeping_role_moves_on_relinquish_and_on_drain(pool: RunningPoo
     assert fabric.send("Relinquish", first) == "OK", "a no-op unless it holds the role"
     until(lambda: holders(fabric) == [second], 60, "it stays where it is")
     fabric.drain_now(second)
-    until(lambda: holders(fabric) == [third], 10, "a drained partition keeps no house")
+    until(lambda: holders(fabric) == [third], 10, "the role leaves the drained partition")
     fabric.resume(second)
-    until(lambda: holders(fabric) == [second], 10, "it returns to whom it was handed")
+    until(lambda: holders(fabric) == [second], 10, "the role returns to the resumed partition")
 
 
 def test_the_controller_runs_and_its_command_drains(pool: RunningPool, fabric: Fabric) -> None:
@@ -388,7 +390,7 @@ def test_the_controller_runs_and_its_command_drains(pool: RunningPool, fabric: F
     document = until(
         lambda: (directory / "status.json").exists() and json.loads((directory / "status.json").read_text()),
         15,
-        "the controller's picture",
+        "the controller's status file",
     )
     assert document
 

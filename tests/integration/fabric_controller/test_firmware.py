@@ -40,15 +40,15 @@ class Publisher:
     directory: Path
     repository: Path = field(init=False)
     keys: Path = field(init=False)
+    latest_version: int = 0
 
     def __post_init__(self) -> None:
         self.repository, self.keys = self.directory / "repository", self.directory / "keys"
         mhsm("firmware", "new-repository", "--output", str(self.repository), "--keys-output", str(self.keys))
 
-    def publish(
-        self, version: int, security_version: int = 1, change: tuple[str, str, str] | None = None
-    ) -> None:
-        """Publish an image of this tree; ``change`` (file name, old, new) optionally edits one file."""
+    def publish(self, security_version: int = 2, change: tuple[str, str, str] | None = None) -> int:
+        """Publish this tree and return its version. ``change`` (file name, old, new) edits one file."""
+        version = self.latest_version = self.latest_version + 1
         sources = ROOT
         if change:
             sources = self.directory / f"sources-{version}"
@@ -68,17 +68,18 @@ class Publisher:
             "firmware", "publish", "--repository", str(self.repository), "--image", str(image),
             "--keys", str(self.keys),
         )  # fmt: skip
+        return version
 
 
 @pytest.fixture(scope="module")
 def publisher(tmp_path_factory: pytest.TempPathFactory) -> Publisher:
     publisher = Publisher(tmp_path_factory.mktemp("firmware"))
-    publisher.publish(1)
+    publisher.publish(security_version=1)
     return publisher
 
 
 @pytest.fixture(scope="module")
-def patched(
+def pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], publisher: Publisher
 ) -> Iterator[RunningPool]:
     """An attended pool that gets its firmware from the repository."""
@@ -147,96 +148,129 @@ class Load:
         self._repeat(lambda client, number: client.update_key("keys/signer", tags={"number": str(number)}))
 
 
-@pytest.mark.full
-def test_patches_under_load(patched: RunningPool, publisher: Publisher) -> None:
-    """G5: no operation fails, and at most one partition is out of service at a time.
+class RollOut:
+    """Patches the pool under load, and records the outcome."""
 
-    The security version rises and cannot be lowered again.
-    """
-    assert versions(patched) == [0, 0, 0]
-    publisher.publish(2, security_version=2)
-    patches = (1, 2)
-    for version in patches:
-        with Load(patched) as load:
-            completed = fabric(patched, "patch", str(version))
-        assert completed.returncode == 0, completed.stderr
-        assert versions(patched) == [version] * 3
+    def __init__(self, pool: RunningPool, version: int) -> None:
+        self._before = versions(pool)
+        with Load(pool) as self._load:
+            self._completed = fabric(pool, "patch", str(version))
+        self._after = versions(pool)
+
+    def check(self, *, old: int, new: int) -> None:
+        load = self._load
+        assert self._completed.returncode == 0, self._completed.stderr
+        assert (self._before, self._after) == ([old] * 3, [new] * 3)
         assert (load.failed, load.done > 20, load.least_serving) == ([], True, 2)
-    patched.await_states(["SERVING"] * 3)
+
+
+@pytest.fixture(scope="module")
+def first_roll_out(pool: RunningPool) -> RollOut:
+    """The patch from the installed package to version 1."""
+    return RollOut(pool, 1)
+
+
+@pytest.fixture(scope="module")
+def second_roll_out(pool: RunningPool, publisher: Publisher, first_roll_out: RollOut) -> RollOut:
+    """The patch to version 2, which raises the security version to 2."""
+    return RollOut(pool, publisher.publish())
+
+
+@pytest.fixture
+def patched(pool: RunningPool, second_roll_out: RollOut) -> RunningPool:
+    """The pool at version 2 or later."""
+    pool.await_states(["SERVING"] * 3)
+    until(lambda: all(is_settled(pool, index) for index in range(3)), 60, "confirmed firmware on every node")
+    return pool
+
+
+@pytest.fixture
+def current(patched: RunningPool) -> int:
+    """The pool's firmware version when the test starts."""
+    (version,) = set(versions(patched))
+    return version
+
+
+def is_settled(pool: RunningPool, index: int) -> bool:
+    """Whether a node has stopped writing active.json, which tests modify and compare.
+
+    It must have confirmed its image, stored the floor and dropped version 1 as its rollback target.
+    """
+    directory = pool.directory / "nodes" / str(index) / "firmware"
+    active = json.loads((directory / "active.json").read_bytes())
+    return (directory / "floor").exists() and active["confirmed"] and active["previous"] != 1
+
+
+def test_a_patch_under_load(first_roll_out: RollOut) -> None:
+    """G5: no operation fails, and at most one partition is out of service at a time."""
+    first_roll_out.check(old=0, new=1)
+
+
+@pytest.mark.full
+def test_a_patch_raises_the_security_version_permanently(
+    patched: RunningPool, second_roll_out: RollOut, current: int
+) -> None:
+    """G5: the patch is audited and attested, and older or unknown versions are rejected."""
+    second_roll_out.check(old=1, new=2)
     directory = str(patched.directory)
     shown = json.loads(mhsm("attest", "--json", "--data-dir", directory).stdout)
     activated = mhsm("audit", "query", "--operation", "ActivateFirmware", "--json", "--data-dir", directory)
     audited = [json.loads(line)["properties"] for line in activated.stdout.splitlines()]
-    assert {(entry["partition"], entry["firmwareVersion"]) for entry in audited} == {
-        (partition, version) for partition in range(3) for version in patches
-    }
+    assert {
+        (entry["partition"], entry["firmwareVersion"]) for entry in audited if entry["firmwareVersion"] <= 2
+    } == {(partition, version) for partition in range(3) for version in (1, 2)}
     attested = [entry["claims"]["mhsm"] for entry in shown["partitions"]]
     signer = hashlib.sha256((patched.directory / "nodes/0/firmware/root.json").read_bytes()).hexdigest()
     assert [(claims["signer"], claims["security_version"]) for claims in attested] == [(signer, 2)] * 3
-    assert fabric(patched, "patch", "2").returncode == 0, "there is nothing to do"
+    assert fabric(patched, "patch", str(current)).returncode == 0, "there is nothing to do"
     older = fabric(patched, "patch", "1")
     assert (older.returncode, "firmware cannot be downgraded" in older.stderr) == (1, True)
-    unknown = fabric(patched, "patch", "7")
-    assert (unknown.returncode, "refuses to STAGE version 7" in unknown.stderr) == (1, True)
-    assert versions(patched) == [2, 2, 2]
+    unknown = fabric(patched, "patch", "99")
+    assert (unknown.returncode, "refuses to STAGE version 99" in unknown.stderr) == (1, True)
+    assert versions(patched) == [current] * 3
     assert patched.states() == ["SERVING"] * 3
-    until(lambda: settled(patched, 1), 60, "the floor on every node's disk")
-
-
-def settled(pool: RunningPool, older: int) -> bool:
-    """Whether every node has stored the new floor and dropped the older version as its rollback target.
-
-    The partition writes active.json for that, which the tests below modify and compare. If the older version
-    served for less than ten seconds, nothing is written: it never became a rollback target.
-    """
-    directories = [pool.directory / "nodes" / str(index) / "firmware" for index in range(3)]
-    return all(
-        (directory / "floor").exists()
-        and json.loads((directory / "active.json").read_bytes())["previous"] != older
-        for directory in directories
-    )
 
 
 BAD_IMAGES = {
-    3: (
+    "import-error": (
         "hsm_pool/partition/runtime/lifecycle.py",
         "_log = structlog.get_logger()",
         "raise RuntimeError('bad image')",
     ),
-    4: (
+    "early-exit": (
         "hsm_pool/partition/store/follower.py",
         "        self._loaded.set()\n        self._renew_now.set()\n        _log",
         "        __import__('os')._exit(3)\n        _log",
     ),
 }
-"""By version: one does not start at all; the other gets the pool's keys but exits before it serves."""
+"""One does not start at all; the other gets the pool's keys but exits before it serves."""
 
 
-@pytest.mark.parametrize("version", BAD_IMAGES)
+@pytest.mark.parametrize("fault", BAD_IMAGES)
 @pytest.mark.full
 def test_broken_firmware_is_rolled_back_and_the_roll_out_stops(
-    patched: RunningPool, publisher: Publisher, version: int
+    patched: RunningPool, publisher: Publisher, current: int, fault: str
 ) -> None:
     """G5: at least two partitions always serve, and all three end on the previous version."""
-    publisher.publish(version, security_version=2, change=BAD_IMAGES[version])
+    version = publisher.publish(change=BAD_IMAGES[fault])
     with Load(patched) as load:
         completed = fabric(patched, "patch", str(version))
     assert completed.returncode == 1
-    assert f"failed to start version {version} and rolled back to version 2" in completed.stderr
+    assert f"failed to start version {version} and rolled back to version {current}" in completed.stderr
     patched.await_states(["SERVING"] * 3)
-    assert (versions(patched), load.failed, load.least_serving) == ([2, 2, 2], [], 2)
+    assert (versions(patched), load.failed, load.least_serving) == ([current] * 3, [], 2)
 
 
 @pytest.mark.full
 def test_firmware_is_not_activated_on_a_serving_partition(patched: RunningPool, publisher: Publisher) -> None:
     """G5: activation is decided on the chain, and only for a drained partition."""
-    publisher.publish(5, security_version=2)
+    version = publisher.publish()
     active = patched.directory / "nodes" / "0" / "firmware" / "active.json"
     before = active.read_bytes()
     controller = Fabric(patched)
     try:
-        until(lambda: controller.send("StageFirmware", 0, version=5) == "OK", 60, "the image is staged")
-        assert controller.send("ActivateFirmware", 0, version=5) == "FAILED_PRECONDITION"
+        until(lambda: controller.send("StageFirmware", 0, version=version) == "OK", 60, "the image is staged")
+        assert controller.send("ActivateFirmware", 0, version=version) == "FAILED_PRECONDITION"
     finally:
         controller.close()
     assert active.read_bytes() == before
@@ -245,24 +279,25 @@ def test_firmware_is_not_activated_on_a_serving_partition(patched: RunningPool, 
 @pytest.mark.full
 def test_firmware_below_the_security_version_of_the_pool_never_serves(
     patched: RunningPool,
+    current: int,
 ) -> None:
     """G5: a node that starts the older image again is refused by its own floor."""
-    firmware = patched.directory / "nodes" / "1" / "firmware"
+    firmware = patched.directory / "nodes" / "2" / "firmware"  # only node 1 ever loses its old images
     active = json.loads((firmware / "active.json").read_bytes())
     older = {**active, "version": 1, "previous": 1, "confirmed": True}
     (firmware / "active.json").write_text(json.dumps(older))
-    incarnation = patched.status(1).incarnation
-    assert patched.signal(1, "partition", signal.SIGKILL)
-    logged(patched, 1, "below the pool's security version")
-    assert patched.states()[1] != "SERVING"
+    incarnation = patched.status(2).incarnation
+    assert patched.signal(2, "partition", signal.SIGKILL)
+    logged(patched, 2, "below the pool's security version")
+    assert patched.states()[2] != "SERVING"
     (firmware / "active.json").write_text(json.dumps(active))
     patched.await_states(["SERVING"] * 3)
-    assert patched.status(1).incarnation > incarnation
-    assert versions(patched) == [2, 2, 2]
+    assert patched.status(2).incarnation > incarnation
+    assert versions(patched) == [current] * 3
 
 
 @pytest.mark.full
-def test_a_node_on_a_new_disk_upgrades_to_the_pools_firmware(patched: RunningPool) -> None:
+def test_a_node_on_a_new_disk_upgrades_to_the_pools_firmware(patched: RunningPool, current: int) -> None:
     """G5: it starts the installed version, is rejected by its peers, and switches to the pool's version."""
     firmware = patched.directory / "nodes" / "1" / "firmware"
     for name in ("active.json", "floor"):
@@ -272,7 +307,7 @@ def test_a_node_on_a_new_disk_upgrades_to_the_pools_firmware(patched: RunningPoo
     assert patched.signal(1, "partition", signal.SIGKILL)
     logged(patched, 1, "the peer rejects the running version")
     patched.await_states(["SERVING"] * 3)
-    assert versions(patched) == [2, 2, 2]
+    assert versions(patched) == [current] * 3
     until(lambda: json.loads((firmware / "active.json").read_bytes())["confirmed"] or None, 60, "its image")
     assert (firmware / "floor").read_text() == "2"
 
@@ -288,24 +323,26 @@ def logged(pool: RunningPool, index: int, text: str) -> None:
 
 
 @pytest.mark.full
-def test_a_repository_that_was_tampered_with_is_refused(patched: RunningPool, publisher: Publisher) -> None:
+def test_a_repository_that_was_tampered_with_is_refused(
+    patched: RunningPool, current: int, publisher: Publisher
+) -> None:
     """G5: control of the repository and the controller is not enough to install unsigned firmware."""
-    publisher.publish(6, security_version=2)
-    (image,) = (publisher.repository / "targets").glob("*firmware-6.zip")
+    version = publisher.publish()
+    (image,) = (publisher.repository / "targets").glob(f"*firmware-{version}.zip")
     good = image.read_bytes()
     for bad in (good[:-1], good + b"x", b"X" + good[1:]):
         image.write_bytes(bad)
-        refused = fabric(patched, "patch", "6")
-        assert (refused.returncode, "refuses to STAGE version 6" in refused.stderr) == (1, True)
-    assert versions(patched) == [2, 2, 2]
+        refused = fabric(patched, "patch", str(version))
+        assert (refused.returncode, f"refuses to STAGE version {version}" in refused.stderr) == (1, True)
+    assert versions(patched) == [current] * 3
     image.write_bytes(good)
-    assert fabric(patched, "patch", "6").returncode == 0
-    assert versions(patched) == [6, 6, 6]
+    assert fabric(patched, "patch", str(version)).returncode == 0
+    assert versions(patched) == [version] * 3
     patched.await_states(["SERVING"] * 3)
 
 
 @dataclass(frozen=True)
-class InForce:
+class EpochState:
     """The epoch and security domain in the store at one moment."""
 
     epoch: int
@@ -322,17 +359,17 @@ class EpochChanges:
         self._store = StoreAccess(pool.connection)
         self.outcomes: Counter[str] = Counter()
 
-    def in_force(self) -> InForce:
+    def read_state(self) -> EpochState:
         """Read them from one snapshot; the head's epoch must be the one that the header seals."""
         dump = self._store.dump()
         header = record_pb2.PoolHeader.FromString(dump["header"])
         epoch = record_pb2.Head.FromString(dump["head"]).epoch
         assert header.sealed_epoch.epoch == epoch
-        return InForce(epoch, header.generation, dump["header"])
+        return EpochState(epoch, header.generation, dump["header"])
 
     def change(self, kind: str) -> bool:
         """Change the epoch once; return whether it was done."""
-        partition, before = self._generator.randrange(3), self.in_force()
+        partition, before = self._generator.randrange(3), self.read_state()
         with self._pool.client("administrator") as client:
             try:
                 if kind == "rotate-kek":
@@ -341,9 +378,9 @@ class EpochChanges:
                     self._new_generation(client, partition)
             except MHSMError as error:
                 self.outcomes[f"{kind}: {type(error).__name__}"] += 1
-                assert self.in_force() == before or not error.definite, error.reason
+                assert self.read_state() == before or not error.definite, error.reason
                 return False
-        after = self.in_force()
+        after = self.read_state()
         assert after.epoch > before.epoch
         assert after.generation > before.generation or kind == "rotate-kek"
         self.outcomes[f"{kind}: done"] += 1
@@ -359,7 +396,7 @@ class EpochChanges:
                 client.cancel_ceremony(partition, begun.attempt_id)
             raise
 
-    def some(self) -> str:
+    def random_kind(self) -> str:
         """Choose a random kind of change."""
         return self._generator.choice(EPOCH_CHANGES)
 
@@ -379,16 +416,16 @@ def test_epochs_change_while_a_patch_rolls(
 
     In the end all partitions hold the current epoch, and the officers of the newest generation open it.
     """
-    publisher.publish(7, security_version=2)
+    version = publisher.publish()
     new = make_officers(3)
     changes = EpochChanges(patched, new, seed)
     rolled: list[subprocess.CompletedProcess[str]] = []
-    rolling = threading.Thread(target=lambda: rolled.append(fabric(patched, "patch", "7")))
+    rolling = threading.Thread(target=lambda: rolled.append(fabric(patched, "patch", str(version))))
     try:
         with Load(patched) as load:
             rolling.start()
             while rolling.is_alive():
-                changes.change(changes.some())
+                changes.change(changes.random_kind())
             during = sum(changes.outcomes.values())
             for kind in EPOCH_CHANGES:
                 until(lambda kind=kind: changes.change(kind), 120, kind)  # type: ignore[misc]
@@ -397,12 +434,12 @@ def test_epochs_change_while_a_patch_rolls(
     with capsys.disabled():
         print(f"\nepoch changes, {during} while the patch rolled: {dict(changes.outcomes)}")
     assert rolled[0].returncode == 0, rolled[0].stderr
-    assert versions(patched) == [7, 7, 7]
+    assert versions(patched) == [version] * 3
     assert (load.failed, load.done > 20, load.least_serving, during > 3) == ([], True, 2, True)
     patched.await_states(["SERVING"] * 3)
     with patched.client() as client:
         client.create_key("later", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
-    epoch = changes.in_force().epoch
+    epoch = changes.read_state().epoch
     with StoreAccess(patched.connection) as store:
         assert epoch in {record_pb2.Envelope.FromString(value).epoch for value in store.records().values()}
     changes.close()

@@ -42,7 +42,7 @@ def writes(client: Pool, name: str) -> None:
     client.create_key(name, key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
 
 
-def test_a_partition_that_lost_its_disk_is_replaced(pool: RunningPool, fabric: Fabric) -> None:
+def test_a_partition_that_lost_its_disk_is_replaced(pool: RunningPool, fabric: Fabric, full: bool) -> None:
     """It refuses to serve on its own; once readmitted it heals, even if the controller is killed."""
     with pool.client() as client:
         writes(client, "before")
@@ -50,6 +50,8 @@ def test_a_partition_that_lost_its_disk_is_replaced(pool: RunningPool, fabric: F
     assert refused.returncode == 1, "a partition that serves is not replaced"
     assert fabric.send("Heal", 0, index=DEAD) == "FAILED_PRECONDITION"
     assert fabric.send("Heal", 0, index=0) == "INVALID_ARGUMENT"
+    node = Path(pool.connection.partitions[DEAD].data_directory)
+    old_directories, entries_before = set(node.iterdir()), len(history(pool))
     incarnation = pool.status(DEAD).incarnation
 
     pool.lose_disk(DEAD)
@@ -67,10 +69,10 @@ def test_a_partition_that_lost_its_disk_is_replaced(pool: RunningPool, fabric: F
     assert pool.status(DEAD).recovery_path == "peer", "healed by evidence"
     signs_everywhere(pool, "keys/before")
     signs_everywhere(pool, "keys/meanwhile")
-    node = Path(pool.connection.partitions[DEAD].data_directory)
-    assert (node / "partition.replaced-1" / "incarnation").exists(), "put aside, not destroyed"
-    assert (node / "store.replaced-1").is_dir()
-    assert [entry for entry in history(pool) if entry.get("verb") == "HEAL"]
+    (replaced,) = set(node.glob("partition.replaced-*")) - old_directories
+    assert (replaced / "incarnation").exists(), "put aside, not destroyed"
+    assert replaced.with_stem("store").is_dir()
+    assert [entry for entry in history(pool)[entries_before:] if entry.get("verb") == "HEAL"]
     # The new store member votes: writes succeed while another member is paused.
     pool.signal(0, "store_member", signal.SIGSTOP)
     try:
@@ -79,10 +81,11 @@ def test_a_partition_that_lost_its_disk_is_replaced(pool: RunningPool, fabric: F
     finally:
         pool.signal(0, "store_member", signal.SIGCONT)
     pool.await_states(["SERVING"] * 3)
+    if full:
+        check_the_replacement_behaves_like_any_other(pool, fabric)
 
 
-@pytest.mark.full
-def test_a_replacement_partition_behaves_like_any_other(pool: RunningPool, fabric: Fabric) -> None:
+def check_the_replacement_behaves_like_any_other(pool: RunningPool, fabric: Fabric) -> None:
     """It restarts, is drained, and without a state file it is refused again, and replaced again."""
     pool.signal(DEAD, "node_agent", signal.SIGKILL)
     pool.await_states(["SERVING"] * 3)

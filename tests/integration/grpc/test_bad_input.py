@@ -82,8 +82,6 @@ class Watched:
 
     def __init__(self, pool: RunningPool) -> None:
         self.pool = pool
-        self.last: list[tuple[object, ...]] = []
-        """The snapshot that the next bad request must not change; reused because hundreds run in a row."""
         self._changes, self._decided = 0, 0
         self._operator = pool.client("administrator")
         self.channels = {
@@ -857,18 +855,24 @@ def identity_of(method: str) -> str:
     return "administrator" if method.startswith((CEREMONIES, "/mhsm.pool.")) else "application"
 
 
-@pytest.mark.parametrize("case", CASES, ids=[case.name.encode("unicode_escape").decode() for case in CASES])
-def test_a_bad_request_is_refused_and_changes_nothing(watched: Watched, case: Case, full: bool) -> None:
-    """G8, checked with raw bytes on the wire.
+@pytest.fixture(scope="class")
+def unchanged(watched: Watched) -> Iterator[list[tuple[object, ...]]]:
+    """A snapshot that consecutive tests of a class must not change."""
+    before = watched.snapshot()
+    yield before
+    assert watched.snapshot() == before
 
-    The last case detects a change that any case made. With --full, every case checks for its own changes.
-    """
-    before, watched.last = watched.last or watched.snapshot(), []
-    error = refused(lambda: raw(watched.channels[identity_of(case.method)], case.method, case.serialize()))
-    check_error(error, case.error)
-    if full or case is CASES[-1]:
-        assert watched.snapshot() == before
-    watched.last = before
+
+class TestBadRequests:
+    """Hundreds of cases share one snapshot. With --full, each case also checks for its own changes."""
+
+    @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name.encode("unicode_escape").decode())
+    def test_it_is_rejected_and_changes_nothing(self, watched, unchanged, case: Case, full: bool) -> None:
+        """G8, checked with raw bytes on the wire."""
+        channel = watched.channels[identity_of(case.method)]
+        check_error(refused(lambda: raw(channel, case.method, case.serialize())), case.error)
+        if full:
+            assert watched.snapshot() == unchanged
 
 
 @pytest.mark.parametrize("state", ["disabled", "early", "expired"])
@@ -1273,3 +1277,8 @@ def test_idle_streams_do_not_starve_the_partition(pool: RunningPool) -> None:
                 stream.cancel()
             for _ in opened:
                 endless.put(None)  # type: ignore[arg-type]
+        until(
+            lambda: stub.StreamOperations(iter(()), timeout=60).code() is grpc.StatusCode.OK,
+            60,
+            "the release of the cancelled streams",
+        )

@@ -47,6 +47,7 @@ def call(api_pool) -> Iterator[StockClient]:
     with StockClient(api_pool) as client:
         client("CreateVault", name=VAULT, administrators=["client/application"])
         client("CreateVault", name="updated")
+        client("CreateVault", name="bad-values")
         client("CreateKey", key_id="ec", **EC)
         client("CreateKey", key_id="aes", **AES)
         exportable = {"attributes": {"exportable": True}, "release_policy": release_policy("a")}
@@ -55,6 +56,7 @@ def call(api_pool) -> Iterator[StockClient]:
         client("CreateCertificate", name=CERTIFICATE, policy_json=SELF_SIGNED)
         client("CreateCertificate", name=PENDING, policy_json=json.dumps(POLICY))
         client("SetIssuer", issuer={"name": ISSUER})
+        client("SetIssuer", issuer={"name": f"{ISSUER}2"})
         yield client
 
 
@@ -163,25 +165,21 @@ def test_the_table_has_every_field_of_every_update():
 
 
 @pytest.mark.parametrize("method", UPDATES)
-def test_an_update_applies_each_field_and_accepts_what_get_returned(call, method):
+def test_an_update_sets_and_clears_each_field_and_accepts_what_get_returned(call, method):
     for field, value in UPDATES[method][1].items():
         call(method, **named(method), **{field: value})
         assert contains(read(call, method), {field: value}), field
     before = read(call, method)
     call(method, **{field: before[field] for field in fields_of(method) if field in before} | named(method))
     assert without_update_times(read(call, method)) == without_update_times(before)
-
-
-@pytest.mark.parametrize(
-    ("method", "flag"), [(m, f) for m in UPDATES for f in fields_of(m) if re.match("replace_|clear_", f)]
-)
-def test_only_its_flag_clears_a_field(call, method, flag):
-    field = flag.partition("_")[2]
-    call(method, **named(method), **UPDATES[method][1])
-    call(method, **named(method))
-    assert field in read(call, method)
-    call(method, **named(method), **{flag: True})
-    assert field not in read(call, method)
+    # Only its flag clears a field.
+    for flag in (name for name in fields_of(method) if name.startswith(("replace_", "clear_"))):
+        field = flag.partition("_")[2]
+        call(method, **named(method), **UPDATES[method][1])
+        call(method, **named(method))
+        assert field in read(call, method)
+        call(method, **named(method), **{flag: True})
+        assert field not in read(call, method)
 
 
 def test_output_only_fields_have_no_effect(call):
@@ -213,7 +211,7 @@ VALID: dict[str, dict[str, Any]] = {
     "WrapKey": KEY_WRAP | {"keys": [DIGEST]},
     "UnwrapKey": KEY_WRAP | {"wrapped_keys": [DIGEST]},
     "CreateVault": {"name": "another"},
-    "UpdateVault": {"name": "updated", "access_policies": [{"principal_id": "client/other"}]},
+    "UpdateVault": {"name": "bad-values", "access_policies": [{"principal_id": "client/other"}]},
     "CreateCertificate": {"name": f"{CERTIFICATE}2", "policy_json": SELF_SIGNED},
     "ImportCertificate": {"name": f"{CERTIFICATE}3", "value": DIGEST},
     "MergeCertificate": {"name": PENDING, "certificates": [DIGEST]},

@@ -42,13 +42,15 @@ def test_no_call_is_lost_and_no_key_is_created_twice_during_a_drain_and_a_kill(p
 def test_no_call_is_lost_while_a_partition_is_paused(pool, examples):
     with traffic(pool, examples, ["python"]) as await_calls, pool.paused(2, "partition"):
         await_calls("a pause")
+    pool.await_states(["SERVING"] * 3)
 
 
 @pytest.mark.full
-def test_a_locked_pool_is_unavailable_and_each_partition_reports_why(pool):
+def test_a_locked_pool_is_unavailable_and_each_partition_reports_why(pool, request):
     pool.down()
     pool.up()
     pool.await_states(["LOCKED"] * 3)
+    request.addfinalizer(lambda: pool.unlock(pool.officers[:2]))
     with published_channel(pool) as balanced, partition_channel(pool, 0) as direct:
         call = balanced.unary_unary(RANDOM).future(FOUR_BYTES, timeout=SECONDS)
         assert call.code() is grpc.StatusCode.UNAVAILABLE

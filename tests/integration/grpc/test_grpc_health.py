@@ -183,10 +183,13 @@ def test_the_controller_may_neither_watch_nor_list(fabric):
     assert watch(fabric.channels[0]).code() is listing.code() is grpc.StatusCode.PERMISSION_DENIED
 
 
-def test_a_lost_lease_and_a_quarantine_are_reported_and_a_stop_ends_the_stream(api_pool, monkeypatch):
-    """The last test of the module: it stops the pool."""
-    partition = api_pool.servers[2].partition
-    with partition_channel(api_pool, 2) as channel:
+def test_a_lost_lease_and_a_quarantine_are_reported_and_a_stop_ends_the_stream(
+    make_api_pool, officers, monkeypatch
+):
+    pool = make_api_pool()
+    pool.activate(officers, 2)
+    partition = pool.servers[2].partition
+    with partition_channel(pool, 2) as channel:
         stream = watch(channel)
         await_status(stream, SERVING)
         with monkeypatch.context() as patch:
@@ -195,5 +198,5 @@ def test_a_lost_lease_and_a_quarantine_are_reported_and_a_stop_ends_the_stream(a
         await_status(stream, SERVING)
         partition.quarantine("by a test")
         await_status(stream, NOT_SERVING)
-        api_pool.down()
+        pool.down()
         assert reason(stream) == "PARTITION_STARTING"

@@ -14,7 +14,7 @@ import ssl
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from functools import cache
 from pathlib import Path
 from urllib.parse import quote, urlencode, urlsplit
@@ -55,12 +55,25 @@ def local_engine(root: Path) -> Iterator[None]:
 
 
 @pytest.fixture(scope="module")
-def pool(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MhsmContainer]:
-    with (
-        local_engine(tmp_path_factory.mktemp("container")),
-        MhsmContainer(seed_file=EXAMPLE / "seed.yaml", env=VARIABLES) as container,
-    ):
-        yield container
+def shared_container(tmp_path_factory: pytest.TempPathFactory):
+    """A cached function that starts the container."""
+    with ExitStack() as stack:
+
+        @cache
+        def start() -> MhsmContainer:
+            stack.close()
+            stack.enter_context(local_engine(tmp_path_factory.mktemp("container")))
+            return stack.enter_context(MhsmContainer(seed_file=EXAMPLE / "seed.yaml", env=VARIABLES))
+
+        yield start
+
+
+@pytest.fixture
+def pool(shared_container) -> MhsmContainer:
+    """The module's container, or a new one if a test has stopped it."""
+    if shared_container().get_wrapped_container().process.poll() is not None:
+        shared_container.cache_clear()
+    return shared_container()
 
 
 def data_directory(pool: MhsmContainer) -> Path:
@@ -224,9 +237,11 @@ def test_the_chosen_secret_gets_a_token(pool: MhsmContainer) -> None:
 
 def test_the_gateway_forwards_to_no_other_host_even_if_its_table_allows_one(pool: MhsmContainer) -> None:
     file = data_directory(pool) / routes.FILE
-    file.write_text(json.dumps(json.loads(file.read_text()) | {"allowed_hosts": ["*"]}))
+    original = file.read_text()
+    file.write_text(json.dumps(json.loads(original) | {"allowed_hosts": ["*"]}))
     with socket.create_server(("127.0.0.1", 0)) as other:
         status, text = send(pool, "gateway", "CONNECT", f"127.0.0.1:{other.getsockname()[1]}")
+    file.write_text(original)
     assert status == 403
     assert "NO_PROXY" in text
 
@@ -244,7 +259,6 @@ def test_a_failed_start_is_reported_with_the_log(tmp_path: Path) -> None:
 
 
 def test_sigterm_stops_every_process_and_the_log_has_no_secret(pool: MhsmContainer) -> None:
-    """Keep this test last: it stops the shared pool."""
     container, connection = pool.get_wrapped_container(), load_connection(data_directory(pool))
     process_ids = [connection.supervisor_process_id, connection.gateway.process_id]
     process_ids += [number for entry in connection.partitions for number in entry.process_ids.values()]

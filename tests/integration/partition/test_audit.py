@@ -73,26 +73,26 @@ def test_role_assignments_and_changed_fields_are_audited(pool: RunningPool) -> N
     """G7: records name principals, roles and fields, but no values of a key's attributes or tags."""
     with pool.client("administrator") as administrator:
         given = administrator.create_role_assignment(
-            "client/recorded", CRYPTO_USER.role_definition_id, "/keys/some"
+            "client/recorded", CRYPTO_USER.role_definition_id, "/keys/audited-fields"
         )
-        administrator.delete_role_assignment(given.name, "/keys/some")
+        administrator.delete_role_assignment(given.name, "/keys/audited-fields")
     with pool.client() as client:
-        client.create_key("updated", **EC)
+        client.create_key("audited-fields", **EC)
         client.update_key(
-            "keys/updated", tags={"a": "a-value"}, key_attributes=calls.attributes(enabled=False)
+            "keys/audited-fields", tags={"a": "a-value"}, key_attributes=calls.attributes(enabled=False)
         )
 
     def last(operation: str) -> dict[str, Any]:
         found = [r for index in range(3) for r in on_chain(matching(pool, index, operationName=operation))]
-        wanted = [entry["properties"] for entry in found if "some" in str(entry) or "updated" in str(entry)]
+        wanted = [entry["properties"] for entry in found if "audited-fields" in str(entry)]
         return wanted[-1] if wanted else {}
 
     record = until(lambda: last("CreateRoleAssignment"), 30.0, "the record of the assignment")
     assert record["principalId"] == "client/recorded"
     assert record["roleDefinitionId"] == CRYPTO_USER.role_definition_id
-    assert (record["scope"], record["roleAssignment"]) == ("/keys/some", given.name)
+    assert (record["scope"], record["roleAssignment"]) == ("/keys/audited-fields", given.name)
     taken = until(lambda: last("DeleteRoleAssignment"), 30.0, "the record of its end")
-    assert (taken["scope"], taken["roleAssignment"]) == ("/keys/some", given.name)
+    assert (taken["scope"], taken["roleAssignment"]) == ("/keys/audited-fields", given.name)
     changed = until(lambda: last("KeyUpdate"), 30.0, "the record of the update")
     assert changed["changed"] == "enabled,tags"
     assert "a-value" not in str(changed)
@@ -186,16 +186,18 @@ def test_ceremonies_healing_and_controller_commands_are_audited(pool: RunningPoo
     assert {"SecurityDomainBackup", "SubmitShare", "Heal", "PartitionServe", "AuditLogCreate"} <= names
     shares = matching(pool, 0, operationName="SubmitShare", resultType="Success")
     assert len({record["properties"]["officer"] for record in shares}) == len(pool.officers)
+    sequence = max(pool.status(index).applied_sequence for index in range(3))
     drain_now(pool, 2)
     assert mhsm_fabric(pool, "resume", "2").returncode == 0
     pool.await_states(["SERVING"] * 3)
     for index in range(3):
         for name in ("Drain", "Resume"):
-            (done,) = on_chain(matching(pool, index, operationName=name, resultType="Success"))
+            commands = on_chain(matching(pool, index, operationName=name, resultType="Success"))
+            (done,) = (record for record in commands if record["properties"]["sequence"] > sequence)
             assert done["identity"].endswith("/fabric")
 
 
-def _note(pool: RunningPool, index: int, size: int = 0) -> Note:
+def _await_checkpoint(pool: RunningPool, index: int, size: int = 0) -> Note:
     """Return a checkpoint of at least this size, cosigned by both others."""
 
     def found() -> Note | None:
@@ -211,11 +213,11 @@ def _note(pool: RunningPool, index: int, size: int = 0) -> Note:
 
 def test_proofs_verify_against_a_cosigned_checkpoint(pool: RunningPool) -> None:
     with pool.client("administrator", partition=0) as client:
-        old = _note(pool, 0).checkpoint
+        old = _await_checkpoint(pool, 0).checkpoint
         for _ in range(5):
             with pytest.raises(MHSMError):
                 client.get_key("keys/whatever")
-        new = _note(pool, 0, old.size + 5).checkpoint
+        new = _await_checkpoint(pool, 0, old.size + 5).checkpoint
         consistent = client.call(audit_calls.get_consistency_proof(old.size, new.size))
         verify_consistency(old.size, old.root, new.size, new.root, list(consistent.proof))
         response = client.call(audit_calls.query_records(audit_pb2.QueryRecordsRequest(start_index=3)))
@@ -232,7 +234,7 @@ def test_the_prove_command_creates_inclusion_and_consistency_proofs(
 ) -> None:
     """``verify-proof`` verifies the output of ``prove`` offline; no file is overwritten."""
     directory = ("--data-dir", str(pool.directory))
-    (tmp_path / "kept").write_text(_note(pool, 1).text)
+    (tmp_path / "kept").write_text(_await_checkpoint(pool, 1).text)
     with pool.client(partition=1) as client, pytest.raises(KeyNotFound):
         client.get_key("keys/to-be-proved")
     # No wait is needed: the command waits for a checkpoint covering the record. A retried call has two
@@ -287,6 +289,8 @@ def test_the_audit_commands_query_export_and_verify(pool: RunningPool, tmp_path:
     assert of_logs != sorted(of_logs), "one log after the other"
     tail = mhsm("audit", "tail", "--lines", "5", *directory, "--json").stdout.splitlines()
     assert len(tail) == 5
+    for index in range(3):
+        _await_checkpoint(pool, index)  # the cosigned checkpoints are the anchors
     output = tmp_path / "export"
     exported = json.loads(mhsm("audit", "export", "--output", str(output), *directory, "--json").stdout)
     assert exported["partitions"] == [0, 1, 2]
@@ -335,7 +339,7 @@ def test_verify_exits_with_6_for_a_tampered_export(
 ) -> None:
     with pool.client(partition=1) as client, pytest.raises(KeyNotFound):
         client.get_key("keys/for-the-record")
-    _note(pool, 1, len(records(pool, 1)))
+    _await_checkpoint(pool, 1, len(records(pool, 1)))
     output = tmp_path / "export"
     mhsm("audit", "export", "--output", str(output), "--data-dir", str(pool.directory))
     tamper(output)
@@ -377,12 +381,12 @@ def _forget_all_witnesses(export: Path, index: int, size: int) -> None:
 def test_backups_and_ceremony_records_anchor_the_logs(pool: RunningPool, tmp_path: Path) -> None:
     """Even if all three disks agree on a shorter log, a backup stored elsewhere reveals the truncation."""
     directory = ("--data-dir", str(pool.directory))
-    size = _note(pool, 0).checkpoint.size
+    size = _await_checkpoint(pool, 0).checkpoint.size
     with pool.client(partition=0) as client:
         for _ in range(3):
             with pytest.raises(KeyNotFound):
                 client.get_key("keys/before-the-backup")
-    _note(pool, 0, size + 3)
+    _await_checkpoint(pool, 0, size + 3)
     mhsm("backup", "create", "--output", str(tmp_path / "backup"), *directory)
     manifest = tmp_path / "backup" / "manifest.json"
     assert len(json.loads(manifest.read_text())["audit_checkpoints"]) >= 3
@@ -497,5 +501,5 @@ def test_a_full_disk_stops_one_partition_and_loses_no_record(small_disk_pool: Ru
     with pool.client(partition=0) as client:
         client.get_key("keys/made-meanwhile")
     for index in range(3):
-        _note(pool, index, len(records(pool, index)))
+        _await_checkpoint(pool, index, len(records(pool, index)))
     assert mhsm("audit", "verify", str(pool.directory), check=False).returncode == 0

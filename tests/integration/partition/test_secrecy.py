@@ -49,7 +49,7 @@ class Used:
         return Scanner(self.secrets, self.mnemonics)
 
 
-def cannot_look(why: str) -> NoReturn:
+def fail_or_skip(why: str) -> NoReturn:
     """End a test that could not read process memory: fail if tracing is permitted, else skip."""
     if process_memory.may_trace():
         pytest.fail(f"{why}, although this user may trace every process: nothing was proved")
@@ -250,7 +250,7 @@ def test_no_process_other_than_a_partition_contains_a_secret(used: Used) -> None
         try:
             found[name], size = scan_process(scanner, process_id)
         except Unreadable as error:
-            cannot_look(f"the memory of the {name} cannot be read: {error}")
+            fail_or_skip(f"the memory of the {name} cannot be read: {error}")
         assert size > 1024 * 1024, f"hardly any memory of the {name} was read"
     assert {name: hits for name, hits in found.items() if hits} == {}
 
@@ -272,20 +272,12 @@ def test_no_security_domain_secret_stays_in_a_partition(
         if isinstance(residues, Unreadable):
             raise residues
     except Unreadable as error:
-        cannot_look(f"the memory of the partitions cannot be read: {error}")
+        fail_or_skip(f"the memory of the partitions cannot be read: {error}")
     with capsys.disabled():
         for name, hits in residues.items():
             print(f"\n  {name}: {dict(hits) or 'no residue'}", end="")
     for hits in residues.values():
         assert not [hit for hit in hits if hit.startswith(NEVER_IN_PARTITIONS)]
-
-
-def test_partitions_leave_no_core_files(used: Used) -> None:
-    """G3: the limit of a core file is 0 in each partition."""
-    for index in range(3):
-        limits = Path(f"/proc/{used.pool.process_id(index, 'partition')}/limits").read_text()
-        (line,) = (line for line in limits.splitlines() if line.startswith("Max core file size"))
-        assert line.split()[4:6] == ["0", "0"]
 
 
 # -- positive controls: secrets that the scanner must find --------------------------------
@@ -313,7 +305,7 @@ def test_the_scanner_sees_planted_secrets_in_a_process(used: Used) -> None:
         try:
             assert not scan_process(scanner, process_id)[0]
         except Unreadable as error:
-            cannot_look(f"not even the memory of an own child can be read: {error}")
+            fail_or_skip(f"not even the memory of an own child can be read: {error}")
         give(pieces)
         seen = scan_process(scanner, process_id)[0]
     assert {f"{name} ({kind})" for name, kind, _ in pieces} <= set(seen)
@@ -326,4 +318,4 @@ def test_unreadable_memory_fails_as_root_and_skips_otherwise(monkeypatch: pytest
     for may, ending in ((True, pytest.fail.Exception), (False, pytest.skip.Exception)):
         monkeypatch.setattr(process_memory, "may_trace", lambda may=may: may)
         with pytest.raises(ending):
-            cannot_look("the memory cannot be read")
+            fail_or_skip("the memory cannot be read")

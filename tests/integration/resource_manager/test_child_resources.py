@@ -309,16 +309,17 @@ def test_purge_protection_that_was_requested_before_activation_is_committed(
 
 
 def test_requested_purge_protection_applies_before_any_purge(
-    api_pool: InProcessPool, monkeypatch: pytest.MonkeyPatch
+    make_api_pool: Callable[..., InProcessPool], officers: list[TestOfficer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """This test is last in the module, because purge protection cannot be turned off."""
+    pool = make_api_pool()  # purge protection cannot be turned off
+    pool.activate(officers, 2)
     monkeypatch.setattr(Housekeeper, "_pass", lambda _: None)
-    file = api_pool.directory / "nodes/0" / PURGE_PROTECTION_FILE
-    with api_pool.client() as client:
+    file = pool.directory / "nodes/0" / PURGE_PROTECTION_FILE
+    with pool.client() as client:
         client.create_key("protected", key_type=KeyType.EC, curve=Curve.P256)
         client.delete_key("keys/protected")
     file.touch()
     for partition in range(3):
-        with api_pool.client(partition=partition) as client, pytest.raises(PurgeProtected):
+        with pool.client(partition=partition) as client, pytest.raises(PurgeProtected):
             client.purge_deleted_key("keys/protected")
         file.unlink(missing_ok=True)

@@ -144,6 +144,12 @@ def machine(tmp_path_factory):
             machine.run(*MHSM, "down")
 
 
+@pytest.fixture(autouse=True)
+def _reset(machine):
+    yield
+    machine.run(*MHSM, "reset", "--yes")
+
+
 def setting(machine, reference, *options):
     command = (*MHSM, "run", *options, "printenv", "SETTING")
     ended = machine.run("env", f"SETTING={reference}", *command)
@@ -262,7 +268,6 @@ def test_azd_parameters_keep_their_password_between_deployments(machine, kiosk):
     )
     assert "placeholders in word are deployed literally unless you use --azd" in literal.stderr
     assert settings() == ["${KIOSK_WORD=tea}", "x"]
-    machine.run(*MHSM, "reset", "--yes")
 
 
 @pytest.mark.parametrize("options", [(), ("--isolate",)])
@@ -294,6 +299,5 @@ def test_a_seed_warns_only_about_the_secrets_that_it_does_not_supply(machine):
     seed = machine.home / "stall.yaml"
     seed.write_text("deployments: [stall.json]\nvaults: {opened: {secrets: {supplied: text}}}")
     warnings = machine.run(*MHSM, "apply", "--baseline", "keep", seed).stderr
-    machine.run(*MHSM, "reset", "--yes")
     assert "Absent cannot be read: the secret does not exist" in warnings
     assert "Supplied" not in warnings

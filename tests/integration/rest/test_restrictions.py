@@ -27,7 +27,6 @@ from hsm_pool.partition.services.keys.external.external_keys import ExternalKeys
 from security_domain.encoding import decode, encode
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient, download_body
-from tests.support.running_pool import until
 from tests.support.vault_client import VaultClient, body_of
 
 pytestmark = pytest.mark.slow
@@ -616,11 +615,3 @@ def test_a_pathological_body_is_a_400(new_scenario, value: bytes) -> None:
     for method in ("PUT", "PATCH"):
         assert scenario.call(method, scenario.resource, b'{"properties": {"sku": %b}}' % value).status == 400
     body_of(scenario.call("GET", scenario.resource))
-
-
-def test_the_lifetime_action_of_a_rotation_policy_is_enforced(new_scenario) -> None:
-    scenario = new_scenario()
-    body_of(scenario.set_rotation_policy({}))
-    first = body_of(scenario.call("GET", scenario.key))["key"]["kid"]
-    scenario.pool.clock.advance(days=31)
-    until(lambda: body_of(scenario.call("GET", scenario.key))["key"]["kid"] != first, 60, "the rotation")

@@ -28,7 +28,7 @@ FAT = {f"{number:02d}" + "\U0001f600" * 254: "\U0001f511" * 256 for number in ra
 
 
 @pytest.fixture(scope="module")
-def small(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> RunningPool:
+def small_quota_pool(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> RunningPool:
     """A pool whose store members have a small quota."""
     pool = make_pool(attended=False)
     pool.down()
@@ -41,6 +41,13 @@ def small(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) ->
     pool.up()
     pool.activate(officers, 2)
     return pool
+
+
+@pytest.fixture
+def small(small_quota_pool: RunningPool) -> RunningPool:
+    """That pool, with free space in its store."""
+    await_free_space(small_quota_pool)
+    return small_quota_pool
 
 
 @contextlib.contextmanager

@@ -49,7 +49,7 @@ def audited(pool: InProcessPool, operation: str, prefix: str) -> dict[str, dict[
 
 
 def test_each_write_is_authorized_and_audited_on_its_own(pool: InProcessPool) -> None:
-    with pool.client("administrator") as administrator, pool.client() as client:
+    with pool.client("administrator") as administrator, pool.client(partition=0) as client:
         administrator.create_vault("partly")
         role = VAULT_ADMINISTRATOR.role_definition_id
         administrator.create_role_assignment("client/application", role, "/vaults/partly/secrets/mine")

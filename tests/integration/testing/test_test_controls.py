@@ -240,6 +240,14 @@ def test_due_work_is_done_when_advance_returns(administrator: Pool, user: Pool) 
     assert now - timedelta(days=1) < renewed.not_valid_before_utc < now < renewed.not_valid_after_utc
 
 
+def test_a_rotation_policy_that_was_set_over_rest_is_enforced(administrator: Pool, rest: RestClient) -> None:
+    first = rest.call("POST", "/keys/monthly/create", {"kty": "EC"}).value["key"]["kid"]
+    action = {"trigger": {"timeAfterCreate": "P30D"}, "action": {"type": "Rotate"}}
+    assert rest.call("PUT", "/keys/monthly/rotationpolicy", {"lifetimeActions": [action]}).status == 200
+    administrator.advance_clock("31d")
+    assert rest.call("GET", "/keys/monthly").value["key"]["kid"] != first
+
+
 def test_the_client_continues_work_that_one_call_does_not_finish(
     administrator: Pool, user: Pool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -28,7 +28,7 @@ ELSEWHERE = {"x509_props": {"subject": "CN=www.example.com"}}
 STATUS = certificates_pb2.CertificateOperation
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def client(pool: RunningPool) -> Iterator[Pool]:
     pool.await_states(["SERVING"] * 3)
     with pool.client("administrator") as administrator, pool.client() as application:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import signal
 import subprocess
+import uuid
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -27,13 +28,13 @@ SMALL = {"key_props": {"kty": "EC", "crv": "P-256"}}
 """A key that is fast to generate."""
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def clock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MovedClock]:
     with moved_clock(tmp_path_factory.mktemp("clock") / "moved") as moved:
         yield moved
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def pool_with_clock(
     clock: MovedClock, make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> Iterator[RunningPool]:
@@ -44,17 +45,18 @@ def pool_with_clock(
     running.down()
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def call(pool: RunningPool) -> VaultClient:
     return owner_of_new_vault(pool)
 
 
 def owner_of_new_vault(pool: RunningPool) -> VaultClient:
     """Create a vault and return its owner."""
+    name = f"v{uuid.uuid4().hex[:20]}"
     owner = RestClient(pool, name="owner")
     with pool.client("administrator") as administrator:
-        administrator.create_vault("kv1", administrators=[owner.principal])
-    return VaultClient(owner, "kv1")
+        administrator.create_vault(name, administrators=[owner.principal])
+    return VaultClient(owner, name)
 
 
 def openssl(*arguments: str, stdin: bytes = b"") -> bytes:
@@ -84,9 +86,9 @@ def versions(call: VaultClient, name: str, kind: str = "certificates") -> list[s
 
 
 @pytest.fixture(scope="module")
-def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
+def external_ca(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """An external CA's key and certificate, as PEM and PFX files."""
-    directory = tmp_path_factory.mktemp("brought")
+    directory = tmp_path_factory.mktemp("external_ca")
     name = ("-subj", "/C=AU/ST=Some-State/O=Widgits, Inc./CN=ca", "-days", "60")
     key = ("-newkey", "rsa:2048", "-nodes", "-keyout", str(directory / "ca.key"))
     openssl("req", "-x509", *key, "-out", str(directory / "ca.crt"), *name)
@@ -193,7 +195,9 @@ def test_disabling_a_certificate_disables_its_key_and_secret(call: VaultClient) 
     body_of(call("POST", "/keys/off/sign", sign))
 
 
-def test_a_certificate_from_an_external_ca_is_pending_until_merged(call: VaultClient, brought: Path) -> None:
+def test_a_certificate_from_an_external_ca_is_pending_until_merged(
+    call: VaultClient, external_ca: Path
+) -> None:
     """It is a disabled placeholder until the certificate that the CA issued for the CSR is merged."""
     policy = {"x509_props": {"subject": "CN=merged"}, "secret_props": {"contentType": PEM}}
     begun = body_of(
@@ -210,11 +214,11 @@ def test_a_certificate_from_an_external_ca_is_pending_until_merged(call: VaultCl
         assert any(one["id"].endswith("/merged") for one in listed) is found
     again = call("POST", "/certificates/merged/create", {"policy": SELF})
     assert (again.status, again.code) == (409, "Forbidden")
-    issuing = ("-CA", str(brought / "ca.crt"), "-CAkey", str(brought / "ca.key"), "-days", "30")
+    issuing = ("-CA", str(external_ca / "ca.crt"), "-CAkey", str(external_ca / "ca.key"), "-days", "30")
     request = base64.b64decode(begun["csr"])
     leaf = openssl("x509", "-req", "-inform", "DER", *issuing, stdin=request)
     chain = [
-        openssl("x509", "-outform", "DER", stdin=pem) for pem in ((brought / "ca.crt").read_bytes(), leaf)
+        openssl("x509", "-outform", "DER", stdin=pem) for pem in ((external_ca / "ca.crt").read_bytes(), leaf)
     ]
     x5c = [base64.b64encode(der).decode() for der in chain]
     other = call("POST", "/certificates/merged/pending/merge", {"x5c": x5c[:1]})
@@ -284,12 +288,12 @@ def test_the_vaults_built_in_issuers(call: VaultClient) -> None:
     )
 
 
-def test_certificates_are_imported_from_pfx_and_pem(call: VaultClient, brought: Path) -> None:
+def test_certificates_are_imported_from_pfx_and_pem(call: VaultClient, external_ca: Path) -> None:
     """The PFX password is not retained; the policy reflects the contents of the certificate."""
-    pfx = base64.b64encode((brought / "ca.pfx").read_bytes()).decode()
-    wrong = call("POST", "/certificates/brought/import", {"value": pfx, "pwd": "12345"})
+    pfx = base64.b64encode((external_ca / "ca.pfx").read_bytes()).decode()
+    wrong = call("POST", "/certificates/imported/import", {"value": pfx, "pwd": "12345"})
     assert (wrong.status, wrong.code) == (400, "BadParameter")
-    found = body_of(call("POST", "/certificates/brought/import", {"value": pfx, "pwd": "1234"}))
+    found = body_of(call("POST", "/certificates/imported/import", {"value": pfx, "pwd": "1234"}))
     assert "pending" not in found
     props = found["policy"]["x509_props"]
     assert (props["subject"], props["basic_constraints"], props["validity_months"]) == (
@@ -298,15 +302,15 @@ def test_certificates_are_imported_from_pfx_and_pem(call: VaultClient, brought: 
         2,
     )
     assert found["policy"]["issuer"] == {"name": "Unknown"}
-    secret = base64.b64decode(body_of(call("GET", "/secrets/brought"))["value"])
+    secret = base64.b64decode(body_of(call("GET", "/secrets/imported"))["value"])
     openssl("pkcs12", "-legacy", "-passin", "pass:", "-nodes", stdin=secret)
-    pem = (brought / "ca.key").read_text() + (brought / "ca.crt").read_text()
-    second = body_of(call("POST", "/certificates/brought/import", {"value": pem}))
+    pem = (external_ca / "ca.key").read_text() + (external_ca / "ca.crt").read_text()
+    second = body_of(call("POST", "/certificates/imported/import", {"value": pem}))
     assert (second["cer"], second["policy"]["secret_props"]) == (found["cer"], {"contentType": PEM})
-    shown = body_of(call("GET", "/secrets/brought"))
+    shown = body_of(call("GET", "/secrets/imported"))
     assert (shown["contentType"], shown["previousVersion"]) == (PEM, found["id"].rpartition("/")[2])
-    assert call("GET", f"/secrets/brought?outContentType={PKCS12}").status == 400
-    without_key = (brought / "ca.crt").read_text()
+    assert call("GET", f"/secrets/imported?outContentType={PKCS12}").status == 400
+    without_key = (external_ca / "ca.crt").read_text()
     assert call("POST", "/certificates/other/import", {"value": without_key}).status == 400
 
 
