@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -97,3 +98,11 @@ def test_a_temporary_pool_shows_the_warnings_of_its_seed(tmp_path: Path) -> None
     assert done.stdout.strip() == "hunter2"
     assert done.stderr.count(WARNING) == 1
     assert "hunter2" not in done.stderr
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("source", ["<(echo 'vault: {}')", "/dev/stdin <<< 'vault: {}'"])
+def test_a_temporary_pool_reads_its_seed_from_a_pipe(source: str) -> None:
+    script = f'"$0" -m hsm_pool.cli run --temporary --seed-file {source} -- true'
+    done = subprocess.run(["bash", "-c", script, sys.executable], capture_output=True, text=True, check=False)
+    assert "did you mean vaults?" in done.stderr

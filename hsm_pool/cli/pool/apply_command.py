@@ -85,20 +85,20 @@ def _summary(applied: Applied) -> str:
 
 
 def seed_for_start(
-    file: Path | None, directory: Path, *, activate: bool, azure_policy: str | None = None
+    source: Path | Seed | None, directory: Path, *, activate: bool, azure_policy: str | None = None
 ) -> Seed | None:
     """Read and validate the --seed-file and --azure-policy of ``mhsm up``. Return None without either.
 
     This runs before the pool is created or started, so that an invalid file is reported first.
     """
-    if file is None and azure_policy is None:
+    if source is None and azure_policy is None:
         return None
     if not activate and not data_directory.is_pool(directory):
-        option = "--seed-file" if file else "--azure-policy"
+        option = "--seed-file" if source else "--azure-policy"
         fail(f"{option} needs an active pool", "add --activate, or run mhsm apply after the activation")
     from hsm_pool.seed import schema
 
-    loaded = load_seed(file) if file else None
+    loaded = load_seed(source) if isinstance(source, Path) else source
     return schema.with_policy_preset(loaded, azure_policy) if azure_policy else loaded
 
 

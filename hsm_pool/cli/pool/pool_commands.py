@@ -17,6 +17,7 @@ from hsm_pool.client.connection import NoConnection, load_running
 from hsm_pool.client.data_directory import DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.supervision.process_facts import signal_own, supervisor_process_id
+from hsm_pool.tools.reuse.slots import Slot
 
 _DOWN_SECONDS = 40.0
 _POLL_SECONDS = 0.01
@@ -30,6 +31,10 @@ def down(data_dir: Path, as_json: bool) -> None:
     directory = data_dir.absolute()
     process_id = supervisor_process_id(directory)
     what = _describe_local_processes(directory)
+    is_reusable = Slot(directory.parent).reaper_lock.exists()
+    advice = (
+        "a reusable pool removes itself after it stops" if is_reusable else f"mhsm up{given_data_directory()}"
+    )
     if process_id is not None and directory.parent.name == "hsms":
         from hsm_pool.cli.pool import cloud_options
 
@@ -45,7 +50,7 @@ def down(data_dir: Path, as_json: bool) -> None:
         {"was_running": process_id is not None, "data_directory": str(directory)},
         as_json=as_json,
         text=f"{what} is stopped" if process_id is not None else f"{what} in {directory} was not running",
-        next_steps=f"mhsm up{given_data_directory()}"
+        next_steps=advice
         if process_id is not None
         else "to stop another pool, find its directory and pass it as --data-dir\nmhsm pools",
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pickle
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -18,9 +19,11 @@ from hsm_pool.tools.interruption import interruptible
 from hsm_pool.tools.temporary_data import temporary_data_directory
 
 if TYPE_CHECKING:
+    from hsm_pool.seed import Seed
     from hsm_pool.tools.reuse.leases import Lease
 
-_MHSM: Final = (sys.executable, "-P", "-m", "hsm_pool.cli")
+_WARNINGS_FILE: Final = "warnings.txt"
+"""Stored beside a reusable pool, so that every run shows the warnings of the seed's deployments."""
 _ADVICE: Final = ("next:", "hint:")
 """Prefixes of the ``mhsm up`` output lines that are omitted for a temporary pool."""
 
@@ -30,7 +33,10 @@ def temporary_pool(name: str | None, seed_file: Path | None, options: Sequence[s
     """Start a pool in a temporary directory, yield its data directory, then stop and remove it."""
     prerequisites.check_temporary_pool("rm")
     with temporary_data_directory("mhsm-run-") as directory:
-        _start(directory, name, seed_file, options)
+        for warning in _start(
+            directory, name, [*options, f"--seed-file={seed_file}"] if seed_file else options
+        ):
+            echo(warning, err=True)
         yield directory
 
 
@@ -45,23 +51,20 @@ def reusable_pool(name: str | None, seed_file: Path | None, options: Sequence[st
 
     def start(directory: Path) -> None:
         prerequisites.check_temporary_pool()
-        _start(directory, name, seed_file, options, [text for seed in seeds for text in seed.warnings])
+        warnings = _start(directory, name, options, *seeds)
+        directory.with_name(_WARNINGS_FILE).write_text("\n".join(warnings), "utf-8")
 
     # Other threads would receive the program's signals, and prevent --isolate.
     with leases.lease([f"--name={name}", *options], seeds, start, allow_threads=False) as lease:
-        echo(f"mhsm: {lease.message}", err=True)
+        warnings = lease.directory.with_name(_WARNINGS_FILE).read_text("utf-8").splitlines()
+        echo(*warnings, f"mhsm: {lease.message}", err=True)
         yield lease
 
 
-def _start(
-    directory: Path,
-    name: str | None,
-    seed_file: Path | None,
-    options: Sequence[str],
-    shown_warnings: Sequence[str] = (),
-) -> None:
+def _start(directory: Path, name: str | None, options: Sequence[str], seed: Seed | None = None) -> list[str]:
+    """Run ``mhsm up``, and return its warnings. Exit if it fails."""
     command = [
-        *_MHSM,
+        *(sys.executable, "-P", "-m", "hsm_pool.cli.pool.with_loaded_seed" if seed else "hsm_pool.cli"),
         "up",
         "--ignore-env",
         "--activate",
@@ -69,7 +72,6 @@ def _start(
         "--data-dir",
         str(directory),
         *(["--name", name] if name else []),
-        *([f"--seed-file={seed_file}"] if seed_file else []),
         *options,
     ]
     if sys.stderr.isatty():
@@ -77,15 +79,14 @@ def _start(
     with interruptible():
         started = subprocess.run(
             with_parent_death_signal(command),
-            stdin=subprocess.DEVNULL,
+            input=pickle.dumps(seed) if seed else None,
+            close_fds=False,  # --seed-file may name an inherited pipe, such as /dev/stdin or <(COMMAND)
             capture_output=True,
-            text=True,
             check=False,
         )
+    lines = started.stderr.decode(errors="replace").splitlines()
     if started.returncode:
-        echo(*(line for line in started.stderr.splitlines() if not line.startswith(_ADVICE)), err=True)
+        echo(*(line for line in lines if not line.startswith(_ADVICE)), err=True)
         advice = "to keep the logs, start a pool with mhsm up --activate"
         fail("the temporary pool did not start, and was removed", advice, max(started.returncode, 1))
-    for line in started.stderr.splitlines():
-        if line.startswith("warning: ") and line.removeprefix("warning: ") not in shown_warnings:
-            echo(line, err=True)
+    return [line for line in lines if line.startswith("warning: ")]

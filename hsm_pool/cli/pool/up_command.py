@@ -90,7 +90,8 @@ def up(
     --activate.
     """
     directory = data_dir.absolute()
-    seed = apply_command.seed_for_start(seed_file, directory, activate=activate, azure_policy=azure_policy)
+    source = seed_file or context.obj  # see with_loaded_seed
+    seed = apply_command.seed_for_start(source, directory, activate=activate, azure_policy=azure_policy)
     credentials = _chosen_credentials(context, client_id, client_secret_file)
     cloud_changes = up_options.given(context, cloud)
     if cloud_changes and pool.tokens != "development":

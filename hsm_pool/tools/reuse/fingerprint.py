@@ -18,6 +18,8 @@ from hsm_pool.seed.model import Certificate, Seed
 _PACKAGES: Final = ("hsm_pool", "security_domain", "fabric_controller", "mhsm")
 _VARIABLES: Final = ("PATH", "HOME", "XDG_DATA_HOME", "PYTHONPATH")
 """The variables with which a pool finds its programs and modules."""
+_MESSAGE_FIELDS: Final = ("where", "warnings")
+"""The fields of a seed that contain its path and line numbers, which do not affect the pool."""
 
 
 def compute(options: Sequence[str], seeds: Sequence[Seed]) -> str:
@@ -42,7 +44,8 @@ def _encode(value: object) -> object:
     if isinstance(value, Certificate):  # each PFX encoding has a new salt, and the chain identifies the key
         value = dataclasses.replace(value, file=b"")
     if dataclasses.is_dataclass(value):  # its repr omits secret fields
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
+        names = (field.name for field in dataclasses.fields(value))
+        return {name: getattr(value, name) for name in names if name not in _MESSAGE_FIELDS}
     if isinstance(value, set | frozenset):
         return sorted(value)
     return dict(value) if isinstance(value, Mapping) else repr(value)

@@ -66,6 +66,9 @@ def lease(
         reaper.ensure_running(slot)
         start(slot.pool)
         problem, findings = prepare(slot, "save")
+        if fingerprint.compute(options, seeds) != wanted:
+            problem = "the simulator, its packages or SSL_CERT_FILE changed during the start"
+            slot.retire()
         detail = f", which cannot be reused: {problem}" if problem else f": {reason}"
         with _in_use(slot):
             yield Lease(slot.pool, f"started a new pool{detail}", findings)
@@ -101,7 +104,10 @@ def _prepare_in_child(slot: Slot, action: str) -> tuple[str, list[dict[str, Any]
 
     command = [sys.executable, "-P", "-m", f"{__package__}.seeded_state", str(slot.path), action]
     try:
-        output = subprocess.check_output(with_parent_death_signal(command), timeout=_PREPARE_SECONDS)
+        # In its own session, the child does not receive Ctrl-C and print a traceback. This call kills it.
+        output = subprocess.check_output(
+            with_parent_death_signal(command), start_new_session=True, timeout=_PREPARE_SECONDS
+        )
     except subprocess.SubprocessError:
         return "the reset did not finish", []
     problem, findings = json.loads(output)

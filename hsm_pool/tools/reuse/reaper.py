@@ -59,7 +59,7 @@ def _is_due(slot: Slot) -> bool:
 def _stop(directory: Path) -> None:
     def is_starting() -> bool:
         commands = process_files("cmdline").values()
-        return any(b"\0hsm_pool.cli\0up\0" in command and bytes(directory) in command for command in commands)
+        return any(b"\0up\0" in command and bytes(directory) in command for command in commands)
 
     _wait_while(is_starting, _START_SECONDS)  # the mhsm up of a killed run may yet start a supervisor
     for number in (signal.SIGTERM, signal.SIGKILL):

@@ -13,7 +13,7 @@ from hsm_pool import limits
 from hsm_pool.tools.reuse.slots import Slot
 from tests.support.running_pool import mhsm, until
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 SEED = """
 deployments: [{template: empty.json, resource_group: shop}]
@@ -44,12 +44,13 @@ class Project:
         (directory / "pytest.ini").write_text("[pytest]\nmhsm_reuse = true\nmhsm_seed_files = seed.yaml\n")
         (directory / "test_suite.py").write_text(SUITE)
 
-    def run(self, *arguments, code=0):
+    def run(self, *arguments, code=0, stdin=""):
         command, variables = [sys.executable, "-m", *arguments], os.environ | {"TMPDIR": str(self.directory)}
         done = subprocess.run(
             command,
             cwd=self.directory,
             env=variables,
+            input=stdin,
             capture_output=True,
             text=True,
             timeout=300,
@@ -90,6 +91,7 @@ def project(tmp_path_factory):
         *("policies", "findings_and_budgets", "events", "audit_views", "access_reports", "az_profile"),
     ],
 )
+@pytest.mark.full
 def test_a_reset_undoes_the_change(project, kind):
     is_reused, message = project.change_and_run_again(kind)
     assert is_reused, message
@@ -109,12 +111,14 @@ def test_a_reset_undoes_the_change(project, kind):
         ("surviving_child", "is still running"),
     ],
 )
+@pytest.mark.full
 def test_a_lasting_change_gives_a_new_pool(project, kind, reason):
     is_reused, message = project.change_and_run_again(kind)
     assert not is_reused
     assert reason in message
 
 
+@pytest.mark.full
 def test_an_idle_pool_is_listed_until_it_removes_itself(project):
     directory = Path(project.run(*RUN, "--", "printenv", "MHSM_DATA_DIR").stdout.strip())
     assert str(directory) in mhsm("pools", "--json").stdout
@@ -122,6 +126,28 @@ def test_an_idle_pool_is_listed_until_it_removes_itself(project):
     os.utime(slot.snapshot, (0, slot.last_used() - limits.REUSE_IDLE_SECONDS))
     until(lambda: not slot.path.exists(), 60, "the removal of the pool")
     assert str(directory) not in mhsm("pools", "--json").stdout
+
+
+@pytest.mark.full
+def test_the_seed_is_read_once_and_every_run_shows_the_warnings_of_its_deployment(project):
+    template = project.directory / "leak.json"
+    parameters = {"password": {"type": "securestring", "defaultValue": "hunter2"}}
+    outputs = {"leak": {"type": "string", "value": "[parameters('password')]"}}
+    template.write_text(
+        json.dumps(
+            {"contentVersion": "1.0.0.0", "parameters": parameters, "resources": [], "outputs": outputs}
+        )
+    )
+    seed = SEED.replace("empty.json", str(template))
+    read = (sys.executable, "-m", "hsm_pool.cli", "secret", "get", "password", "--vault=kv1")
+    for message in ("started a new pool", "reused a pool"):
+        done = project.run(*RUN, "--seed-file=/dev/stdin", "--", *read, stdin=seed)
+        assert done.stdout.strip() == "seeded"
+        assert message in done.stderr
+        assert done.stderr.count("Azure would show the secure values") == 1
+    slot = max(project.slots(), key=Slot.last_used)
+    assert "removes itself" in project.run("hsm_pool.cli", "down", "--data-dir", slot.pool).stderr
+    until(lambda: not slot.path.exists(), 60, "the removal of the pool")
 
 
 def test_pytest_reuses_the_pool_of_a_killed_run_and_repeats_the_findings_of_the_seed(project):
@@ -135,6 +161,7 @@ def test_pytest_reuses_the_pool_of_a_killed_run_and_repeats_the_findings_of_the_
 
 
 @pytest.mark.parametrize("option", ["--mhsm-reuse", "--mhsm-proxy"])
+@pytest.mark.full
 def test_xdist_workers_each_reuse_their_own_pool(project, option):
     project.remove_pools()
     earlier = set(project.directory.glob("*.used"))

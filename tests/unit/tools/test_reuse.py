@@ -2,6 +2,10 @@
 
 import json
 import os
+import pickle
+import signal
+import subprocess
+import sys
 import tempfile
 import time
 from datetime import UTC, datetime
@@ -15,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import NoEncryption, pkcs12
 from hsm_pool import limits, seed
 from hsm_pool.common.file_locks import try_lock
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load
+from hsm_pool.seed import schema
 from hsm_pool.tools.reuse import fingerprint, leases, reaper, seeded_state
 from hsm_pool.tools.reuse.slots import Slot, all_slots
 
@@ -45,7 +50,9 @@ def idle_slot(name, idle_seconds):
 @pytest.mark.parametrize("changed", [*FILES, "STAGE", "--strict"])
 def test_each_input_changes_the_fingerprint(tmp_path, monkeypatch, changed):
     def compute():
-        return fingerprint.compute(options, [seed.load(tmp_path / "seed.yaml")])
+        loaded = seed.load(tmp_path / "seed.yaml")
+        assert pickle.loads(pickle.dumps(loaded)) == loaded  # noqa: S301 - this is how mhsm up receives it
+        return fingerprint.compute(options, [loaded])
 
     (tmp_path / "simulator").mkdir()
     for name, content in FILES.items():
@@ -62,6 +69,50 @@ def test_each_input_changes_the_fingerprint(tmp_path, monkeypatch, changed):
     else:
         options.append(changed)
     assert compute() != before
+
+
+def test_the_fingerprint_ignores_the_path_and_comments_of_a_seed(tmp_path):
+    text = "vaults:\n  kv1:\n    secrets:\n      a: b #causes a warning\n"
+    (tmp_path / "a.yaml").write_text(text)
+    (tmp_path / "b.yaml").write_text(f"# a comment\n{text}")
+    first, second = (schema.load(tmp_path / name) for name in ("a.yaml", "b.yaml"))
+    assert fingerprint.compute([], [first]) == fingerprint.compute([], [second])
+
+
+def test_a_pool_is_not_kept_if_an_input_changes_during_its_start(tmp_path, monkeypatch):
+    def save(slot, _):
+        slot.snapshot.touch()
+        return "", []
+
+    trusted = tmp_path / "ca.crt"
+    monkeypatch.setenv("SSL_CERT_FILE", str(trusted))
+    monkeypatch.setattr(seeded_state, "prepare", save)
+    with leases.lease([], [], lambda _: trusted.write_text("new"), allow_threads=True) as lease:
+        assert "changed during the start" in lease.message
+        assert not Slot(lease.directory.parent).last_used()
+
+
+@pytest.mark.full
+def test_ctrl_c_during_a_reset_prints_no_traceback():
+    slot = Slot.create(fingerprint.compute(["--name=None"], []))
+    slot.snapshot.touch()
+    slot.pool.mkdir()
+    os.mkfifo(slot.pool / "connection.json")  # the reset blocks when it reads this file
+    command = [sys.executable, "-m", "hsm_pool.cli", "run", "--temporary", "--reuse", "true"]
+    variables = os.environ | {"TMPDIR": tempfile.gettempdir()}
+    with (
+        subprocess.Popen(
+            ["env", "--default-signal=INT", *command],
+            env=variables,
+            stderr=subprocess.PIPE,
+            text=True,
+            process_group=0,
+        ) as run,
+        (slot.pool / "connection.json").open("w"),
+    ):
+        os.killpg(run.pid, signal.SIGINT)
+        assert run.communicate(timeout=60)[1].strip() == "mhsm: interrupted"
+    assert run.returncode == 130
 
 
 def test_the_fingerprint_of_a_pfx_file_changes_only_with_the_file(tmp_path):
