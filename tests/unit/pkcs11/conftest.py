@@ -8,9 +8,9 @@ from tests.support.pkcs11_caller import USER, WRITES, Caller
 from tests.unit.pkcs11.partition_token import PIN, PartitionTokens, program
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def tokens(tmp_path_factory: pytest.TempPathFactory) -> PartitionTokens:
-    return PartitionTokens(tmp_path_factory.mktemp("kept"))
+    return PartitionTokens(tmp_path_factory.mktemp("token"))
 
 
 @pytest.fixture
