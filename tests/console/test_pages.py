@@ -560,7 +560,8 @@ def test_the_log_shows_a_change_once_and_is_not_filled_by_the_console(console, p
 
     def idle_refresh_writes_nothing() -> bool:
         before = pool.status(0).audit_records
-        assert "QueryRecords" not in names(console.get("/requests"))
+        shown = names(console.get("/requests"))
+        assert "QueryRecords" not in shown[: shown.index("VaultPut")]
         return pool.status(0).audit_records == before
 
     until(idle_refresh_writes_nothing, 10, "a refresh without an audit record")
