@@ -76,6 +76,12 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
 }
 
 
+@pytest.fixture(scope="module")
+def tokens(tmp_path_factory: pytest.TempPathFactory) -> PartitionTokens:
+    """Hypothesis does not accept a function-scoped fixture."""
+    return PartitionTokens(tmp_path_factory.mktemp("token"))
+
+
 @st.composite
 def calls(draw: st.DrawFn) -> tuple[Prototype, list[Any]]:
     call = CALLS[draw(st.sampled_from(sorted(CALLS)))]
