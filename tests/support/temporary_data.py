@@ -26,7 +26,12 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.pluginmanager.register(TemporaryData(keep=config.getoption("--keep-data")))
+    config.pluginmanager.register(TemporaryData(keep=config.getoption("--keep-data")), "temporary-data")
+
+
+@pytest.fixture(scope="session")
+def temporary_data(pytestconfig: pytest.Config) -> TemporaryData:
+    return pytestconfig.pluginmanager.get_plugin("temporary-data")
 
 
 class TemporaryData:
@@ -41,10 +46,6 @@ class TemporaryData:
         self._of_session: set[str] = set()
         self._released: set[str] = set()
         self._kept: set[str] = set()
-
-    @pytest.fixture(scope="session")
-    def temporary_data(self) -> TemporaryData:
-        return self
 
     def delete_after_test(self, directory: Path) -> None:
         """Treat a directory from ``mktemp`` like the running test's ``tmp_path``."""

@@ -546,6 +546,7 @@ def test_python_examples_from_the_released_docs_still_run(
     blocks = re.findall(r"^```python\n(.*?)^```", page, re.DOTALL | re.MULTILINE)
     assert len(blocks) > 8
     written = stored.directory / "page.py"
+    blocks.insert(0, f"import tempfile; tempfile.tempdir = {str(stored.directory)!r}")  # for its backup
     written.write_text("\n\n".join(blocks).replace("/path/to/data-dir", str(stored.data)))
     program = released if kind.seal == "attended" else CURRENT
     printed = program.python(str(written), directory=stored.directory)
