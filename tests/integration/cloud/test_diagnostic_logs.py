@@ -3,69 +3,21 @@
 from __future__ import annotations
 
 import functools
-import http.client
 import json
 import os
 import signal
-import ssl
-from contextlib import closing, suppress
-from datetime import UTC, datetime, timedelta
-from urllib.parse import urlsplit
 
 import pytest
 
 from hsm_pool import seed
 from tests.support.azurite_process import azurite_of
+from tests.support.diagnostic_logs import Logs
 from tests.support.gateway_client import MANAGEMENT, GatewayClient
 from tests.support.running_pool import mhsm, until
 from tests.support.second_hsm import SECOND
 from tests.support.vault_client import body_of
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.needs("azurite")]
-
-PLACED = {"location": "westeurope"}
-
-
-class Logs:
-    """A diagnostic setting and its storage account."""
-
-    def __init__(self, owner, url):
-        self.owner, self.id = owner, body_of(owner.call("GET", url))["id"]
-        self.setting = f"{MANAGEMENT}{self.id}/providers/Microsoft.Insights/diagnosticSettings/audit"
-        group = f"{owner.subscription}/resourceGroups/logs"
-        body_of(owner.call("PUT", group, PLACED))
-        self.account = f"{group}/providers/Microsoft.Storage/storageAccounts/logs"
-        account_id = body_of(owner.call("PUT", self.account, PLACED))["id"]
-        properties = {"storageAccountId": account_id, "logs": [{"categoryGroup": "audit", "enabled": True}]}
-        body_of(owner.call("PUT", self.setting, {"properties": properties}))
-
-    def _hour(self, time):
-        variables = self.owner.variables
-        context = ssl.create_default_context(cafile=variables["SSL_CERT_FILE"])
-        proxy = http.client.HTTPSConnection(
-            urlsplit(variables["HTTPS_PROXY"]).netloc, timeout=90, context=context
-        )
-        hour = f"{time:y=%Y/m=%m/d=%d/h=%H}"
-        path = f"/insights-logs-auditevent/resourceId={self.id.upper()}/{hour}/m=00/PT1H.json"
-        with closing(proxy), suppress(OSError, http.client.HTTPException):
-            proxy.set_tunnel("logs.blob.core.windows.net", 443)
-            proxy.request(
-                "GET",
-                path,
-                headers={"Authorization": f"Bearer {self.owner.token('https://storage.azure.com')}"},
-            )
-            with proxy.getresponse() as response:
-                if response.getheader("x-ms-blob-type") == "AppendBlob":
-                    return response.read().decode()
-        return ""
-
-    def lines_with(self, *names):
-        def complete():
-            now = datetime.now(UTC)
-            text = self._hour(now - timedelta(hours=1)) + self._hour(now)
-            return all(f"/{name}" in text for name in names) and text.splitlines()
-
-        return until(complete, 120, f"the records of {names}")
 
 
 def printed(directory, *options):
