@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import forked_cli
+
 pytestmark = pytest.mark.slow
 
 SIGNS = """
@@ -54,7 +56,7 @@ def test_invalid_arguments_are_rejected_before_anything_starts(
 ) -> None:
     (tmp_path / "there").mkdir()
     (tmp_path / "there" / "text").write_text("text")
-    done = chaos(*arguments, cwd=tmp_path)
+    done = forked_cli.run(("chaos", *arguments), tmp_path, fork=True)
     assert (done.returncode, message in done.stderr) == (2, True), done.stderr
     assert [path.name for path in tmp_path.iterdir()] == ["there"]
 
@@ -63,7 +65,7 @@ def test_list_shows_the_workloads_and_faults(tmp_path: Path) -> None:
     listed = json.loads(chaos("--list", "--json", cwd=tmp_path).stdout)
     assert {"keys", "writes"} <= listed["workloads"].keys()
     assert {"kill-partition", "power-cut"} <= listed["faults"].keys()
-    shown = chaos("--list", cwd=tmp_path).stdout
+    shown = forked_cli.run(("chaos", "--list"), tmp_path, fork=True).stdout
     assert all(name in shown for name in (*listed["workloads"], *listed["faults"]))
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import stat
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -214,13 +213,7 @@ def test_the_scripts_are_thin_wrappers_around_mhsm() -> None:
         ("security-domain-upload", "security-domain upload"),
     ):
         assert f'mhsm" {command} "$@"' in (ROOT / "scripts" / script).read_text()
-        shown = subprocess.run(
-            [sys.executable, "-m", "hsm_pool.cli", *command.split(), "--help"],
-            capture_output=True,
-            text=True,
-            check=True,
-        )
-        assert "Usage" in shown.stdout
+        assert "Usage" in mhsm(*command.split(), "--help").stdout
 
 
 @pytest.mark.full

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import json
 import os
+import re
 import subprocess
 import sys
 
@@ -42,7 +43,7 @@ def test_portable_code_names_the_encoding_of_text_files() -> None:
     assert not [
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for path in files
-        if path.name not in LINUX_ONLY
+        if path.name not in LINUX_ONLY and re.search(rb"(_text|open|File)\(", path.read_bytes())
         for node in ast.walk(ast.parse(path.read_bytes()))
         if isinstance(node, ast.Call) and uses_locale_encoding(node)
     ]

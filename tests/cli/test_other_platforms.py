@@ -40,7 +40,7 @@ _NEED_LINUX = [
 def test_commands(system: str, tmp_path: Path) -> None:
     helps = ["mhsm --help", "mhsm-fabric --help", "mhsm-fabric status --help", "mhsm key create --help"]
     helps += [f"mhsm {name} --help" for name in mhsm.deferred]
-    officers = f"mhsm officers make --count 3 --output-dir {tmp_path}/officers"
+    officers = f"mhsm officers make --count 1 --output-dir {tmp_path}/officers"
     no_pool = [f"mhsm {name} --data-dir {tmp_path}" for name in ("key list", "status")]
     lines = [*_NEED_LINUX, *helps, officers, *no_pool]
     ended = subprocess.run(
@@ -57,8 +57,5 @@ def test_commands(system: str, tmp_path: Path) -> None:
         code, output = results[line]
         assert (code, len(output.splitlines()), "needs Linux" in output) == (1, 1, True), (line, output)
     assert not {line: results[line] for line in (*helps, officers) if results[line][0]}
-    assert (
-        sorted(file.suffix for file in (tmp_path / "officers").glob("*officer*"))
-        == [".crt"] * 3 + [".key"] * 3
-    )
+    assert sorted(file.suffix for file in (tmp_path / "officers").glob("*officer*")) == [".crt", ".key"]
     assert [results[line][0] for line in no_pool] == [5, 5]

@@ -136,7 +136,7 @@ def test_the_pytest_fixtures_report_a_missing_program_without_a_traceback(
 ) -> None:
     uninstall("setpriv")
     (tmp_path / "test_program.py").write_text("def test_program(key_vault): pass\n")
-    command = [sys.executable, "-m", "pytest", "-q", f"--basetemp={tmp_path / 'base'}"]
+    command = [sys.executable, "-m", "pytest", "-q", "--assert=plain", f"--basetemp={tmp_path / 'base'}"]
     report = subprocess.run(command, capture_output=True, text=True, check=False).stdout
     assert "setpriv was not found on the PATH\napt-get install util-linux" in report
     assert len(report.splitlines()) < 15, report

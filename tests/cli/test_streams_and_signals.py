@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import forked_cli
 from tests.support.running_pool import until
 
 pytestmark = pytest.mark.slow
@@ -38,6 +39,14 @@ def ended(command: str, cwd: Path) -> subprocess.CompletedProcess[str]:
         cwd=cwd,
         stdin=subprocess.DEVNULL,
     )
+    assert "Traceback" not in completed.stderr, completed.stderr
+    return completed
+
+
+def run_without_shell(command: str, cwd: Path) -> subprocess.CompletedProcess[str]:
+    """Run a command that has no redirections. For mhsm, this saves the time of its imports."""
+    program, *arguments = command.split()
+    completed = forked_cli.run(arguments, cwd, fork=True) if program == "mhsm" else ended(command, cwd)
     assert "Traceback" not in completed.stderr, completed.stderr
     return completed
 
@@ -68,7 +77,7 @@ def test_broken_full_or_closed_standard_output_causes_no_traceback(command: str,
 def test_with_json_an_error_is_one_object(
     command: str, code: int, next_steps: list[str], tmp_path: Path
 ) -> None:
-    completed = ended(command, tmp_path)
+    completed = run_without_shell(command, tmp_path)
     assert (completed.returncode, completed.stdout) == (code, "")
     error = json.loads(completed.stderr)["error"]
     assert (error["exit_code"], error["reason"], error["definite"]) == (code, "", True)
@@ -134,13 +143,16 @@ def test_ctrl_c_during_a_command_exits_with_130(command: list[str], message: str
     assert (process.returncode, out, err.strip()) == (130, "", message)
 
 
-@pytest.mark.parametrize("stdin", ["", "</dev/null", "<&-"])
+@pytest.mark.parametrize("stdin", ["</dev/null", "<&-"])
 def test_a_destructive_command_exits_with_2_if_it_cannot_be_confirmed(stdin: str, tmp_path: Path) -> None:
     """Nothing is sent before confirmation, so no pool is needed; the hint is the command with --yes."""
     refused = ended(f"mhsm key purge gone {stdin}", tmp_path)
     assert (refused.returncode, refused.stdout) == (2, "")
     assert "without a terminal use --yes; nothing was done" in refused.stderr
     assert "next: mhsm key purge gone --yes" in refused.stderr
+
+
+def test_a_destructive_command_reads_its_confirmation_from_a_pipe(tmp_path: Path) -> None:
     another = ended("echo other | mhsm key purge gone", tmp_path)
     assert (another.returncode, another.stdout) == (1, "")
     assert "the name does not match; nothing was done" in another.stderr
@@ -178,7 +190,7 @@ def test_invalid_files_and_values_give_the_documented_exit_code(
     (tmp_path / "other-format").mkdir()
     (tmp_path / "other-format" / "pool.json").write_text("{}")
     (tmp_path / "loop").symlink_to("loop")
-    refused = ended(command, tmp_path)
+    refused = run_without_shell(command, tmp_path)
     assert refused.returncode == code, refused.stderr
     assert refused.stdout == ""
     assert refused.stderr

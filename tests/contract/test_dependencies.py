@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import importlib.metadata
 import re
 import sys
@@ -11,6 +10,7 @@ import tomllib
 import pytest
 
 from tests.support.running_pool import ROOT
+from tests.support.source_imports import imported_names
 
 PACKAGES = ("hsm_pool", "fabric_controller", "security_domain")
 NOT_INSTALLED_WITH_THE_PRODUCT = ("azure.identity", "azure.keyvault", "pytest", "testcontainers")
@@ -19,11 +19,7 @@ NOT_INSTALLED_WITH_THE_PRODUCT = ("azure.identity", "azure.keyvault", "pytest", 
 
 def imports():
     for path in (path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
-        for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.Import):
-                yield from (alias.name for alias in node.names)
-            elif isinstance(node, ast.ImportFrom):
-                yield from (f"{node.module}.{alias.name}" for alias in node.names)
+        yield from imported_names(path)
 
 
 def dependencies(directory="."):

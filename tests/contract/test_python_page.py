@@ -37,7 +37,10 @@ def metadata() -> dict[str, set[str]]:
     classes = {kind.__name__ for kind in errors.BY_REASON.values()}
     given: dict[str, set[str]] = defaultdict(set)
     for path in (ROOT / "hsm_pool").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
+        source = path.read_text()
+        if not any(f"{name}(" in source for name in classes):
+            continue
+        for node in ast.walk(ast.parse(source)):
             if isinstance(node, ast.Call):
                 name = getattr(node.func, "attr", getattr(node.func, "id", ""))
                 if name in classes:

@@ -14,6 +14,7 @@ import pytest
 from hsm_pool import errors
 from mhsm.error.v1 import reasons_pb2
 from tests.support.running_pool import ROOT
+from tests.support.source_imports import imported_names
 
 
 def tracked_files() -> list[Path]:
@@ -33,13 +34,13 @@ def tracked_files() -> list[Path]:
 
 def test_no_module_imports_from_a_test_module() -> None:
     """A test module can then be split, renamed or removed without affecting others."""
-    found = []
-    for path in (ROOT / "tests").rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
-            if isinstance(node, ast.Import | ast.ImportFrom):
-                names = [f"{getattr(node, 'module', '')}.{alias.name}" for alias in node.names]
-                names = [name for name in names if ".test_" in name]
-                found += [f"{path.relative_to(ROOT)}: {name}" for name in names]
+    found = [
+        f"{path.relative_to(ROOT)}: {name}"
+        for path in (ROOT / "tests").rglob("*.py")
+        if "test_" in path.read_text().replace("def test_", "")
+        for name in imported_names(path)
+        if ".test_" in f".{name}"
+    ]
     assert found == []
 
 

@@ -54,14 +54,15 @@ class Expression:
 def expressions() -> list[Expression]:
     """Return the expression of every call of a function of ``re`` in the product."""
     sources = {path: path.read_text() for name in _PACKAGES for path in sorted((ROOT / name).rglob("*.py"))}
-    everything = "".join(sources.values())
+    scanning = re.compile(rf"\.({'|'.join(_SCANNING)})\(")
+    scanning_lines = "\n".join(filter(scanning.search, "".join(sources.values()).splitlines()))
     layouts = [layout for command in COMMANDS.values() for layout in (command.request, command.response)]
     fields = dict.fromkeys(found for layout in layouts for found in _field_expressions(layout))
     return [*fields] + [
         found
         for path, source in sources.items()
-        if re.search(r"\bimport re\b|\bfrom re\b", source)
-        for found in _expressions_of(path.relative_to(ROOT), source, everything)
+        if re.search(r"(import|from) re\b", source)
+        for found in _expressions_of(path.relative_to(ROOT), source, scanning_lines)
     ]
 
 
@@ -73,7 +74,7 @@ def _field_expressions(layout: Layout) -> Iterator[Expression]:
             yield Expression(f"host command field {element.name}", element.expression, scans=False)
 
 
-def _expressions_of(path: Path, source: str, everything: str) -> Iterator[Expression]:
+def _expressions_of(path: Path, source: str, scanning_lines: str) -> Iterator[Expression]:
     assert "from re import" not in source, f"{path}: use 'import re', so that its expressions are found"
     namespace = vars(importlib.import_module(".".join(path.with_suffix("").parts)))
     tree = ast.parse(source)
@@ -94,7 +95,7 @@ def _expressions_of(path: Path, source: str, everything: str) -> Iterator[Expres
                 scans = function in _SCANNING
                 if function == "compile":
                     name = names.get(node)
-                    users = source if name and name.startswith("_") else everything
+                    users = source if name and name.startswith("_") else scanning_lines
                     scans = name is None or bool(re.search(rf"\b{name}\.({'|'.join(_SCANNING)})\(", users))
                 yield Expression(f"{path}:{node.lineno}", re.compile(*values), scans)
 

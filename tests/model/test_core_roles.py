@@ -53,14 +53,19 @@ class RoleMachine(RuleBasedStateMachine):
         self.reference = ReferencePool()
         self.names: list[tuple[str, str]] = []
         """(name, scope) of each assignment that was asked for."""
+        self.checked = False
+        """Whether the permissions were compared after the last change."""
 
     def compare(self, command: Command, model: Callable[[], None]) -> None:
         """Apply a command to the core and the model; both must give the same error, or none."""
         reason = wanted = ""
+        changes_before = dict(self.overlay.changes)
         try:
             self.overlay.put(dispatch.apply(command, self.overlay).changes)
+            self.checked = False
         except MHSMError as error:
             reason = error.reason
+            assert self.overlay.changes == changes_before
         try:
             model()
         except Refused as refused:
@@ -99,11 +104,16 @@ class RoleMachine(RuleBasedStateMachine):
 
     @rule()
     def commit(self) -> None:
+        if self.overlay.changes:
+            self.checked = False
         self.state.apply(self.overlay.changes)
         self.overlay = Overlay(self.state)
 
     @invariant()
     def everybody_may_do_what_the_reference_says(self) -> None:
+        if self.checked:
+            return
+        self.checked = True
         for principal in ("client/ann", "client/bob", "client/nobody"):
             for scope in ("/", "/keys/a", "/keys/A", "/keys/b", "/keys/c"):
                 seen = {action.value for action in DataAction if self.permitted(principal, action, scope)}

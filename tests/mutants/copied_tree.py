@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -18,13 +20,21 @@ TESTS_SECONDS = 1500
 _COPIED = ("hsm_pool", "security_domain", "fabric_controller", "proto", "tests", "pyproject.toml")
 
 
+def _copy_file(source: str, target: str) -> None:
+    if source.endswith(".pyc"):  # most of the bytes; Python replaces these files and never changes them
+        with contextlib.suppress(OSError):
+            os.link(source, target)
+            return
+    shutil.copy2(source, target)
+
+
 def copy_tree(target: Path) -> Path:
     """Copy the files that the tests need, including bytecode so that pool processes do not recompile."""
     ignored = shutil.ignore_patterns(".hypothesis")
     for name in _COPIED:
         source = ROOT / name
         if source.is_dir():
-            shutil.copytree(source, target / name, ignore=ignored)
+            shutil.copytree(source, target / name, ignore=ignored, copy_function=_copy_file)
         else:
             target.mkdir(parents=True, exist_ok=True)
             shutil.copy(source, target / name)
@@ -53,13 +63,14 @@ def run_tests(
     ).stdout.strip()
     assert Path(origin).is_relative_to(tree), "the copy is not what would be tested"
     options = ["-q", "-x", "-p", "no:cacheprovider", "-p", "tests.mutants.verdict", "--seed", str(seed)]
-    completed = subprocess.run(
-        [sys.executable, "-m", "pytest", *options, *tests],
-        cwd=tree,
-        env=environment,
-        capture_output=True,
-        text=True,
-        timeout=TESTS_SECONDS,
-        check=False,
-    )
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as base:  # a failed test keeps its data
+        completed = subprocess.run(
+            [sys.executable, "-m", "pytest", *options, f"--basetemp={base}/data", *tests],
+            cwd=tree,
+            env=environment,
+            capture_output=True,
+            text=True,
+            timeout=TESTS_SECONDS,
+            check=False,
+        )
     return completed, read_failures(failures)

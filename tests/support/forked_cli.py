@@ -37,6 +37,7 @@ _PRELOADED = (
     "hsm_pool.cli.pool.up_report",
     "hsm_pool.cli.pool.up_command",
     "hsm_pool.cli.security_domain.attest_command",
+    "hsm_pool.cli.security_domain.ceremony_commands",
     "hsm_pool.cli.security_domain.security_domain_commands",
     "hsm_pool.cli.vaults.secret_commands",
     "hsm_pool.cli.vaults.vault_commands",
@@ -52,10 +53,15 @@ _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload([__name__, *_PRELOADED])
 
 
-def run(arguments: Sequence[str], cwd: Path | None, timeout: float) -> subprocess.CompletedProcess[str]:
-    """Run the command like ``subprocess.run`` with captured text output."""
+def run(
+    arguments: Sequence[str], cwd: Path | None, timeout: float = 150, *, fork: bool = False
+) -> subprocess.CompletedProcess[str]:
+    """Run the command like ``subprocess.run`` with captured text output.
+
+    With ``fork``, a command that runs other commands is forked too.
+    """
     command = [sys.executable, "-m", "hsm_pool.cli", *arguments]
-    if arguments[0] in _FROM_SCRATCH or os.environ.get("PYTHONPATH") != _PYTHONPATH:
+    if (arguments[0] in _FROM_SCRATCH and not fork) or os.environ.get("PYTHONPATH") != _PYTHONPATH:
         return subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False, cwd=cwd)
     with tempfile.NamedTemporaryFile("r") as stdout, tempfile.NamedTemporaryFile("r") as stderr:
         given = (list(map(str, arguments)), cwd or Path.cwd(), dict(os.environ), stdout.name, stderr.name)

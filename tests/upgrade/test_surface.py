@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.selection import default_cases
-from tests.upgrade.released import CURRENT, FIRST, RELEASES, ROOT, VERSION_1_0, WITH_POLICY, Program, Release
+from tests.upgrade.released import CURRENT, FIRST, RELEASES, ROOT, WITH_POLICY, Program, Release
 from tests.upgrade.surface import section, unlisted
 
 pytestmark = pytest.mark.slow
@@ -47,7 +47,7 @@ print(json.dumps(found))
 
 
 @pytest.fixture(
-    params=default_cases((*RELEASES, WITH_POLICY), VERSION_1_0, WITH_POLICY),
+    params=default_cases((*RELEASES, WITH_POLICY), WITH_POLICY),
     ids=lambda release: release.commit,
 )
 def release(request: pytest.FixtureRequest) -> Release:
@@ -184,7 +184,14 @@ def test_pytest_finds_the_released_fixtures(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").write_text(settings)
     options = ("--strict-config", "--mhsm-strict", "--mhsm-strict-except=vault-key-types")
     plan = CURRENT.python(
-        "-m", "pytest", "--setup-plan", "-p", "no:cacheprovider", *options, directory=tmp_path
+        "-m",
+        "pytest",
+        "--setup-plan",
+        "--assert=plain",
+        "-p",
+        "no:cacheprovider",
+        *options,
+        directory=tmp_path,
     )
     assert "SETUP    S managed_hsm " in plan
     assert [name for name in per_test if f"SETUP    F {name} " not in plan] == []

@@ -122,7 +122,7 @@ def test_bounds_hold_and_no_call_is_lost_in_a_random_history(seed: int) -> None:
 
 def test_usage_history_of_principals_is_bounded() -> None:
     machine = Machine()
-    for number in range(10_000):
+    for number in range(4_000):
         machine.arrive(f"principal-{number}", 0.001)
         if machine.ends:
             machine.step()

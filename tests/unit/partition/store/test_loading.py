@@ -226,6 +226,7 @@ def test_only_the_needed_log_slots_are_read(history: StoreHistory, monkeypatch: 
         newest = other.head.sequence
         for applied in range(newest + 1):
             known = known_of(other, applied) if applied else None
+            recent = read_table(history.new, other.store, known).recent
             for recorded in range(max(0, newest - 7), newest + 1):
                 slots = log_slots(history.new, other.store, known, recorded)
                 read = {
@@ -234,7 +235,7 @@ def test_only_the_needed_log_slots_are_read(history: StoreHistory, monkeypatch: 
                     if not name.startswith(chain.LOG_PREFIX) or any(a <= name < b for a, b in slots)
                 }
                 table = read_table(history.new, read, known)
-                assert table.recent == read_table(history.new, other.store, known).recent
+                assert table.recent == recent
                 assert audited(table, history.new, read, recorded) == list(
                     range(max(recorded, newest - 7) + 1, newest + 1)
                 )

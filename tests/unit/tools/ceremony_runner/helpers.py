@@ -16,6 +16,7 @@ from hsm_pool.tools.ceremony_runner import transcript
 from hsm_pool.tools.ceremony_runner.plan import Plan, parse_plan
 from hsm_pool.tools.ceremony_runner.transcript import Identity, Journal
 from security_domain.fingerprints import words_of_digest
+from tests.support import forked_cli
 
 POOL_ID = "0123456789abcdef0123456789abcdef"
 _MAIN = (
@@ -87,15 +88,7 @@ def ceremony_argv(*arguments: str) -> list[str]:
 
 def ceremony(*arguments: str, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
     """Run `mhsm ceremony ...` without a terminal; it may never end with a traceback."""
-    completed = subprocess.run(
-        ceremony_argv(*arguments),
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-        cwd=cwd,
-        stdin=subprocess.DEVNULL,
-    )
+    completed = forked_cli.run(("ceremony", *arguments), cwd, fork=True)
     assert "Traceback" not in completed.stderr, completed.stderr
     return completed
 

@@ -440,6 +440,8 @@ def test_g2_a_sign_after_an_acknowledged_disable_is_always_caught(clients: int) 
             broken[index] = replace(history[index], result=("ok", version))
             assert check(broken, KEY_LIFE_CYCLE).verdict is Verdict.INVALID, f"seed {seed}, operation {index}"
             planted += 1
+        if planted >= 20:
+            break
     assert planted >= 20
 
 

@@ -26,6 +26,8 @@ def findings_of(pool: InProcessPool, seed: int) -> list[str]:
         for _ in range(100):
             with suppress(MHSMError):  # a read may time out on a busy machine
                 writes.step(0, rng)
+            if "failed when repeated" in "".join(findings.texts):
+                break
         assert findings.texts or writes.report()["repeated"]
     return findings.texts
 

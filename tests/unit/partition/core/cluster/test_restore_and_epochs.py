@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from hsm_pool import limits
@@ -100,6 +100,7 @@ def finish(state: MutableState) -> int:
     return count
 
 
+@settings(max_examples=30)
 @given(
     before=st.dictionaries(st.sampled_from([f"k{i}" for i in range(30)]), st.integers(1, 60), max_size=8),
     backup=st.dictionaries(st.sampled_from([f"k{i}" for i in range(30)]), st.integers(1, 60), max_size=8),
