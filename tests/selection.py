@@ -9,6 +9,7 @@ PYTEST_DONT_REWRITE: conftest.py imports this module before pytest loads it.
 from __future__ import annotations
 
 import argparse
+import functools
 import random
 import re
 import zlib
@@ -269,21 +270,10 @@ def _long_modules_first(items: list[pytest.Item], *, full: bool, shuffled: bool)
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """Schedule by :func:`scope_of`; pytest-xdist 3.8 does not see its own groups with pytest 9.2."""
-    from xdist.scheduler import LoadScopeScheduling
+def pytest_xdist_make_scheduler(config: pytest.Config) -> Any:
+    from tests.support.scheduler import GroupScheduler
 
-    class ByScope(LoadScopeScheduling):
-        def _split_scope(self, nodeid: str) -> str:
-            return scope_of(nodeid, full=is_full(config))
-
-        def _assign_work_unit(self, node: Any) -> None:
-            if self.numnodes > 2 and node is self.nodes[-1]:
-                # There is no pool slot for this process, so it starts with the tests that need none.
-                self.workqueue.move_to_end(next(reversed(self.workqueue)), last=False)
-            super()._assign_work_unit(node)
-
-    return ByScope(config, log)
+    return GroupScheduler(len(config.getoption("--tx")), functools.partial(scope_of, full=is_full(config)))
 
 
 class _DeselectedCount:

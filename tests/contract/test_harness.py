@@ -220,3 +220,8 @@ def test_three_processes_run_at_most_two_pools(run):
     assert "6 passed" in run(
         modules, "-pxdist.plugin", "-ptests.support.pool_slots", "-n3", "--basetemp=base"
     )
+
+
+def test_the_tests_of_a_crashed_process_still_run(run):
+    module = "import os\ndef test_crash(): os._exit(1)\ndef test_second(): pass\ndef test_third(): pass"
+    assert "1 failed, 2 passed" in run({"test_crash.py": module}, "-pxdist.plugin", "-n1")
