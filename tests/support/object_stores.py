@@ -106,7 +106,7 @@ def s3(home: Path) -> Iterator[ObjectStore]:
             return application(environ, respond)
 
     server = make_server("127.0.0.1", 0, watched, threaded=True)
-    thread = threading.Thread(target=server.serve_forever)
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     try:
         address = f"http://127.0.0.1:{server.server_port}"

@@ -111,10 +111,11 @@ class _Storage(BaseHTTPRequestHandler):
         """Suppress logging."""
 
 
-def test_a_blob_write_succeeds_when_the_first_response_is_lost() -> None:
+def test_a_blob_write_succeeds_when_the_first_response_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """The SDK retries and learns that the blob exists, because its first request wrote it."""
+    monkeypatch.setattr("hsm_pool.client.azure_blobs._PAUSE_SECONDS", 0)
     with HTTPServer(("127.0.0.1", 0), _Storage) as server:
-        thread = threading.Thread(target=server.serve_forever)
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         try:
             location = folder(f"http://127.0.0.1:{server.server_port}/one/two")

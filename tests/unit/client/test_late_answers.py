@@ -107,6 +107,7 @@ def test_read_only_calls_fail_over_from_an_unresponsive_partition(
         return step
 
     monkeypatch.setattr(HedgedCall, "next", record_attempt)
+    monkeypatch.setattr(hedging, "INITIAL_DELAY_SECONDS", 0.1)
     for partition in servers.partitions[:2]:
         partition.script = silent(partition)
     for method, arguments in (("sign", SIGN), ("get_key", ("keys/k",))):
@@ -170,8 +171,11 @@ def test_an_unimplemented_method_is_retried_on_the_next_partition(
     assert servers.count("Sign") == [1, 1, 0]
 
 
-def test_a_pinned_client_does_not_hedge(servers: Servers, open_client: Open) -> None:
-    servers.script(lambda *_: time.sleep(2 * INITIAL_DELAY_SECONDS))
+def test_a_pinned_client_does_not_hedge(
+    servers: Servers, open_client: Open, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(hedging, "INITIAL_DELAY_SECONDS", 0.02)
+    servers.script(lambda *_: time.sleep(0.2))
     pinned = open_client(partition=1, timeout_seconds=CALL_SECONDS)
     pinned("sign", *SIGN)
     pinned("create_key", "k", **AES)

@@ -278,6 +278,13 @@ def test_modified_bytes_raise_only_typed_errors(
         assert plaintexts_of(open_as(bytes(content), ten_officers[:2])) == CONTENT
 
 
+JSON_VALUES = st.recursive(
+    st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20),
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=5), inner, max_size=3),
+    max_leaves=5,
+)
+
+
 @given(data=st.data())
 @settings(max_examples=60, deadline=None)
 def test_modified_values_raise_only_typed_errors(
@@ -285,11 +292,6 @@ def test_modified_values_raise_only_typed_errors(
 ) -> None:
     """As above, with any value replaced by arbitrary JSON."""
     fields: Any = json.loads(untouched)
-    values = st.recursive(
-        st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=20),
-        lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=5), inner, max_size=3),
-        max_leaves=5,
-    )
     at = fields
     while True:
         keys = list(at) if isinstance(at, dict) else list(range(len(at)))
@@ -297,6 +299,6 @@ def test_modified_values_raise_only_typed_errors(
         if not isinstance(at[key], dict | list) or not at[key] or data.draw(st.booleans()):
             break
         at = at[key]
-    at[key] = data.draw(values)
+    at[key] = data.draw(JSON_VALUES)
     with contextlib.suppress(SecurityDomainError):
         assert plaintexts_of(open_as(json.dumps(fields).encode(), ten_officers[:2])) == CONTENT

@@ -91,6 +91,7 @@ class Calls:
         self._channel = channel
         self._directory = directory
         self._seen = 0
+        self._offsets: query.Offsets = {}
 
     def call(self, method: str, kind: Kind, *requests: bytes) -> str:
         """Call a method and return the status code. A unary method gets only the first request."""
@@ -107,8 +108,8 @@ class Calls:
 
     def records(self) -> list[tuple[str, str, str]]:
         """Return the name, caller and status of each new record, excluding the log's own records."""
-        found = [json.loads(line) for _, line in query.records_from(self._directory, 0)]
-        new, self._seen = found[self._seen :], len(found)
+        new = [json.loads(line) for _, line in query.records_from(self._directory, self._seen, self._offsets)]
+        self._seen += len(new)
         fields = ("operationName", "identity", "resultSignature")
         return [
             (entry[fields[0]], entry[fields[1]], entry[fields[2]])

@@ -117,13 +117,13 @@ def test_inclusion_proof_rejects_the_old_checkpoint_option(
 
 
 def test_no_byte_of_a_proof_can_be_changed(
-    logs: ThreeLogs, inclusion: Proof, consistency: Proof, seed: int
+    logs: ThreeLogs, inclusion: Proof, consistency: Proof, seed: int, full: bool
 ) -> None:
     """A modified proof is rejected or proves the same; only a signature's encoding may vary."""
     root = owner_root(logs.directory)
 
     @hypothesis.seed(seed)
-    @hypothesis.settings(max_examples=1000)
+    @hypothesis.settings(max_examples=1000 if full else 300)
     @hypothesis.given(st.data())
     def change(data: st.DataObject) -> None:
         proof = data.draw(st.sampled_from((inclusion, consistency)))

@@ -230,9 +230,9 @@ def test_running_out_of_time_is_unknown_and_never_a_pass() -> None:
 
 def test_a_hard_key_does_not_hide_a_broken_one() -> None:
     broken = INVALID_REGISTERS["stale read"]
-    assert check([*_hard(30, "hard"), *broken], REGISTER, limit_seconds=6).verdict is Verdict.INVALID
+    assert check([*_hard(30, "hard"), *broken], REGISTER, limit_seconds=3).verdict is Verdict.INVALID
     healthy = VALID_REGISTERS["one after the other"]
-    assert check([*_hard(30, "hard"), *healthy], REGISTER, limit_seconds=1).verdict is Verdict.UNKNOWN
+    assert check([*_hard(30, "hard"), *healthy], REGISTER, limit_seconds=0.2).verdict is Verdict.UNKNOWN
 
 
 def test_an_operation_has_a_return_and_a_result_or_neither() -> None:
