@@ -64,7 +64,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    gc.set_threshold(50_000)  # with the default, imports and source scans spend much of their time collecting
+    gc.set_threshold(50_000)  # fewer collections in tests that build many objects, such as source scans
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         # Background jobs ignore SIGINT, and the commands that tests interrupt would inherit that.
         signal.signal(signal.SIGINT, signal.default_int_handler)

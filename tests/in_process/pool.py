@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 import socket
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 from typing import Any, cast
 
@@ -22,6 +22,7 @@ from hsm_pool.partition.server import PartitionServer
 from hsm_pool.partition.store.leases import system_time_ms
 from hsm_pool.pkcs11 import pins
 from tests.in_process.store import MemoryStore
+from tests.support import forked_cli
 from tests.support.running_pool import PoolAccess, until
 
 
@@ -69,24 +70,28 @@ class InProcessPool(PoolAccess):
     def down(self) -> None:
         """Stop the partitions and the cloud process."""
         servers, self.servers = self.servers, []
-        self._cloud.terminate()  # a killed process saves no coverage data
+        if "coverage" in sys.modules:
+            self._cloud.terminate()  # takes half a second, but a killed process saves no coverage data
+        else:
+            self._cloud.kill()
         with ThreadPoolExecutor(3) as closing:
             list(closing.map(PartitionServer.close, servers))
-        self._cloud.wait(60)
+        self._cloud.join(60)
+        assert not self._cloud.is_alive(), "the cloud process did not stop"
 
     def records(self) -> dict[RecordName, Record | None]:
         """Return the replicated state, without the audit checkpoints that change by themselves."""
         state = self.servers[0].partition.serving().replica.snapshot.state
         return {name: state.get(name) for name in state.names() if name[0] != checkpoint_name(0)[0]}
 
-    def _start_cloud(self) -> subprocess.Popen[bytes]:
+    def _start_cloud(self) -> BaseProcess:
         file = self.directory / "token-issuer/token-issuer.json"
         options = ["--settings", str(file), "--pool-url", self.connection.rest.url]
         options += [f"--partition={chosen.tokens.endpoint}" for chosen in self._settings]
-        cloud = subprocess.Popen([sys.executable, "-m", "hsm_pool.identity.issuer", *options])
+        cloud = forked_cli.start_cloud_process(options)
 
         def listens() -> bool:
-            assert cloud.poll() is None, "the cloud process exited"
+            assert cloud.is_alive(), "the cloud process exited"
             with socket.socket() as probe:
                 port = int(self._settings[0].tokens.issuer.rpartition(":")[2])
                 return probe.connect_ex(("127.0.0.1", port)) == 0

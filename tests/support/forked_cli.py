@@ -2,7 +2,7 @@
 
 Imports are most of the cost of a short command, and the tests run many hundreds. The command still has its
 own process, arguments, environment, streams and exit code. Transcripts and the tests of signals and of the
-installed package start it from scratch.
+installed package start it from scratch. The cloud process of an in-process pool is forked the same way.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
+from multiprocessing.process import BaseProcess
 from pathlib import Path
 
 _FROM_SCRATCH = frozenset({"chaos", "demo", "rehearse", "ceremony", "machines", "setup"})
@@ -43,6 +44,7 @@ _PRELOADED = (
     "hsm_pool.cli.vaults.vault_commands",
     "hsm_pool.tools.development_officers",
     "hsm_pool.client.pool",
+    "hsm_pool.identity.issuer",
     "hsm_pool.node.provisioning.layout",
     "rich.status",
 )
@@ -85,3 +87,20 @@ def _main(arguments: list[str], cwd: Path, environment: dict[str, str], stdout: 
         os.dup2(os.open(path, os.O_WRONLY), descriptor)
     sys.argv = ["mhsm", *arguments]
     main()
+
+
+def start_cloud_process(arguments: Sequence[str]) -> BaseProcess:
+    """Start the equivalent of ``python -m hsm_pool.identity.issuer``."""
+    process = _context.Process(target=_cloud_main, args=(list(arguments), dict(os.environ)), daemon=True)
+    process.start()
+    return process
+
+
+def _cloud_main(arguments: list[str], environment: dict[str, str]) -> None:
+    from hsm_pool.identity.issuer import main
+
+    gc.freeze()
+    os.environ.clear()
+    os.environ.update(environment)
+    sys.argv = ["issuer", *arguments]
+    sys.exit(main())
