@@ -31,6 +31,8 @@ OF_OTHERS = {
     "--full",
     "--soak",
     "--shard",
+    "--shuffle",
+    "--keep-data",
     "--numprocesses",
     "--quota-backend-bytes",
     "--publish",
