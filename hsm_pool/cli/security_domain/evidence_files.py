@@ -253,14 +253,10 @@ def _published_versions(repository: Path) -> dict[bytes, int]:
     from hsm_pool.partition.firmware.update import FirmwareSource
     from hsm_pool.tools.firmware_repository import Repository
 
-    before = tempfile.tempdir
-    try:
-        with tempfile.TemporaryDirectory() as state:
-            source = FirmwareSource(repository, Path(state), Repository(repository).root())
-            source.refresh()
-            return {image.measurement: version for version, image in source.known().items()}
-    finally:
-        tempfile.tempdir = before  # FirmwareSource pointed it at a directory that is now deleted
+    with tempfile.TemporaryDirectory() as state:
+        source = FirmwareSource(repository, Path(state), Repository(repository).root())
+        source.refresh()
+        return {image.measurement: version for version, image in source.known().items()}
 
 
 def _directory(data_dir: Path) -> Path:

@@ -13,11 +13,11 @@ import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
-from io import FileIO
+from io import BytesIO, FileIO
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from tuf.api.exceptions import DownloadError, DownloadHTTPError, RepositoryError
+from tuf.api.exceptions import DownloadError, DownloadHTTPError, DownloadLengthMismatchError, RepositoryError
 from tuf.api.metadata import Metadata, Targets
 from tuf.ngclient import FetcherInterface, Updater, UpdaterConfig
 
@@ -36,6 +36,17 @@ class _Files(FetcherInterface):
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory.resolve()
+
+    @contextmanager
+    def download_file(self, url: str, max_length: int) -> Iterator[BytesIO]:
+        """Download into memory. The base class uses a file in /tmp, to which Landlock denies access."""
+        with BytesIO() as content:
+            for chunk in self.fetch(url):
+                content.write(chunk)
+                if content.tell() > max_length:
+                    raise DownloadLengthMismatchError(f"the file must be at most {max_length} bytes")
+            content.seek(0)
+            yield content
 
     def _fetch(self, url: str) -> Iterator[bytes]:
         path = Path(unquote(urlsplit(url).path)).resolve()
@@ -147,8 +158,6 @@ class FirmwareSource:
     def _updater(self) -> Updater:
         """Return a TUF updater that has just refreshed the repository's metadata."""
         self._state.mkdir(mode=0o700, parents=True, exist_ok=True)
-        # The TUF library downloads into temporary files, and Landlock denies access to /tmp.
-        tempfile.tempdir = str(self._state)
         config = UpdaterConfig(
             max_root_rotations=32,
             max_delegations=1,

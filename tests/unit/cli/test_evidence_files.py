@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import tempfile
 from pathlib import Path
 
 import pytest
@@ -27,9 +26,8 @@ def pool(tmp_path: Path) -> TestPool:
 
 
 @pytest.fixture
-def directory(tmp_path: Path, pool: TestPool, monkeypatch: pytest.MonkeyPatch) -> Path:
+def directory(tmp_path: Path, pool: TestPool) -> Path:
     """A data directory whose nodes have verified firmware versions 1 and 2."""
-    monkeypatch.setattr(tempfile, "tempdir", tempfile.tempdir)  # refresh() changes it for the whole process
     directory = tmp_path / "data"
     for name, root in (
         (data_directory.PLATFORM_ROOT, pool.platform_root),

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import tempfile
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -335,3 +336,10 @@ def seen(publisher: Publisher) -> set[int]:
             continue
         found.add(version)
     return found
+
+
+def test_a_download_does_not_change_the_temporary_directory_of_the_process(tmp_path: Path) -> None:
+    publisher, before = Publisher(tmp_path), tempfile.gettempdir()
+    publisher.publish(1, b"an image")
+    FirmwareSource(publisher.directory, publisher.state, publisher.root).fetch(1)
+    assert tempfile.gettempdir() == before
