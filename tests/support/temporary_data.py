@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import contextlib
 import shutil
-import tempfile
 from collections.abc import Generator, Iterable
 from pathlib import Path
 from typing import Any
@@ -78,9 +77,7 @@ class TemporaryData:
         self, item: pytest.Item, nextitem: pytest.Item | None
     ) -> Generator[None, Any, Any]:
         self.test, self._of_test = item, set()
-        system_directory = tempfile.tempdir
         result = yield
-        tempfile.tempdir = system_directory  # FirmwareSource points it at a directory that is deleted next
         self._release(
             self._in_use() - self._of_session if is_last_of_group(item, nextitem) else self._of_test
         )

@@ -21,8 +21,9 @@ def test_a_pool_runs_on_an_external_etcd_cluster(
     make_pool: Callable[..., RunningPool],
     officers: list[TestOfficer],
     tmp_path: Path,
+    full: bool,
 ) -> None:
-    """The pool starts no etcd member, the two pools' keys stay separate, and data survives a restart."""
+    """The pool starts no etcd member, and the two pools' keys stay separate. --full adds a restart."""
     connection = pool.connection
     configuration = {
         # The format of ETCDCTL_ENDPOINTS.
@@ -42,6 +43,8 @@ def test_a_pool_runs_on_an_external_etcd_cluster(
         assert "external" not in [key.name.split("/")[1] for key in client.list_keys()]
     with StoreAccess(connection) as own, StoreAccess(other.connection, index=0) as foreign:
         assert not set(own.records()) & set(foreign.records())
+    if not full:
+        return
     other.down()
     other.up()
     other.await_states(["SERVING"] * 3)
