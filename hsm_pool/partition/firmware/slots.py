@@ -16,6 +16,7 @@ import shutil
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
+from hsm_pool.common import logs
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, inspect_unpacked, unpack
@@ -179,9 +180,7 @@ class Slots:
                 state = replace(state, starts=state.starts + 1)
             self._write(state)
             if rolled_back:
-                import structlog  # slow, and commands that only verify evidence import this module too
-
-                structlog.get_logger().error(
+                logs.ProblemLogger().error(
                     "firmware given up", version=state.failed, starts=STARTS_MAX, back_to=state.version
                 )
         return self.path(state.version)
