@@ -168,15 +168,6 @@ EVENT_WAIT_SECONDS_MAX: Final = 25
 EVENT_POLLS_MAX: Final = 4
 """Maximum number of requests that wait for events in one partition: of clients, and again of Event Grid."""
 
-OFFICERS_MIN: Final = 3
-"""Minimum officers of a security domain (Azure Managed HSM)."""
-
-OFFICERS_MAX: Final = 10
-"""Maximum officers of a security domain (Azure Managed HSM)."""
-
-QUORUM_MIN: Final = 2
-"""Minimum quorum of a security domain (Azure Managed HSM)."""
-
 CALLS_IN_FLIGHT_MAX: Final = 64
 """Maximum number of concurrent calls at a listener for other partitions, the fabric controller or the node
 agent.
