@@ -86,7 +86,7 @@ def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_pat
         supervisor.__dict__ |= {
             "_directory": tmp_path,
             "_agents": [],
-            "_issuer": [],
+            "_cloud_process": [],
             "_cloud": None,
             "_key_fetcher": [],
             "_controller": child,
