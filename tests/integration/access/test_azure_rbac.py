@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import json
 import uuid
 from typing import Any
@@ -10,7 +11,7 @@ from urllib.parse import quote
 import pytest
 
 from hsm_pool import limits
-from hsm_pool.client import backups
+from hsm_pool.client import backups, role_calls
 from hsm_pool.client.locations import open_location
 from hsm_pool.common import action_patterns
 from hsm_pool.errors import InvalidField, PermissionDenied
@@ -504,3 +505,61 @@ def test_a_full_restore_brings_back_custom_roles_and_assignments(pool, admin, us
         body_of(admin("DELETE", f"{group}{DEFINITIONS}/{role}"))
         backups.restore(client, location, lambda *_: None)
     assert user.reads(vault)
+
+
+# -- lists and invalid requests --------------------------------------------------------------
+
+
+def test_local_roles_can_be_deleted_while_they_are_listed(pool, user) -> None:
+    with pool.client("administrator") as client:
+        actions = ["Microsoft.KeyVault/managedHsm/keys/read/action"]
+        created = {client.create_role_definition(f"paged {n}", actions).role_definition_id for n in range(3)}
+        for role in created:
+            client.create_role_assignment(user.id, role, "/keys")
+        unassigned = [
+            client.delete_role_assignment(assignment.name, "/keys").role_definition_id
+            for assignment in client.list_role_assignments("/", user.id, page_size=1)
+        ]
+        deleted = [
+            client.delete_role_definition(role.role_definition_id).role_definition_id
+            for role in client.list_role_definitions(page_size=1)
+            if role.role_definition_id in created
+        ]
+        assert sorted(unassigned) == deleted == sorted(created)
+        token = base64.urlsafe_b64encode(b"no token!").decode()
+        for call in (
+            role_calls.list_role_definitions(1, token),
+            role_calls.list_role_assignments("/", "", 1, token),
+        ):
+            with pytest.raises(InvalidField, match="page token is not valid"):
+                client._run(call)
+
+
+def test_assignments_are_listed_in_pages(admin, user, group, monkeypatch) -> None:
+    granted = {admin.grant(user, role, group) for role in (READER, OWNER, CONTRIBUTOR)}
+    monkeypatch.setattr(limits, "PAGE_SIZE_MAX", 2)
+    first = admin("GET", f"{group}{ASSIGNMENTS}?$filter=" + quote(f"principalId eq '{user.id}'"))
+    query = body_of(first)["nextLink"].partition("?")[2].split("&")
+    second = admin(
+        "GET", f"{group}{ASSIGNMENTS}?" + "&".join(part for part in query if "api-version" not in part)
+    )
+    assert (len(ids(first)), ids(second)) == (2, granted - ids(first))
+    assert not body_of(second).get("nextLink")
+
+
+def test_local_assignments_are_filtered_by_principal(pool, admin, user) -> None:
+    with pool.client("administrator") as client:
+        name = client.create_role_assignment(user.id, GUIDS["Crypto User"]).name
+    listed = admin.rest.call("GET", f"{ASSIGNMENTS}?$filter=" + quote(f"principalId eq '{user.id}'"))
+    assert [assignment["name"] for assignment in body_of(listed)["value"]] == [name]
+    assert admin.rest.call("GET", f"{ASSIGNMENTS}?$filter=unknown()").status == 400
+
+
+def test_invalid_requests_change_no_assignment(admin, user, group) -> None:
+    kept = admin.grant(user, READER, group)
+    description = "x" * (limits.ROLE_ASSIGNMENT_DESCRIPTION_LENGTH_MAX + 1)
+    assert admin.assign(user, OWNER, group, description=description).status == 400
+    assert admin("DELETE", f"/_mhsm/roleAssignments?scope={group}&unless=other").status == 400
+    assert ids(admin("GET", f"{group}{ASSIGNMENTS}?$filter=" + quote(f"principalId eq '{user.id}'"))) == {
+        kept
+    }

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from bisect import bisect
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
 from hsm_pool import limits
+from hsm_pool.common.guids import GUID
 from hsm_pool.errors import InvalidField, VersionsDiffer
 from hsm_pool.partition.audit.record import RoleChange
 from hsm_pool.partition.core.access import conditions, resource_scopes, role_management, roles
@@ -110,7 +112,9 @@ class Roles:
         def decide(state: State) -> Page[RoleDefinitionRecord]:
             built_in = [role_management.built_in_record(role) for role in roles.BUILT_IN_ROLES.values()]
             definitions = [*built_in, *role_management.custom_definitions(state)]
-            return _page(definitions, [record.role_definition_id for record in definitions], size, after)
+            ids = [record.role_definition_id for record in definitions]
+            gap = bisect(ids, after, len(built_in)) if GUID.fullmatch(after) else None
+            return _page(definitions, ids, size, after, gap)
 
         replica = self._partition.serving().replica
         return replica.read_all(roles.permitted(call.access(), decide), call.deadline)
@@ -214,7 +218,11 @@ class Roles:
                 if _listed_at(state, assignment.scope, scope)
                 and principal_id in {"", assignment.principal_id}
             ]
-            return _page(assignments, list(map(role_management.position, assignments)), size, after)
+            last_scope, _, last_name = after.rpartition(" ")
+            gap = None
+            if last_scope and GUID.fullmatch(last_name):  # a token omits a scope that is a resource id
+                gap = bisect(assignments, (last_scope, last_name), key=lambda item: (item.scope, item.name))
+            return _page(assignments, list(map(role_management.position, assignments)), size, after, gap)
 
         access = call.access(scope or roles.WHOLE_POOL)
         replica = self._partition.serving().replica
@@ -253,16 +261,17 @@ def _listed_at(state: State, assigned: str, listed: str) -> bool:
     return roles.same_scope(state, assigned, listed)
 
 
-def _page(found: list[T], positions: list[str], size: int, after: str) -> Page[T]:
+def _page(found: list[T], positions: list[str], size: int, after: str, gap: int | None) -> Page[T]:
     """Return the next page of up to ``size`` items from ``found``.
 
     ``positions`` holds a page token for each item. The page starts after the item whose token is ``after``,
-    or at the first item if ``after`` is empty.
+    or at the first item if ``after`` is empty. If that item was deleted, the page starts at index ``gap``,
+    which is None if the token does not show where the item was.
     """
-    start = 0
+    start: int | None = 0
     if after:
-        start = next((i + 1 for i, position in enumerate(positions) if position == after), -1)
-        if start < 0:
-            raise InvalidField("the page token is not valid", field="page_token")
+        start = positions.index(after) + 1 if after in positions else gap
+    if start is None:
+        raise InvalidField("the page token is not valid", field="page_token")
     end = start + size
     return Page(found[start:end], positions[end - 1] if end < len(found) else "")
