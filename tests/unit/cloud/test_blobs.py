@@ -484,3 +484,18 @@ def test_resource_manager_and_the_endpoint_share_containers(served, tmp_path):
     assert failure(client.create_container, "two")[0] == 409
     served.compat.strict_rules = ("container-exists",)
     assert failure(client.create_container, "strict")[0] == 409
+
+
+@pytest.mark.parametrize("operation", ["batch", "userdelegationkey"])
+def test_a_token_cannot_be_used_for_requests_that_would_bypass_its_roles(storage, operation):
+    headers = {"authorization": f"Bearer {storage.token()}"}
+    assert storage.code("POST", f"/?comp={operation}", headers) == "UnsupportedQueryParameter"
+
+
+def test_a_role_that_only_adds_blobs_cannot_overwrite_one(storage):
+    storage.assign("Storage Blob Data Reader")
+    storage.roles[0]["dataActions"] = [operations.ADD_BLOB]
+    headers = {"host": HOST, "authorization": f"Bearer {storage.token('writer')}"}
+    _, replaced = storage.access.admit(Request("PUT", "/logs/today", {**headers, "if-none-match": "other"}))
+    assert replaced["if-none-match"] == "*"
+    assert storage.code("PUT", "/logs/today?comp=blocklist", headers) == "AuthorizationPermissionMismatch"

@@ -12,7 +12,8 @@ from typing import Any, cast
 
 import pytest
 
-from hsm_pool.errors import CeremonyState
+from hsm_pool.errors import CeremonyState, CommitUnknown, PartitionStarting
+from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.ceremony.ceremonies import request_digest
 from hsm_pool.partition.ceremony.unverified_download import _WITHOUT_PROOFS, UnverifiedDownload
 from hsm_pool.partition.deadline import Deadline
@@ -60,3 +61,38 @@ def test_replaced_download_fails() -> None:
 def test_uncontested_download_returns_its_own_file() -> None:
     mine = header(1, MINE)
     assert download(mine, mine).azure_security_domain_file == MINE[0]
+
+
+@pytest.mark.parametrize(
+    ("state", "error"),
+    [(PartitionState.PROVISIONED, CommitUnknown), (PartitionState.STARTING, PartitionStarting)],
+)
+def test_a_partition_without_keys_does_not_trust_the_stored_header(state, error) -> None:
+    activation = SimpleNamespace(stored_header=lambda: header(1, MINE))
+    downloads = UnverifiedDownload(SimpleNamespace(status=Status(state), activation=activation), None)
+    with pytest.raises(error):
+        downloads.download(MINE, 2, None, Deadline.after(10))
+    with pytest.raises(error):
+        downloads.confirm(1, None, Deadline.after(10))
+
+
+def test_the_file_is_withheld_while_only_one_partition_has_the_keys(monkeypatch) -> None:
+    monkeypatch.setattr(Partition, "_serving", lambda _: frozenset((0,)))
+    with pytest.raises(CommitUnknown, match="no other partition"):
+        download(header(1, MINE), header(1, MINE))
+
+
+def test_a_poll_that_loses_a_race_succeeds_only_if_the_pool_is_active(monkeypatch) -> None:
+    def poll(winner: record_pb2.PoolHeader) -> bool:
+        def conflict(partition, *_):
+            partition.status = replace(partition.status, header=winner)
+            raise CeremonyState("the header changed")
+
+        monkeypatch.setattr(epochs, "commit_header", conflict)
+        return UnverifiedDownload(Partition(header(1, MINE), winner), None).confirm(
+            1, None, Deadline.after(10)
+        )
+
+    assert poll(record_pb2.PoolHeader(generation=1))
+    with pytest.raises(CeremonyState):
+        poll(header(2, OTHER))

@@ -33,7 +33,7 @@ from hsm_pool.partition.services.pipeline import call
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.bearer_tokens import BearerAuthenticator
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Kind
-from hsm_pool.partition.tokens import group_overage
+from hsm_pool.partition.tokens import group_overage, verification
 from hsm_pool.partition.tokens.audiences import Service
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from hsm_pool.partition.tokens.verification import TokenVerifier, token_digest
@@ -586,3 +586,28 @@ def test_the_issuers_key_outlives_its_process(tmp_path: Path) -> None:
     (file,) = tmp_path.iterdir()
     assert file.stat().st_mode & 0o777 == 0o600
     assert load_or_create_key(tmp_path / "other.json").kid != first.kid
+
+
+def test_a_signed_token_without_a_key_id_is_rejected(harness: Harness) -> None:
+    assert "must have a key ID" in harness.rejection(signed_by_hand({"alg": "RS256"}))
+
+
+@pytest.mark.parametrize("claims", [[], "text", None])
+def test_signed_claims_must_be_an_object(harness: Harness, claims: Any) -> None:
+    head = raw({"alg": "RS256", "kid": "rsa"}, claims).rpartition(".")[0]
+    signature = RSA.private_key.sign(head.encode(), padding.PKCS1v15(), hashes.SHA256())
+    assert "malformed" in harness.rejection(f"{head}.{encode(signature)}")
+
+
+def test_a_damaged_key_does_not_disable_the_issuers_other_keys(harness: Harness) -> None:
+    harness.publish(RSA, EC, x="AAAA")
+    assert harness.verifier.verify(signed()).principals == (OID, GROUP)
+    assert harness.rejection(signed(EC, "ES256"))
+
+
+def test_the_token_cache_is_bounded(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(verification, "_CACHED_MAX", 2)
+    tokens = [signed(jti=str(number)) for number in range(5)]
+    for token in tokens:
+        harness.verifier.verify(token)
+    assert 1 <= sum(harness.verifier.known(token_digest(token)) is not None for token in tokens) <= 2

@@ -16,8 +16,10 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core import dispatch
-from hsm_pool.partition.core.access import role_management, roles
+from hsm_pool.partition.core.access import role_delay, role_management, roles
+from hsm_pool.partition.core.access.host_access import HOST_ROLES
 from hsm_pool.partition.core.access.roles import Access, DataAction
+from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR
 from hsm_pool.partition.core.commands import (
     AdvanceRestore,
     Command,
@@ -29,11 +31,13 @@ from hsm_pool.partition.core.commands import (
     DeleteRoleAssignment,
     DeleteRoleDefinition,
     PurgeDeletedObject,
+    SetRoleDelay,
     StageRecords,
     StartRestore,
 )
 from hsm_pool.partition.core.model import (
     ROLES,
+    AzurePermissions,
     Curve,
     KeyPayload,
     KeyType,
@@ -536,3 +540,49 @@ def test_a_page_of_assignments_may_end_at_the_longest_scope() -> None:
     scope = roles.parse_scope(f"/vaults/{'v' * 24}/certificates/{'c' * limits.KEY_ID_LENGTH_MAX}")
     position = f"{scope} {guid(1)}"
     assert convert.page_position(convert.page_token(position)) == position
+
+
+@pytest.mark.parametrize("role", [*HOST_ROLES, VAULT_ADMINISTRATOR.role_definition_id])
+def test_payment_and_vault_roles_cannot_be_assigned_at_a_key(role: str) -> None:
+    with pytest.raises(errors.InvalidField, match="must be assigned at the scope '/'"):
+        give(MutableState(), assigned(role, "/keys/a"))
+
+
+def test_a_role_cannot_be_assigned_in_a_missing_vault() -> None:
+    """A later vault with that name would inherit the assignment."""
+    with pytest.raises(errors.VaultNotFound):
+        give(MutableState(), assigned(VAULT_ADMINISTRATOR.role_definition_id, "/vaults/missing"))
+
+
+@pytest.mark.parametrize("limit", ["ROLE_ASSIGNMENTS_MAX", "ROLE_ASSIGNMENT_DESCRIPTIONS_BYTES_MAX"])
+def test_the_totals_of_all_assignments_are_limited(limit: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, limit, 2)
+    *within, beyond = (replace(assigned(USER, f"/keys/k{n}", guid(n), n), description="x") for n in range(3))
+    give(state := MutableState(), *within)
+    with pytest.raises(errors.LimitExceeded):
+        give(state, beyond)
+
+
+def test_an_azure_role_can_be_replaced_but_not_added_at_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "AZURE_ROLE_DEFINITIONS_MAX", 1)
+    first, second = (replace(custom(n, f"role {n}"), azure=AzurePermissions()) for n in (1, 2))
+    state = MutableState()
+    do(state, CreateRoleDefinition(first))
+    do(state, CreateRoleDefinition(replace(first, description="changed")))
+    with pytest.raises(errors.LimitExceeded):
+        do(state, CreateRoleDefinition(second))
+
+
+def test_setting_the_same_delay_again_keeps_assignments_pending() -> None:
+    state = MutableState()
+    state.apply(role_delay.change(SetRoleDelay(time_ms=1, delay_ms=100), state))
+    pending = role_delay.applied(state, assigned(USER), 2)
+    state.apply(role_delay.change(SetRoleDelay(time_ms=3, delay_ms=100), state))
+    assert [role_delay.is_over(state, pending, time_ms) for time_ms in (101, 102)] == [False, True]
+
+
+def test_a_resource_id_in_a_vault_becomes_a_vault_scope() -> None:
+    provider = "/subscriptions/s/resourceGroups/g/providers/Microsoft.KeyVault"
+    assert roles.parse_scope(f"{provider}/vaults/KV1/Secrets/db") == "/vaults/kv1/secrets/db"
+    with pytest.raises(errors.InvalidField, match="subscription, resource group or resource"):
+        roles.parse_scope(provider)
