@@ -27,9 +27,8 @@ QUOTA_BYTES = 24 * 1024 * 1024
 FAT = {f"{number:02d}" + "\U0001f600" * 254: "\U0001f511" * 256 for number in range(14)}
 
 
-@pytest.fixture(scope="module")
-def small_quota_pool(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> RunningPool:
-    """A pool whose store members have a small quota."""
+def start_small_pool(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> RunningPool:
+    """Start a pool whose store members have a small quota."""
     pool = make_pool(attended=False)
     pool.down()
     for index in range(3):
@@ -43,11 +42,9 @@ def small_quota_pool(make_pool: Callable[..., RunningPool], officers: list[TestO
     return pool
 
 
-@pytest.fixture
-def small(small_quota_pool: RunningPool) -> RunningPool:
-    """That pool, with free space in its store."""
-    await_free_space(small_quota_pool)
-    return small_quota_pool
+@pytest.fixture(scope="module")
+def small(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> RunningPool:
+    return start_small_pool(make_pool, officers)
 
 
 @contextlib.contextmanager
@@ -123,8 +120,11 @@ def test_a_pool_heals_without_a_restart_too(small: RunningPool) -> None:
 
 
 @pytest.mark.full
-def test_a_write_flood_is_rejected_without_stopping_the_pool(small: RunningPool) -> None:
+def test_a_write_flood_is_rejected_without_stopping_the_pool(
+    make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
+) -> None:
     """G8: the client gets a typed, definite error; leases, reads, cryptography and deletions still work."""
+    small = start_small_pool(make_pool, officers)  # the flood leaves its store full
     with small.client() as client:
         for key_id in ("flooded", "other", "steady"):
             client.create_key(key_id, key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
