@@ -168,6 +168,7 @@ def test_up_rejects_a_directory_that_holds_other_files(tmp_path: Path) -> None:
 
 
 @pytest.mark.full
+@pytest.mark.pool(count=2)
 def test_two_pools_run_side_by_side_and_leave_nothing(
     make_pool: Callable[..., RunningPool], pool: RunningPool
 ) -> None:

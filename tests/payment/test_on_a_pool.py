@@ -346,6 +346,7 @@ def test_the_audit_log_names_commands_but_no_file_or_other_process_holds_a_secre
 
 
 @pytest.mark.full
+@pytest.mark.pool(count=2)
 def test_key_blocks_work_in_a_new_pool_after_disaster_recovery(pool, hsm, make_pool, tmp_path):
     request = f"CW{hsm.key(KEYS['C0'], 'C0')}{PAN};2912201"
     before, backup = hsm.exchange(request), open_location(str(tmp_path / "backup"))

@@ -288,6 +288,7 @@ def test_a_single_key_is_restored(filled: RunningPool, tmp_path: Path) -> None:
 
 
 @pytest.mark.full
+@pytest.mark.pool(count=2)
 def test_a_backup_of_another_domain_is_refused(
     filled: RunningPool, make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:
@@ -432,6 +433,7 @@ def interrupt_a_restore(location: Path, at: tuple[str, str]) -> None:
 
 
 @pytest.mark.full
+@pytest.mark.pool(count=2)
 def test_the_backup_commands(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:

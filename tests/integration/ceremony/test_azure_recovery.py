@@ -49,6 +49,7 @@ def activate(pool: RunningPool, officers: list[TestOfficer]) -> bytes:
     return begun.azure_security_domain_file
 
 
+@pytest.mark.pool(count=2)
 def test_a_restore_blob_unlocks_and_recovers(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
@@ -103,6 +104,7 @@ def test_a_restore_blob_unlocks_and_recovers(
     found.down()
 
 
+@pytest.mark.pool(count=2)
 def test_a_new_pool_rejects_a_file_that_the_quorum_did_not_decrypt(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:

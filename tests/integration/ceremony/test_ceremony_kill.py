@@ -149,9 +149,10 @@ def test_recovery_in_a_new_pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], name: str
 ) -> None:
     """G4: the new pool stays inactive until the last share, and then adopts the domain."""
-    lost, found = make_pool(attended=True), make_pool(attended=True)
+    lost = make_pool(attended=True)
     azure_file = activate(lost, officers)
     lost.down()
+    found = make_pool(attended=True)
     found.file = lost.file
     participants = Participants(found, officers, azure_file)
     killed_at_every_step(participants, name, "PROVISIONED")

@@ -171,10 +171,11 @@ def test_a_lost_pools_domain_is_recovered_in_a_new_pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
     """G4: a quorum brings the old security domain into a new pool, which is then active and empty."""
-    lost, found = make_pool(attended=True), make_pool(attended=True)
+    lost = make_pool(attended=True)
     lost.activate(officers, 2)
     file = lost.file
     lost.down()
+    found = make_pool(attended=True)
     with found.client("administrator") as client:
         with pytest.raises(InvalidField):
             client.init_recovery(0, file[:-1])

@@ -86,6 +86,7 @@ def test_delivery_survives_a_restart_kills_and_a_reset(testing_pool, logs):
 
 
 @pytest.mark.full
+@pytest.mark.pool(count=2)
 def test_a_second_managed_hsm_delivers_its_own_log(second_hsm, officers):
     second = second_hsm
     second.put(initialAdminObjectIds=[second.alice.client_id])

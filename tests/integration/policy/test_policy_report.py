@@ -110,6 +110,7 @@ def test_a_deny_assignment_rejects_new_keys_and_reports_existing_ones(testing_po
 @pytest.mark.full
 @pytest.mark.pool
 @pytest.mark.slow
+@pytest.mark.pool(count=2)
 def test_the_report_follows_scopes_and_covers_a_second_hsm(testing_pool, second_hsm, officers):
     governance, second = Governance(testing_pool), second_hsm
     assign, report, directory = governance.assign, governance.report, governance.directory

@@ -81,6 +81,7 @@ def test_a_pool_that_is_inactive_paused_or_locked(make_pool, officers):
     pool.down()
 
 
+@pytest.mark.pool(count=2)
 def test_a_later_and_a_stopped_managed_hsm_and_a_reset(make_pool, officers):
     pool = make_pool(attended=False, options=("--name", "first", "--activate", "--testing"))
     second = SecondHsm(pool)

@@ -60,6 +60,7 @@ def test_a_temporary_pool_reports_the_program_but_not_the_seed(machine, tmp_path
     assert "Incomplete" not in ended.stderr
 
 
+@pytest.mark.pool(count=2)
 def test_groups_inherited_scopes_and_a_second_hsm(make_pool, officers):
     pool = make_pool(attended=False, options=("--name", "first"))
     pool.activate(officers, 2)
