@@ -433,7 +433,7 @@ def test_resource_manager_and_the_endpoint_share_containers(served, tmp_path):
     containers = f"{account}/blobServices/default/containers"
     for path in (GROUP, account):
         cloud.call("PUT", path, {"location": "westeurope"}).result()
-    resets = SimpleNamespace(sign_in=lambda handle: handle())
+    resets = SimpleNamespace(read=lambda handle: handle())
     unused = dict.fromkeys(("principals", "first_pool", "compat"))
     endpoints = BlobEndpoints(tmp_path, StorageAccounts(cloud.encrypted), cloud.documents, resets, **unused)
     served.access.accounts, served.accounts["shop"] = endpoints, endpoints.find("shop")
