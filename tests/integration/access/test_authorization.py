@@ -272,7 +272,8 @@ def authority_keys(directory: Path) -> Iterator[str]:
         if path.name == "sealing.key":
             continue
         certificate = x509.load_pem_x509_certificate(path.with_suffix(".crt").read_bytes())
-        if certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca:
+        extensions = (extension.value for extension in certificate.extensions)
+        if any(isinstance(value, x509.BasicConstraints) and value.ca for value in extensions):
             yield path.name
 
 
