@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.
 
 def test_the_suite_of_the_release_passes(program_of: Callable[[Release], Program], tmp_path: Path) -> None:
     """The suite is the example that the release tested its own plugin with."""
-    source = (program_of(WITH_VAULTS).tree / "tests/integration/testing/test_pytest_plugin.py").read_text()
+    source = (program_of(WITH_VAULTS).tree / "tests/integration/test_pytest_plugin.py").read_text()
     assignments = (node for node in ast.parse(source).body if isinstance(node, ast.Assign))
     (suite,) = (
         ast.literal_eval(node.value) for node in assignments if ast.unparse(node.targets[0]) == "SUITE"
