@@ -21,6 +21,7 @@ from hsm_pool.partition.core.model import Record, RecordName, checkpoint_name
 from hsm_pool.partition.server import PartitionServer
 from hsm_pool.partition.store.leases import system_time_ms
 from hsm_pool.pkcs11 import pins
+from tests.in_process import ceremony_child
 from tests.in_process.store import MemoryStore
 from tests.support import forked_cli
 from tests.support.running_pool import PoolAccess, until
@@ -57,6 +58,7 @@ class InProcessPool(PoolAccess):
         self._admit_unhardened_partitions()
         self._write_connection_file()
         self._cloud = self._start_cloud()
+        ceremony_child.start_forking(self)
         try:
             store = cast("Any", MemoryStore())
             for chosen in self._settings:
@@ -70,6 +72,7 @@ class InProcessPool(PoolAccess):
     def down(self) -> None:
         """Stop the partitions and the cloud process."""
         servers, self.servers = self.servers, []
+        ceremony_child.stop_forking(self)
         if "coverage" in sys.modules:
             self._cloud.terminate()  # takes half a second, but a killed process saves no coverage data
         else:
@@ -79,10 +82,25 @@ class InProcessPool(PoolAccess):
         self._cloud.join(60)
         assert not self._cloud.is_alive(), "the cloud process did not stop"
 
+    def await_states(self, wanted: list[str], seconds: float = 120.0) -> None:
+        """Ask the partitions directly, which saves a TLS handshake for each poll."""
+
+        def reached(server: PartitionServer, name: str) -> bool:
+            status = server.services.pool_status.status()
+            has_lease = status.serving is not None and status.serving.lease_remaining_ms > 0
+            return status.state.name == name and (has_lease or name != "SERVING")
+
+        until(
+            lambda: all(reached(*pair) for pair in zip(self.servers, wanted, strict=True)),
+            seconds,
+            lambda: f"partitions {wanted}, now {self.states()}",
+        )
+
     def records(self) -> dict[RecordName, Record | None]:
         """Return the replicated state, without the audit checkpoints that change by themselves."""
         state = self.servers[0].partition.serving().replica.snapshot.state
-        return {name: state.get(name) for name in state.names() if name[0] != checkpoint_name(0)[0]}
+        checkpoint = checkpoint_name(0)[0]
+        return {name: state.get(name) for name in state.names() if name[0] != checkpoint}
 
     def _start_cloud(self) -> BaseProcess:
         file = self.directory / "token-issuer/token-issuer.json"

@@ -2,7 +2,7 @@
 
 Imports are most of the cost of a short command, and the tests run many hundreds. The command still has its
 own process, arguments, environment, streams and exit code. Transcripts and the tests of signals and of the
-installed package start it from scratch. The cloud process of an in-process pool is forked the same way.
+installed package start it from scratch. The child processes of an in-process pool are forked the same way.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
+from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 
@@ -46,6 +47,7 @@ _PRELOADED = (
     "hsm_pool.client.pool",
     "hsm_pool.identity.issuer",
     "hsm_pool.node.provisioning.layout",
+    "hsm_pool.partition.ceremony.child",
     "rich.status",
 )
 # The fork server ignores modules that it cannot import, and every command would silently become slow.
@@ -103,4 +105,20 @@ def _cloud_main(arguments: list[str], environment: dict[str, str]) -> None:
     os.environ.clear()
     os.environ.update(environment)
     sys.argv = ["issuer", *arguments]
+    sys.exit(main())
+
+
+def start_ceremony_child(stdin: Connection, stdout: Connection) -> BaseProcess:
+    """Start the equivalent of ``python -m hsm_pool.partition.ceremony.child`` on two pipes."""
+    process = _context.Process(target=_ceremony_main, args=(stdin, stdout), daemon=True)
+    process.start()
+    return process
+
+
+def _ceremony_main(stdin: Connection, stdout: Connection) -> None:
+    from hsm_pool.partition.ceremony.child import main
+
+    gc.freeze()
+    os.dup2(stdin.fileno(), sys.stdin.fileno())
+    os.dup2(stdout.fileno(), sys.stdout.fileno())
     sys.exit(main())
