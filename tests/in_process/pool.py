@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from multiprocessing.process import BaseProcess
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 from hsm_pool.client import development_client
 from hsm_pool.client.data_directory import ADMISSION_POLICY
@@ -50,6 +50,7 @@ class InProcessPool(PoolAccess):
         provision(directory, new)
         self.attended = new.attended
         self.clock = Clock()
+        self._store: Any = MemoryStore()
         self.servers: list[PartitionServer] = []
         self._settings = [
             settings.load(settings.PartitionSettings, directory / f"nodes/{index}/partition.json")
@@ -60,10 +61,10 @@ class InProcessPool(PoolAccess):
         self._cloud = self._start_cloud()
         ceremony_child.start_forking(self)
         try:
-            store = cast("Any", MemoryStore())
             for chosen in self._settings:
-                self.servers.append(PartitionServer(chosen, store=store, wall_time_ms=self.clock))
+                self.servers.append(PartitionServer(chosen, store=self._store, wall_time_ms=self.clock))
                 self.servers[-1].start()
+            until(self._cloud_listens, 60, "the cloud process")
             self.await_states(["PROVISIONED"] * 3)
         except BaseException:
             self.down()
@@ -77,6 +78,7 @@ class InProcessPool(PoolAccess):
             self._cloud.terminate()  # takes half a second, but a killed process saves no coverage data
         else:
             self._cloud.kill()
+        self._store.prepare_to_stop()
         with ThreadPoolExecutor(3) as closing:
             list(closing.map(PartitionServer.close, servers))
         self._cloud.join(60)
@@ -106,16 +108,13 @@ class InProcessPool(PoolAccess):
         file = self.directory / "token-issuer/token-issuer.json"
         options = ["--settings", str(file), "--pool-url", self.connection.rest.url]
         options += [f"--partition={chosen.tokens.endpoint}" for chosen in self._settings]
-        cloud = forked_cli.start_cloud_process(options)
+        return forked_cli.start_cloud_process(options)
 
-        def listens() -> bool:
-            assert cloud.is_alive(), "the cloud process exited"
-            with socket.socket() as probe:
-                port = int(self._settings[0].tokens.issuer.rpartition(":")[2])
-                return probe.connect_ex(("127.0.0.1", port)) == 0
-
-        until(listens, 60, "the cloud process")
-        return cloud
+    def _cloud_listens(self) -> bool:
+        assert self._cloud.is_alive(), "the cloud process exited"
+        with socket.socket() as probe:
+            port = int(self._settings[0].tokens.issuer.rpartition(":")[2])
+            return probe.connect_ex(("127.0.0.1", port)) == 0
 
     def _admit_unhardened_partitions(self) -> None:
         """Drop the debug status from the admission policy: a debugger can attach to the test process."""

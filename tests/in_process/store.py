@@ -14,8 +14,6 @@ from hsm_pool.partition.store.etcd_client import (
     Revision,
 )
 
-_STOP_CHECK_SECONDS = 0.2
-
 
 class MemoryStore:
     """One reliable member that keeps its whole history. All partitions of a pool share one instance."""
@@ -28,6 +26,13 @@ class MemoryStore:
         self._values: dict[str, bytes] = {}
         self._history: list[Revision] = []
         """Entry n has revision n + 1."""
+        self._stop_check_seconds = 0.2
+
+    def prepare_to_stop(self) -> None:
+        """Make the watches notice their cancellation quickly. They cannot wait for it and for a change."""
+        with self._changed:
+            self._stop_check_seconds = 0.005
+            self._changed.notify_all()
 
     def transact(
         self,
@@ -67,7 +72,7 @@ class MemoryStore:
         while not stop.is_set():
             with self._changed:
                 if position >= len(self._history):
-                    self._changed.wait(_STOP_CHECK_SECONDS)
+                    self._changed.wait(self._stop_check_seconds)
                 pending = self._history[position:]
             position += len(pending)
             yield from pending
