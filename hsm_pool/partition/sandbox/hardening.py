@@ -30,6 +30,9 @@ _filtered = False
 The kernel's status alone does not show this, because a container may have loaded a filter of its own.
 """
 
+_confirmed: set[bytes] = set()
+"""The status lines that the kernel has reported for every thread."""
+
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -71,12 +74,11 @@ def filter_system_calls(denied: Iterable[str]) -> None:
 
 def in_force() -> tuple[Measure, ...]:
     """Return the measures that the kernel reports as active for every thread."""
-    threads = list(_threads())
     found = {
         Measure.NO_CORE_FILES: resource.getrlimit(resource.RLIMIT_CORE) == (0, 0),
         Measure.NOT_DUMPABLE: _libc.prctl(_PR_GET_DUMPABLE, 0, 0, 0, 0) == 0,
-        Measure.NO_NEW_PRIVILEGES: all(b"\nNoNewPrivs:\t1\n" in status for status in threads),
-        Measure.SYSTEM_CALL_FILTER: _filtered and all(_FILTERED in status for status in threads),
+        Measure.NO_NEW_PRIVILEGES: _all_threads_have(b"\nNoNewPrivs:\t1\n"),
+        Measure.SYSTEM_CALL_FILTER: _filtered and _all_threads_have(_FILTERED),
         Measure.LANDLOCK: confinement.in_force(),
     }
     return tuple(measure for measure, holds in found.items() if holds)
@@ -96,15 +98,21 @@ def drop_all_access() -> tuple[Measure, ...]:
     return (*(measure for measure in before if measure is not Measure.LANDLOCK), Measure.LANDLOCK)
 
 
-def _threads() -> Iterator[bytes]:
-    """Yield the content of the /proc status file of each thread of this process.
+def _all_threads_have(line: bytes) -> bool:
+    """Return whether the status of every thread contains the line of an irreversible restriction.
 
-    The reads are unbuffered for speed, because this runs for every status request.
+    New threads inherit such a restriction, so a positive result is cached.
     """
+    if line not in _confirmed and all(line in status for status in _threads()):
+        _confirmed.add(line)
+    return line in _confirmed
+
+
+def _threads() -> Iterator[bytes]:
+    """Yield the content of the /proc status file of each thread of this process."""
     for task in Path("/proc/self/task").iterdir():
         try:
-            with (task / "status").open("rb", buffering=0) as file:
-                status = file.readall()
+            status = (task / "status").read_bytes()
         except (FileNotFoundError, ProcessLookupError):  # the thread has just exited
             continue
         yield status
