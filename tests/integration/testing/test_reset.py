@@ -332,15 +332,17 @@ def test_a_slow_attempt_stops_once_its_retry_has_finished(
 def test_a_rotation_that_was_due_before_a_reset_does_not_run_after_it(
     pool: InProcessPool, administrator: Pool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    seeded, rotate = contents(pool), DueWork._rotate
+    seeded, rotate, attempts = contents(pool), DueWork._rotate, []
 
     def reset_first(work: DueWork, *arguments: Any) -> None:
+        attempts.append(arguments)
         administrator.reset()
         rotate(work, *arguments)
 
     monkeypatch.setattr(DueWork, "_rotate", reset_first)
     administrator.advance_clock("31d")
     assert contents(pool) == seeded
+    assert 0 < len(attempts) < 10, "the rotation must not be retried until the deadline"
 
 
 @pytest.mark.full

@@ -150,8 +150,8 @@ class DueWork(PeriodicJob):
             The number of actions that are still due. If it is 0, the changes are also visible on all serving
             partitions.
         """
-        now_ms = self._add_clock_offset(real_time_ms)
         while True:
+            now_ms = self._add_clock_offset(real_time_ms)  # a reset may have moved the clock back
             state = self._replica.snapshot.state
             actions = [action for action in _all_due(state, now_ms) if not self._is_skipped(action)]
             commands = vaults.due(state, now_ms)
