@@ -14,14 +14,13 @@ from pathlib import Path
 import grpc
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
 
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.services.pipeline.operations import Kind
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 from mhsm.pool.v1 import pool_pb2, pool_pb2_grpc
-from security_domain.officers import make_officer
+from security_domain.officers import certificate_pem, save_private_key
 from tests.support.every_method import HEALTH, SERVICES, described_methods, outcome
 from tests.support.identities import issue
 from tests.support.operation_tables import DATA_ACTIONS, NO_ROLE_REQUIRED, PERMISSIONS
@@ -119,11 +118,9 @@ def identities(pool: RunningPool) -> Iterator[dict[str, Identity]]:
     found["foreign authority"] = Identity(
         *Authority("foreign").issue(application), None, NOBODY, "foreign authority"
     )
-    certificate, key = make_officer("officer-1")
-    own_key = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-    found["officer"] = Identity(certificate, own_key, None, NOBODY, "officer")
+    officer = pool.officers[0]
+    certificate, key = certificate_pem(officer.certificate_der), save_private_key(officer.key)
+    found["officer"] = Identity(certificate, key, None, NOBODY, "officer")
     found["no certificate"] = Identity(None, None, None, NOBODY, "no certificate")
     yield found
     pool.await_states(["SERVING"] * 3)
@@ -182,6 +179,8 @@ def test_an_identity_on_every_method_of_a_listener(
     identity = identities[name]
     credentials = grpc.ssl_channel_credentials(authorities[plane], identity.key, identity.certificate)
     methods = {**described_methods(), **dict.fromkeys(FOREIGN_METHODS, False)}
+    if identity.plane != plane:  # the handshake must fail, so the listener never sees the method
+        methods = {FOREIGN_METHODS[0]: False}
     with grpc.secure_channel(endpoint(pool, plane), credentials) as channel:
         seen = {method: outcome(channel, method, streaming=streams) for method, streams in methods.items()}
     wanted = {method: expected(identity, plane, method) for method in methods}

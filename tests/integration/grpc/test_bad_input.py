@@ -1246,8 +1246,7 @@ def test_many_large_writes_at_once_fit_the_store(pool: RunningPool) -> None:
             threads.submit(client.create_key, f"large-{number}", **EC, tags=tags) for number in range(30)
         ]
         assert {future.result().key_type for future in futures} == {keys_pb2.KEY_TYPE_EC}
-        for number in range(30):
-            client.delete_key(f"keys/large-{number}")
+        list(threads.map(client.delete_key, [f"keys/large-{number}" for number in range(30)]))
 
 
 def test_idle_streams_do_not_starve_the_partition(pool: RunningPool) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import uuid
 from dataclasses import replace
@@ -25,6 +26,7 @@ CLOSED = {**PLACED, "properties": {"enableRbacAuthorization": True, "publicNetwo
 PRIVATE = {"mhsm_private_network": True}
 BLOCKED = "ForbiddenByFirewall"
 _numbers = itertools.count()
+cached_token = functools.cache(token_of)
 
 
 class SignedIn(FirstPool):
@@ -64,7 +66,7 @@ class Site:
         return self.cloud.call("PUT", self.endpoint, self.body(), **options)
 
     def assign(self, name, role, scope):
-        principal = token_of(self.pool, name)["oid"]
+        principal = cached_token(self.pool, name)["oid"]
         definition = f"{S}/providers/Microsoft.Authorization/roleDefinitions/{role}"
         path = f"{scope}/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
         body = {"properties": {"roleDefinitionId": definition, "principalId": principal}}
@@ -75,10 +77,10 @@ class Site:
         self, method="GET", path="/secrets", body=None, *, name="administrator", claims=PRIVATE, **headers
     ):
         """Return the status of a request to the vault, or the reason for its denial."""
-        issued = Response(200, token_of(self.pool, name))
+        issued = Response(200, cached_token(self.pool, name))
         token = self._sign_in.with_claims(issued, claims).value["access_token"]
         headers |= {"Host": f"{self.name}.vault.localhost", "Authorization": f"Bearer {token}"}
-        reply = RestClient(self.pool, 1).call(method, path, body, **headers)
+        reply = self.link.client.at(1).call(method, path, body, **headers)
         return reply.value["error"]["innererror"]["code"] if reply.status == 403 else reply.status
 
     def connections(self):
