@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
+import shutil
 from pathlib import Path
-from typing import Any
 
 from cryptography import x509
 
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import PartitionSettings
-from hsm_pool.node.provisioning.layout import NewPool, provision
+from hsm_pool.node.provisioning.layout import OWNER_ROOT, NewPool, provision
 from hsm_pool.partition.attestation.evidence import Attester
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.audit.retention import RetentionBoundary, boundaries_to_commit
@@ -21,19 +21,33 @@ from hsm_pool.partition.core.model import CheckpointRecord
 from mhsm.peer.v1 import peer_pb2
 
 
-class ThreeLogs:
-    """Three trails that cosign each other, in the layout of a real pool's data directory."""
+def provision_pool(directory: Path) -> Path:
+    """Create the data directory of a pool with a new owner."""
+    provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/etcd"))
+    return directory
 
-    def __init__(self, directory: Path, **overrides: Any) -> None:
+
+class ThreeLogs:
+    """Three trails that cosign each other, in the layout of a real pool's data directory.
+
+    Args:
+        directory: Receives the logs and the owner's root certificate.
+        provisioned: The pool whose keys and settings the trails use. It is not modified.
+    """
+
+    def __init__(self, directory: Path, provisioned: Path) -> None:
         self.directory = directory
-        self.pool_id = provision(directory, NewPool(attended=True, recoverable_days=7, etcd_binary="/etcd"))
+        for name in ("pool.json", OWNER_ROOT, "nodes/0/owner/root.crt"):
+            (directory / name).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(provisioned / name, directory / name)
         self._settings = [
             dataclasses.replace(
-                settings_module.load(PartitionSettings, directory / f"nodes/{index}/partition.json"),
-                **overrides,
+                settings_module.load(PartitionSettings, provisioned / f"nodes/{index}/partition.json"),
+                audit_directory=str(directory / f"nodes/{index}/audit"),
             )
             for index in range(3)
         ]
+        self.pool_id = self._settings[0].pool_id
         self._root = owner_root(directory)
         self._incarnations = [0, 0, 0]
         self.sequence = 0

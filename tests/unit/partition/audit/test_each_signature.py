@@ -16,6 +16,8 @@ from hsm_pool.partition.audit.checkpoint import Note
 from mhsm.peer.v1 import peer_pb2
 from tests.unit.partition.audit.logs import Honest, ThreeLogs, verify
 
+pytestmark = pytest.mark.usefixtures("prompt_syncs")
+
 
 def _broken(line: str) -> str:
     """Return a signature line with the same key and another signature."""
@@ -81,8 +83,8 @@ def test_verify_checks_each_signature(honest: Honest, copied: Path, forge: Calla
 
 
 @pytest.fixture
-def logs(tmp_path: Path) -> Iterator[ThreeLogs]:
-    three = ThreeLogs(tmp_path / "pool")
+def logs(tmp_path: Path, provisioned: Path) -> Iterator[ThreeLogs]:
+    three = ThreeLogs(tmp_path / "pool", provisioned)
     three.checkpoint()
     yield three
     three.close()

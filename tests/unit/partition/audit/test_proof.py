@@ -18,15 +18,17 @@ from hsm_pool.partition.audit import query
 from hsm_pool.partition.audit.checkpoint import Note
 from hsm_pool.partition.audit.proof import Consistency, Inclusion, Proof
 from hsm_pool.partition.audit.tree import ProofRefused
-from tests.unit.partition.audit.logs import ThreeLogs, owner_root
+from tests.unit.partition.audit.logs import ThreeLogs, owner_root, provision_pool
+
+pytestmark = pytest.mark.usefixtures("prompt_syncs")
 
 OLD, INDEX = 1, 3
 """The partition whose log is proved, and the index of the record."""
 
 
 @pytest.fixture(scope="module")
-def logs(tmp_path_factory: pytest.TempPathFactory) -> ThreeLogs:
-    three = ThreeLogs(tmp_path_factory.mktemp("proof") / "pool")
+def logs(tmp_path_factory: pytest.TempPathFactory, provisioned: Path) -> ThreeLogs:
+    three = ThreeLogs(tmp_path_factory.mktemp("proof") / "pool", provisioned)
     for _ in range(3):
         three.read(OLD, 5)
         three.checkpoint()
@@ -211,22 +213,21 @@ def test_a_checkpoint_that_no_other_partition_cosigned_proves_nothing(
 
 def test_a_proof_of_another_pool_is_refused(inclusion: Proof, tmp_path: Path) -> None:
     """The proof is valid, but under another owner's root: anyone can create a pool."""
-    another = ThreeLogs(tmp_path / "another")
-    another.close()
+    another = provision_pool(tmp_path / "another")
     with pytest.raises(ProofRefused):
-        inclusion.verify(owner_root(another.directory))
+        inclusion.verify(owner_root(another))
     file = tmp_path / "proof.json"
     file.write_bytes(inclusion.render())
-    refused = run(file, another.directory)
+    refused = run(file, another)
     assert refused.exit_code == 6
     assert "--owner-root" in refused.stderr
 
 
 def test_a_checkpoint_has_its_signers_after_a_restart_and_in_a_new_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, provisioned: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("hsm_pool.partition.audit.history._FILE_BYTES", 3000)
-    three = ThreeLogs(tmp_path / "pool")
+    three = ThreeLogs(tmp_path / "pool", provisioned)
     for _ in range(6):
         three.read(OLD)
         three.checkpoint()

@@ -22,14 +22,14 @@ from hsm_pool.partition.audit.verify import Report
 from mhsm.peer.v1 import peer_pb2
 from tests.unit.partition.audit.logs import Honest, ThreeLogs, verify
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("prompt_syncs")]
 
 
 @pytest.fixture
-def logs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreeLogs]:
+def logs(tmp_path: Path, provisioned: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ThreeLogs]:
     """Logs with small files of records and of checkpoints."""
     monkeypatch.setattr("hsm_pool.partition.audit.history._FILE_BYTES", 3_000)
-    three = ThreeLogs(tmp_path / "pool")
+    three = ThreeLogs(tmp_path / "pool", provisioned)
     yield three
     three.close()
 
@@ -308,10 +308,10 @@ def _note_record(logs: ThreeLogs, boundary: RetentionBoundary) -> bytes:
 
 @pytest.mark.parametrize("claim", [_retention_record, _note_record])
 def test_a_removal_that_was_forged_at_a_stopped_partition_is_detected(
-    tmp_path: Path, claim: Callable[[ThreeLogs, RetentionBoundary], bytes]
+    tmp_path: Path, provisioned: Path, claim: Callable[[ThreeLogs, RetentionBoundary], bytes]
 ) -> None:
     """Access to one disk is enough to append a line, which is then signed and cosigned after a restart."""
-    logs = ThreeLogs(tmp_path / "pool")
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     audit = logs.log_directory(0)
     try:
         for _ in range(4):

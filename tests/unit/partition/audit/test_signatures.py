@@ -20,13 +20,13 @@ from hsm_pool.partition.audit.record import Operation
 from mhsm.peer.v1 import peer_pb2
 from tests.unit.partition.audit.logs import ThreeLogs, owner_root, verify
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("prompt_syncs")]
 
 
 @pytest.fixture
-def logs(tmp_path: Path) -> Iterator[ThreeLogs]:
+def logs(tmp_path: Path, provisioned: Path) -> Iterator[ThreeLogs]:
     """Logs with three checkpoints each."""
-    three = ThreeLogs(tmp_path / "pool")
+    three = ThreeLogs(tmp_path / "pool", provisioned)
     for _ in range(3):
         for index in range(3):
             three.read(index, 2)
@@ -233,9 +233,9 @@ def test_a_checkpoint_covers_only_what_is_synced(logs: ThreeLogs, held: threadin
 
 
 def test_what_a_killed_partition_wrote_is_synced_before_a_checkpoint(
-    tmp_path: Path, request: pytest.FixtureRequest
+    tmp_path: Path, provisioned: Path, request: pytest.FixtureRequest
 ) -> None:
-    logs = ThreeLogs(tmp_path / "pool")
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     logs.checkpoint()
     logs.read(0)
     logs.trails[0].log.close()

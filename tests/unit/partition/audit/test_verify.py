@@ -14,9 +14,9 @@ from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.checkpoint import FIRST_PREVIOUS, Checkpoint, CheckpointInvalid
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.audit.verify import Report, Verifier
-from tests.unit.partition.audit.logs import Honest, ThreeLogs, owner_root, verify
+from tests.unit.partition.audit.logs import Honest, ThreeLogs, owner_root, provision_pool, verify
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("prompt_syncs")]
 
 
 def _records(pool: Path, index: int) -> Path:
@@ -80,9 +80,9 @@ def test_a_rewritten_record_is_detected(copied: Path, honest: Honest) -> None:
     assert "2: the first" in _texts(verify(copied, honest.pool_id))
 
 
-def test_one_change_gives_one_finding_per_checkpoint_holder(tmp_path: Path) -> None:
+def test_one_change_gives_one_finding_per_checkpoint_holder(tmp_path: Path, provisioned: Path) -> None:
     """The finding names the position. All later roots differ too, but add no findings."""
-    logs = ThreeLogs(tmp_path / "pool")
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     for _ in range(5):
         logs.read(0, 2)
         logs.checkpoint()
@@ -107,10 +107,9 @@ def test_one_change_gives_one_finding_per_checkpoint_holder(tmp_path: Path) -> N
 
 
 def test_a_root_of_another_owner_is_one_finding(copied: Path, honest: Honest, tmp_path: Path) -> None:
-    another = ThreeLogs(tmp_path / "another")
-    another.close()
+    another = provision_pool(tmp_path / "another")
     directories = {index: copied / f"nodes/{index}/audit" for index in range(3)}
-    report = Verifier(honest.pool_id, owner_root(another.directory)).verify(directories)
+    report = Verifier(honest.pool_id, owner_root(another)).verify(directories)
     assert len(report.findings) == 1, _texts(report)
     assert "nothing else was verified" in _texts(report)
 
@@ -192,8 +191,8 @@ def test_logs_deleted_without_a_trace_are_reported_missing(
     assert [f"{index}: there is no log" for index in range(3) if index not in left] == texts
 
 
-def test_recreated_log_is_detected(tmp_path: Path) -> None:
-    logs = ThreeLogs(tmp_path / "pool")
+def test_recreated_log_is_detected(tmp_path: Path, provisioned: Path) -> None:
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     try:
         logs.read(0, 5)
         logs.checkpoint()
@@ -225,9 +224,9 @@ def test_recreated_log_is_detected(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("deleted", [False, True])
-def test_rolled_back_witness_is_detected(tmp_path: Path, *, deleted: bool) -> None:
+def test_rolled_back_witness_is_detected(tmp_path: Path, provisioned: Path, *, deleted: bool) -> None:
     """G7: detected before a log is truncated to match, and before the other witness is rolled back."""
-    logs = ThreeLogs(tmp_path / "pool")
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     path = logs.log_directory(1) / files.PEERS
     try:
         logs.read(0, 3)
@@ -257,8 +256,10 @@ def test_rolled_back_witness_is_detected(tmp_path: Path, *, deleted: bool) -> No
     ]
 
 
-def test_a_partition_that_was_replaced_need_not_know_what_it_cosigned_before(tmp_path: Path) -> None:
-    logs = ThreeLogs(tmp_path / "pool")
+def test_a_partition_that_was_replaced_need_not_know_what_it_cosigned_before(
+    tmp_path: Path, provisioned: Path
+) -> None:
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     try:
         logs.read(2, 3)
         logs.checkpoint()
@@ -277,9 +278,11 @@ def test_a_partition_that_was_replaced_need_not_know_what_it_cosigned_before(tmp
 
 
 @pytest.mark.parametrize("with_log", [True, False])
-def test_two_legitimate_keys_with_one_name_are_not_a_finding(tmp_path: Path, *, with_log: bool) -> None:
+def test_two_legitimate_keys_with_one_name_are_not_a_finding(
+    tmp_path: Path, provisioned: Path, *, with_log: bool
+) -> None:
     """A partition that lost its disk restarts its boot count, but its audit log may have survived."""
-    logs = ThreeLogs(tmp_path / "pool")
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     try:
         for index in range(3):
             logs.read(index, 3)
@@ -306,9 +309,9 @@ def test_two_legitimate_keys_with_one_name_are_not_a_finding(tmp_path: Path, *, 
     assert again.repeated_names == {f"{logs.pool_id}/partition/2/1": 2}
 
 
-def test_an_export_of_a_running_pool_knows_its_newest_cosignatures(tmp_path: Path) -> None:
+def test_an_export_of_a_running_pool_knows_its_newest_cosignatures(tmp_path: Path, provisioned: Path) -> None:
     """Checkpoints witnessed while the logs are read appear only in the second copy of the witness file."""
-    logs = ThreeLogs(tmp_path / "pool")
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     try:
         logs.read(0, 3)
         logs.checkpoint()
@@ -355,8 +358,8 @@ def test_uncertified_signer_is_rejected(copied: Path, honest: Honest) -> None:
     assert not verify(copied, honest.pool_id).ok
 
 
-def test_a_mutation_without_a_record_is_detected(tmp_path: Path) -> None:
-    logs = ThreeLogs(tmp_path / "pool")
+def test_a_mutation_without_a_record_is_detected(tmp_path: Path, provisioned: Path) -> None:
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     try:
         logs.mutate(count=2)
         logs.sequence += 1  # committed, but audited nowhere
@@ -373,9 +376,11 @@ def test_a_mutation_without_a_record_is_detected(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("changed", ["rewritten", "dropped", "repeated"])
 @pytest.mark.parametrize("number", [0, 1, 2])
-def test_each_record_of_a_group_commit_is_compared(tmp_path: Path, number: int, changed: str) -> None:
+def test_each_record_of_a_group_commit_is_compared(
+    tmp_path: Path, provisioned: Path, number: int, changed: str
+) -> None:
     """G7: records without a checkpoint are modified on disk after a kill; the partition then signs them."""
-    logs = ThreeLogs(tmp_path / "pool")
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
 
     def change(lines: list[bytes]) -> list[bytes]:
         position = next(n for n, line in enumerate(lines) if b'"sequence":2,' in line) + number
@@ -423,9 +428,9 @@ def test_partially_written_transaction_is_not_a_finding(copied: Path, honest: Ho
     assert report.ok, _texts(report)
 
 
-def test_a_witness_does_not_cosign_another_history(tmp_path: Path) -> None:
+def test_a_witness_does_not_cosign_another_history(tmp_path: Path, provisioned: Path) -> None:
     """The partition itself rewrites its log while it runs, and signs it: the others refuse."""
-    logs = ThreeLogs(tmp_path / "pool")
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     try:
         logs.read(0, 9)
         logs.checkpoint()
@@ -444,8 +449,8 @@ def test_a_witness_does_not_cosign_another_history(tmp_path: Path) -> None:
     assert not verify(logs.directory, logs.pool_id).ok
 
 
-def test_a_peer_that_was_away_cosigns_what_it_missed(tmp_path: Path) -> None:
-    logs = ThreeLogs(tmp_path / "pool")
+def test_a_peer_that_was_away_cosigns_what_it_missed(tmp_path: Path, provisioned: Path) -> None:
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     try:
         logs.unreachable = {2}
         for _ in range(3):
@@ -464,10 +469,12 @@ def test_a_peer_that_was_away_cosigns_what_it_missed(tmp_path: Path) -> None:
     assert verify(logs.directory, logs.pool_id).ok
 
 
-def test_checkpoints_continue_in_a_new_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checkpoints_continue_in_a_new_file(
+    tmp_path: Path, provisioned: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A crash may leave the new file empty; checkpoint numbers are still not reused."""
     monkeypatch.setattr("hsm_pool.partition.audit.history._FILE_BYTES", 3_000)
-    logs = ThreeLogs(tmp_path / "pool")
+    logs = ThreeLogs(tmp_path / "pool", provisioned)
     try:
         for _ in range(6):
             logs.read(0)
