@@ -8,9 +8,10 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from tests.mutants.mutant import Mutant
 from tests.mutants.verdict import FAILURES_VARIABLE, Failure, read_failures
 from tests.support.running_pool import ROOT
 from tests.upgrade.released import HISTORY
@@ -41,11 +42,27 @@ def copy_tree(target: Path) -> Path:
     return target
 
 
+@contextlib.contextmanager
+def mutated(tree: Path, mutant: Mutant) -> Iterator[None]:
+    """Apply a mutant to a copied tree, and restore the files afterwards."""
+    with contextlib.ExitStack() as restore:
+        for name, old, new in mutant.changes:
+            text = (tree / name).read_text()
+            assert text.count(old) == 1, f"{name} no longer contains the text that the mutant replaces"
+            original = (tree / name).stat()
+            # Python uses the modification time to decide whether cached bytecode is still valid.
+            restore.callback(os.utime, tree / name, ns=(original.st_atime_ns, original.st_mtime_ns))
+            restore.callback((tree / name).write_text, text)
+            (tree / name).write_text(text.replace(old, new))
+        yield
+
+
 def run_tests(
     tree: Path, tests: Sequence[str], seed: int
 ) -> tuple[subprocess.CompletedProcess[str], list[Failure]]:
     """Run tests of a copied tree against that tree, up to the first failure."""
     failures = tree / "failures.jsonl"
+    failures.unlink(missing_ok=True)
     environment = {
         **os.environ,
         "PYTHONPATH": f"{tree}{os.pathsep}{tree / 'proto' / 'gen'}",

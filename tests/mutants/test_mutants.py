@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.mutants.copied_tree import TESTS_SECONDS, copy_tree, run_tests
+from tests.mutants.copied_tree import TESTS_SECONDS, copy_tree, mutated, run_tests
 from tests.mutants.mutant import Mutant, all_mutants
 from tests.mutants.verdict import is_expected
 from tests.selection import default_cases
@@ -39,30 +39,36 @@ def skip_if_nothing_ran(output: str) -> None:
         pytest.skip(f"all its tests are skipped here: {output[-1000:]}")
 
 
-def assert_pass_on_a_copy(tests: list[str], directory: Path, seed: int) -> None:
-    completed, _ = run_tests(copy_tree(directory / "tree"), tests, seed)
+@pytest.fixture(scope="module")
+def tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """An unchanged copy of the source tree."""
+    return copy_tree(tmp_path_factory.mktemp("mutants") / "tree")
+
+
+def assert_pass_on_a_copy(tests: list[str], tree: Path, seed: int) -> None:
+    completed, _ = run_tests(tree, tests, seed)
     skip_if_nothing_ran(completed.stdout)
     assert completed.returncode == 0, completed.stdout[-4000:]
     assert " passed" in completed.stdout
 
 
 def test_the_default_run_has_a_mutant_for_each_guarantee_and_their_tests_pass_on_an_unchanged_copy(
-    tmp_path: Path, request: pytest.FixtureRequest
+    tree: Path, request: pytest.FixtureRequest
 ) -> None:
     """The control: a test fails because of the mutation, not because of the copy."""
     assert [mutant.guarantee for mutant in DEFAULT] == [f"G{number}" for number in range(1, 9)]
     tests = [test for mutant in DEFAULT for test in mutant.tests]
-    assert_pass_on_a_copy(tests, tmp_path, request.config.getoption("--seed"))
+    assert_pass_on_a_copy(tests, tree, request.config.getoption("--seed"))
 
 
 @pytest.mark.soak
 @pytest.mark.parametrize("file", sorted({test.partition("::")[0] for test in NAMED}))
 def test_the_named_tests_pass_on_an_unchanged_copy(
-    file: str, tmp_path: Path, request: pytest.FixtureRequest
+    file: str, tree: Path, request: pytest.FixtureRequest
 ) -> None:
     """The same control for all other mutants."""
     tests = [test for test in NAMED if test.partition("::")[0] == file]
-    assert_pass_on_a_copy(tests, tmp_path, request.config.getoption("--seed"))
+    assert_pass_on_a_copy(tests, tree, request.config.getoption("--seed"))
 
 
 @pytest.mark.longer_with_soak
@@ -71,14 +77,10 @@ def test_the_named_tests_pass_on_an_unchanged_copy(
     default_cases(MUTANTS, *DEFAULT, others=pytest.mark.soak),
     ids=lambda mutant: f"{mutant.guarantee}-{mutant.name}",
 )
-def test_a_mutant_is_caught(mutant: Mutant, tmp_path: Path, request: pytest.FixtureRequest) -> None:
+def test_a_mutant_is_caught(mutant: Mutant, tree: Path, request: pytest.FixtureRequest) -> None:
     """An error in setup, a crash or a timeout does not count."""
-    tree = copy_tree(tmp_path / "tree")
-    for name, old, new in mutant.changes:
-        text = (tree / name).read_text()
-        assert text.count(old) == 1, f"{name} no longer contains the text that the mutant replaces"
-        (tree / name).write_text(text.replace(old, new))
-    completed, failures = run_tests(tree, mutant.tests, request.config.getoption("--seed"))
+    with mutated(tree, mutant):
+        completed, failures = run_tests(tree, mutant.tests, request.config.getoption("--seed"))
     skip_if_nothing_ran(completed.stdout)
     assert failures, f"not caught:\n{completed.stdout[-4000:]}"
     assert any(is_expected(failure, mutant.fails_with) for failure in failures), (
