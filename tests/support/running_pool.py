@@ -35,7 +35,7 @@ from mhsm.crypto.v1 import crypto_pb2
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import submission
-from security_domain.officers import make_officer
+from security_domain.officers import self_signed_certificate
 from tests.support import forked_cli
 from tests.support.retries import report_retry
 
@@ -65,8 +65,9 @@ class TestOfficer:
 
 
 def make_officers(count: int) -> list[TestOfficer]:
-    """Create officers with real keys."""
-    officers = [make_officer(f"officer-{index}") for index in range(1, count + 1)]
+    """Create officers with 2048-bit keys, which are the fastest to generate and validate."""
+    keys = [rsa.generate_private_key(65537, 2048) for _ in range(count)]
+    officers = [(self_signed_certificate(f"officer-{index}", key), key) for index, key in enumerate(keys, 1)]
     return [
         TestOfficer(x509.load_pem_x509_certificate(pem).public_bytes(serialization.Encoding.DER), key)
         for pem, key in officers

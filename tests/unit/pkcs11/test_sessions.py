@@ -6,12 +6,13 @@ import hashlib
 from typing import Any
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, padding
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from hsm_pool.pkcs11.constants import Attribute, KeyType, Mechanism, ObjectClass, ReturnValue
 from hsm_pool.pkcs11.encoding import RequestedMechanism, Space
 from tests.support.pkcs11_caller import NOTHING, P256, READS, SPACE, USER, WRITES, Caller, returned
+from tests.unit.partition.pki import sample_keys
 from tests.unit.pkcs11.partition_token import PIN
 
 CANCELLED = RequestedMechanism(NOTHING)
@@ -84,7 +85,7 @@ def test_a_mechanism_is_usable_only_for_its_advertised_functions(
     call: Caller, session: int, name: str, mechanism: Mechanism
 ) -> None:
     """This is checked before any key is created or used."""
-    handle = call("CreateObject", session, public_key(rsa.generate_private_key(65_537, 2048)))
+    handle = call("CreateObject", session, public_key(sample_keys.key("RSA")))
     template = {Attribute.VALUE_LEN: 32, Attribute.EC_PARAMS: P256}
     values = {
         "DigestInit": [],
@@ -97,7 +98,7 @@ def test_a_mechanism_is_usable_only_for_its_advertised_functions(
 
 
 def test_operations_of_different_kinds_coexist_and_an_error_ends_one(call: Caller, session: int) -> None:
-    key = rsa.generate_private_key(65_537, 2048)
+    key = sample_keys.key("RSA")
     handle = call("CreateObject", session, public_key(key))
     call("DigestInit", session, Mechanism.SHA256)
     call("VerifyInit", session, Mechanism.SHA256_RSA_PKCS, handle)

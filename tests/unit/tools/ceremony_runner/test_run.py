@@ -25,7 +25,7 @@ from hsm_pool.partition.attestation.evidence import exchange_key_report_data
 from hsm_pool.tools.ceremony_runner import verification
 from security_domain import domain
 from tests.support.attested import TestPool
-from tests.support.running_pool import make_officers, until
+from tests.support.running_pool import TestOfficer, until
 from tests.unit.tools.ceremony_runner.helpers import Administrator, ceremony, ceremony_argv
 from tests.unit.tools.ceremony_runner.workspace import Terminal, Workspace
 
@@ -344,7 +344,9 @@ PASSPHRASE = "typed for the command only"
 
 
 @pytest.fixture
-def terminal_workspace(tmp_path: Path, administrator: Administrator) -> Workspace:
+def terminal_workspace(
+    tmp_path: Path, administrator: Administrator, officers: list[TestOfficer]
+) -> Workspace:
     key = ec.generate_private_key(ec.SECP256R1()).private_bytes(
         serialization.Encoding.PEM,
         serialization.PrivateFormat.PKCS8,
@@ -369,7 +371,7 @@ def terminal_workspace(tmp_path: Path, administrator: Administrator) -> Workspac
         "evidence": encode(pool.nodes[0].attester.attest(attempt_id, data, exchange_key)),
     }
     (tmp_path / "attempt").write_text(json.dumps(attempt))
-    certificates = [officer.certificate_der for officer in make_officers(3)]
+    certificates = [officer.certificate_der for officer in officers]
     (tmp_path / "domain").write_bytes(domain.create("p", 1, certificates, 2).file)
     return Workspace(tmp_path, administrator, AT_A_TERMINAL)
 

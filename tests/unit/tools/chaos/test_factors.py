@@ -11,10 +11,16 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from hsm_pool.tools.chaos.checkers.factors import Factors, form
 
 
+@pytest.fixture(scope="module", params=[2048, 3072])
+def numbers(request: pytest.FixtureRequest) -> rsa.RSAPrivateNumbers:
+    return rsa.generate_private_key(65537, request.param).private_numbers()
+
+
 @pytest.mark.parametrize("order", ["little", "big"])
-@pytest.mark.parametrize("bits", [2048, 3072])
-def test_a_factor_is_found_wherever_it_begins(bits: int, order: Literal["little", "big"], seed: int) -> None:
-    numbers = rsa.generate_private_key(65537, bits).private_numbers()
+def test_a_factor_is_found_wherever_it_begins(
+    numbers: rsa.RSAPrivateNumbers, order: Literal["little", "big"], seed: int
+) -> None:
+    bits = numbers.public_numbers.n.bit_length()
     factors = Factors({"key": numbers.public_numbers.n})
     around = random.Random(seed)
     for number, prime in enumerate((numbers.p, numbers.q) * 4):
