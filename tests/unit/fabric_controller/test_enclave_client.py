@@ -7,6 +7,7 @@ real one cannot be made to.
 from __future__ import annotations
 
 import datetime as dt
+import io
 import json
 import os
 import signal
@@ -19,8 +20,10 @@ import traceback
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from concurrent import futures
+from contextlib import redirect_stderr, redirect_stdout
 from dataclasses import dataclass, replace
 from pathlib import Path
+from unittest import mock
 
 import grpc
 import pytest
@@ -29,7 +32,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
-from fabric_controller import enclave_client
+from fabric_controller import cli, enclave_client
 from fabric_controller.enclave_client import REPLY_REFUSED, EnclaveClient, EnclaveError
 from fabric_controller.observe import Failure, Observation, State, Status, initial_snapshot, observe
 from fabric_controller.settings import parse
@@ -344,6 +347,24 @@ cli.main()
 
 
 def _fabric(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run a command in this process. Not for ``serve``, which hardens its process."""
+    exit_code = 0
+    with (
+        mock.patch.object(sys, "argv", ["mhsm-fabric", *arguments]),
+        mock.patch.object(sys, "stdin", io.StringIO()),
+        mock.patch.dict(os.environ),
+        redirect_stdout(io.StringIO()) as stdout,
+        redirect_stderr(io.StringIO()) as stderr,
+    ):
+        try:
+            cli.main()
+        except SystemExit as exited:
+            exit_code = exited.code
+    return subprocess.CompletedProcess(arguments, exit_code, stdout.getvalue(), stderr.getvalue())
+
+
+def _fabric_process(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run a command in a new process, whose output includes that of gRPC's C core."""
     return subprocess.run(
         [sys.executable, "-c", _PROGRAM, *arguments],
         capture_output=True,
@@ -387,7 +408,7 @@ def test_commands(partitions: Partitions, closed_port: int, tmp_path: Path) -> N
     drained = _fabric("drain", "3", *pool_options)
     assert (drained.returncode, drained.stdout) == (0, "partition 3: DRAINED\n")
     assert "next: mhsm-fabric resume 3" in drained.stderr
-    refused = _fabric("drain", "5", *pool_options)
+    refused = _fabric_process("drain", "5", *pool_options)
     assert (refused.returncode, "(FAILED_PRECONDITION)" in refused.stderr) == (1, True)
     assert CANARY not in refused.stdout + refused.stderr
     assert "next: mhsm-fabric status" in refused.stderr
@@ -505,7 +526,7 @@ def test_a_damaged_journal_does_not_hide_the_partitions(partitions: Partitions, 
     document = json.loads(result.stdout)
     assert (document["serving_count"], document["work"]["state"]) == (2, "unknown")
     assert "evidence" in json.loads(result.stderr)["error"]["hints"][0]
-    served = _fabric("serve", *pool_options)
+    served = _fabric_process("serve", *pool_options)
     assert (served.returncode, "Traceback" in served.stderr) == (1, False)
 
 
@@ -530,7 +551,7 @@ def test_serve_until_sigterm(partitions: Partitions, tmp_path: Path) -> None:
                 lines.append(json.loads(line))
                 if lines[-1].get("partition", "") is None:
                     break
-            second = _fabric("serve", *pool_options)
+            second = _fabric_process("serve", *pool_options)
             assert second.returncode == 1
             assert "another controller" in second.stderr
             process.send_signal(signal.SIGTERM)
