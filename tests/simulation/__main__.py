@@ -45,6 +45,7 @@ def main() -> int:
         )
     options = parser.parse_args()
 
+    gc.disable()
     import_product(_MODULES)
     random.seed(0)
     os.urandom = random.randbytes
@@ -66,7 +67,7 @@ def main() -> int:
         seeds = [int(line.split()[0]) for line in lines if line and line[0] != "#"] + seeds
     counts: Counter[str] = Counter()
     started, virtual, done = time.process_time(), 0.0, 0
-    gc.disable()
+    gc.freeze()
     for seed in seeds:
         if options.seconds and time.process_time() - started > options.seconds:
             break
