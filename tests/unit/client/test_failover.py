@@ -18,7 +18,7 @@ import pytest
 from grpc_status import rpc_status
 
 from hsm_pool import errors
-from hsm_pool.client import calls, hedging
+from hsm_pool.client import calls, hedging, retry
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable, SignatureInvalid
 from hsm_pool.client.pool import Pool
@@ -125,8 +125,9 @@ def test_a_call_ends_at_its_deadline(servers: Servers, open_client: Callable[...
 
 
 def test_an_unavailable_partition_is_health_checked_before_reuse(
-    servers: Servers, open_client: Callable[..., Call]
+    servers: Servers, open_client: Callable[..., Call], monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(retry, "UNHEALTHY_SECONDS", 0.1)
     sick = servers.partitions[1]
     sick.script = fail_with(grpc.StatusCode.UNAVAILABLE, health=False)
     call = open_client()
@@ -156,8 +157,9 @@ def test_a_partition_without_a_handshake_was_sent_nothing(
     assert servers.count("CreateKey")[0] == 0
     assert sum(servers.count("CreateKey")) == 1
     everywhere = servers.at(dict.fromkeys(range(3), mute_endpoint))
+    monkeypatch.setattr(hedging, "INITIAL_DELAY_SECONDS", 0.1)
     with pytest.raises((PoolUnreachable, CallIndefinite)):
-        open_client(everywhere, timeout_seconds=1.5)("create_key", "k", **AES)
+        open_client(everywhere, timeout_seconds=0.5)("create_key", "k", **AES)
 
 
 def test_a_client_certificate_from_another_ca_is_rejected(

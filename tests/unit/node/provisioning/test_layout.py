@@ -23,7 +23,7 @@ from hsm_pool.node.provisioning.layout import ExternalIssuer, ExternalStore, New
 from hsm_pool.partition.core.access.roles import CRYPTO_OFFICER, CRYPTO_USER
 from tests.support.running_pool import mhsm
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("syncs")]
 
 NEW = NewPool(attended=False, recoverable_days=7, etcd_binary="/etcd")
 Snapshot = dict[str, tuple[int, bytes]]

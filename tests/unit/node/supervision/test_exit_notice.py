@@ -182,6 +182,7 @@ def test_an_unreachable_peer_does_not_block_notices_to_the_others(node: Node) ->
 
 
 def test_exactly_the_killed_incarnations_are_announced(node: Node) -> None:
+    """The agent announces nothing before the first start, or after it has stopped the partition."""
     with RunningAgent(node.settings_file, node.command) as agent:
         for number in (1, 2):
             assert node.started() == number
@@ -205,13 +206,6 @@ def test_a_new_agent_announces_the_partition_that_died_with_the_old_one(node: No
     with RunningAgent(node.settings_file, node.command) as agent:
         assert sorted([node.notice(), node.notice()]) == [(1, 1), (2, 1)]
         assert node.started() == 2
-        assert agent.stop() == 0
-    assert node.new_notices() == []
-
-
-def test_a_partition_that_never_started_is_not_announced(node: Node) -> None:
-    with RunningAgent(node.settings_file, node.command) as agent:
-        assert node.started() == 1
         assert agent.stop() == 0
     assert node.new_notices() == []
 

@@ -70,7 +70,7 @@ def test_an_image_that_does_not_serve_is_rolled_back(node: Path, program: str, e
     slots.activate(7, bytes(48))
     reader, writer = os.pipe()
     # A program that exits by itself gets a long startup timeout.
-    start_seconds = "1" if program is HANGS else "600"
+    start_seconds = "0.2" if program is HANGS else "600"
     command = [sys.executable, "-c", AGENT, str(node / "node.json"), start_seconds]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=writer) as process:
         os.close(writer)

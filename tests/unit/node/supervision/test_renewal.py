@@ -22,12 +22,17 @@ from hsm_pool.node.supervision.renewal import RestartPolicy
 from hsm_pool.partition.sandbox.confinement import HeldFiles
 from tests.support.kernel import needs_landlock
 from tests.support.running_pool import until
-from tests.unit.node.supervision.running_agent import SECONDS_MAX, RunningAgent, write_fake_etcd
+from tests.unit.node.supervision.running_agent import AGENT, SECONDS_MAX, RunningAgent, write_fake_etcd
 
 pytestmark = pytest.mark.slow
 
 _SLEEPING = "import time; time.sleep(120)"
 _PARTITION = f"import program; print(program.VERSION, flush=True); {_SLEEPING}"
+_AGENT_WITH_SHORT_SLOTS = f"""
+from hsm_pool.node.supervision import renewal
+renewal._SLOT_SECONDS, renewal._WAITING_SECONDS = 0.1, 0.01
+{AGENT}
+"""
 
 
 @pytest.fixture(scope="module")
@@ -139,7 +144,7 @@ def test_a_partition_starts_again_after_its_program_is_reinstalled(
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join([str(code), *sys.path[1:]]))
     replace(code, "first")
     command = [sys.executable, "-B", "-c", _PARTITION]
-    with RunningAgent(settings_file, command) as agent:
+    with RunningAgent(settings_file, command, _AGENT_WITH_SHORT_SLOTS) as agent:
         started = agent.reported(lambda ids: all(ids.values()))
         assert len(started) == 2, "its store member runs, too"
         until(lambda: "first" in log.read_text(), SECONDS_MAX, "the partition starts")

@@ -11,6 +11,7 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.errors import Overloaded
+from hsm_pool.partition.core.cluster import fair_queue
 from hsm_pool.partition.core.cluster.fair_queue import Bounds, FairQueue, Ticket, TicketState
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.services.pipeline.admission import BOUNDS, THREADS, CallQueues
@@ -120,13 +121,14 @@ def test_bounds_hold_and_no_call_is_lost_in_a_random_history(seed: int) -> None:
     assert machine.admission.waiting == machine.admission.running == 0
 
 
-def test_usage_history_of_principals_is_bounded() -> None:
+def test_usage_history_of_principals_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(fair_queue, "_PRINCIPALS_MAX", 100)
     machine = Machine()
-    for number in range(4_000):
+    for number in range(400):
         machine.arrive(f"principal-{number}", 0.001)
         if machine.ends:
             machine.step()
-    assert len(machine.admission._used) <= 2_000
+    assert len(machine.admission._used) <= 200
 
 
 def test_the_delay_follows_the_measured_service_time() -> None:

@@ -8,12 +8,14 @@ import random
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from hsm_pool.tools.chaos.checkers import linearizability
 from hsm_pool.tools.chaos.checkers.key_life_cycle import KEY_LIFE_CYCLE
 from hsm_pool.tools.chaos.checkers.linearizability import Model, Operation, Verdict, Witness, check
 
@@ -228,7 +230,9 @@ def test_running_out_of_time_is_unknown_and_never_a_pass() -> None:
     assert check(_hard(5, "small"), REGISTER).verdict is Verdict.INVALID
 
 
-def test_a_hard_key_does_not_hide_a_broken_one() -> None:
+def test_a_hard_key_does_not_hide_a_broken_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    ticks = itertools.count()
+    monkeypatch.setattr(linearizability, "time", SimpleNamespace(monotonic=lambda: next(ticks) / 100))
     broken = INVALID_REGISTERS["stale read"]
     assert check([*_hard(30, "hard"), *broken], REGISTER, limit_seconds=3).verdict is Verdict.INVALID
     healthy = VALID_REGISTERS["one after the other"]

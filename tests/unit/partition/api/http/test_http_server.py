@@ -57,8 +57,9 @@ def echo() -> Echo:
 
 
 @pytest.fixture
-def connect(tmp_path: Path, echo: Echo) -> Iterator[Connect]:
+def connect(tmp_path: Path, echo: Echo, monkeypatch: pytest.MonkeyPatch) -> Iterator[Connect]:
     """Return a function that connects to a server of :class:`Echo`."""
+    monkeypatch.setattr(http_server, "_SWEEP_SECONDS", 0.02)
     authority = Authority("clients")
     certificate, key = authority.issue("spiffe://pool/partition/0", server=True)
     identity = Identity(*(str(tmp_path / name) for name in ("certificate", "key", "ca")))
@@ -142,9 +143,12 @@ def test_response_is_withheld_if_it_cannot_be_audited(connect: Connect, echo: Ec
     assert read_responses(connection, 1) == [(200, b"GET /a 0")]
 
 
-def test_more_concurrent_requests_than_one_batch_are_served(connect: Connect) -> None:
+def test_more_concurrent_requests_than_one_batch_are_served(
+    connect: Connect, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Every request gets its response."""
-    connections = [connect() for _ in range(150)]
+    monkeypatch.setattr(http_server, "_BATCH_MAX", 4)
+    connections = [connect() for _ in range(30)]
     for number, connection in enumerate(connections):
         connection.sendall(b"GET /%d HTTP/1.1\r\nHost: localhost\r\n\r\n" % number)
     for number, connection in enumerate(connections):
