@@ -535,6 +535,15 @@ def test_local_roles_can_be_deleted_while_they_are_listed(pool, user) -> None:
                 client._run(call)
 
 
+def test_assignments_at_resource_ids_can_be_deleted_while_they_are_listed(pool, admin, user, group) -> None:
+    paths = [admin.grant(user, role, scope) for role in (READER, OWNER) for scope in (group, new_group())]
+    remaining = {path.rpartition("/")[2]: path for path in paths}
+    with pool.client("administrator") as client:
+        for assignment in client.list_role_assignments("", user.id, page_size=1):
+            body_of(admin("DELETE", remaining.pop(assignment.name)))
+    assert remaining == {}
+
+
 def test_assignments_are_listed_in_pages(admin, user, group, monkeypatch) -> None:
     granted = {admin.grant(user, role, group) for role in (READER, OWNER, CONTRIBUTOR)}
     monkeypatch.setattr(limits, "PAGE_SIZE_MAX", 2)

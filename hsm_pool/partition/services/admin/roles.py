@@ -218,11 +218,10 @@ class Roles:
                 if _listed_at(state, assignment.scope, scope)
                 and principal_id in {"", assignment.principal_id}
             ]
-            last_scope, _, last_name = after.rpartition(" ")
-            gap = None
-            if last_scope and GUID.fullmatch(last_name):  # a token omits a scope that is a resource id
-                gap = bisect(assignments, (last_scope, last_name), key=lambda item: (item.scope, item.name))
-            return _page(assignments, list(map(role_management.position, assignments)), size, after, gap)
+            assignments.sort(key=lambda assignment: _sort_key(role_management.position(assignment)))
+            positions, last = list(map(role_management.position, assignments)), _sort_key(after)
+            gap = bisect(positions, last, key=_sort_key) if GUID.fullmatch(last[1]) else None
+            return _page(assignments, positions, size, after, gap)
 
         access = call.access(scope or roles.WHOLE_POOL)
         replica = self._partition.serving().replica
@@ -259,6 +258,12 @@ def _listed_at(state: State, assigned: str, listed: str) -> bool:
     if listed == _ALL_SCOPES or (roles.is_whole_pool(assigned) and roles.is_whole_pool(listed)):
         return True
     return roles.same_scope(state, assigned, listed)
+
+
+def _sort_key(position: str) -> tuple[str, str]:
+    """Return the scope and name in an assignment's page token. All resource ids count as one scope."""
+    scope, _, name = position.rpartition(" ")
+    return scope or resource_scopes.RESOURCES, name
 
 
 def _page(found: list[T], positions: list[str], size: int, after: str, gap: int | None) -> Page[T]:
