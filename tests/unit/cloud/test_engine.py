@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from hsm_pool.cloud.messages import ApiError, Request
+from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import Caller
 from hsm_pool.errors import InvalidField
 from tests.unit.cloud.resource_manager import ADMIN, APPLICATION, GROUP, HSMS, VAULT_ID, Cloud, S
@@ -225,3 +225,26 @@ def test_a_vault_has_the_locks_of_its_stored_group_in_every_group(cloud):
     cloud.call("PUT", VAULT_ID + LOGS, {})
     assert cloud.code("DELETE", elsewhere) == 200
     assert cloud.code("GET", VAULT_ID + LOGS) == "ResourceNotFound"
+
+
+def test_a_deletion_that_the_pool_denies_keeps_the_vaults_documents(cloud):
+    cloud.call("PUT", VAULT_ID + LOGS, {}).result()
+    forward, denial = cloud.pool.forward, Response(403, {"error": {"code": "AuthorizationFailed"}})
+    cloud.pool.forward = lambda request: denial if request.method == "DELETE" else forward(request)
+    assert cloud.code("DELETE", VAULT_ID) == "AuthorizationFailed"
+    assert cloud.code("GET", VAULT_ID + LOGS) == 200
+
+
+def test_a_lock_protects_the_role_assignments_of_its_group(cloud):
+    assignment = f"/providers/Microsoft.Authorization/roleAssignments/{ADMIN}"
+    lock(cloud, GROUP)
+    assert [cloud.code("DELETE", group + assignment) for group in (GROUP, OTHER)] == ["ScopeLocked", 200]
+    assert cloud.pool.changes == [("DELETE", OTHER + assignment)]
+
+
+def test_role_definitions_at_the_tenant_have_no_subscription_and_keep_the_pools_denial(cloud):
+    role = f"/providers/Microsoft.Authorization/roleDefinitions/{ADMIN}"
+    cloud.pool.forward = lambda request: Response(200, {"id": "/" + "/".join(request.parts)})
+    assert [cloud.call("GET", path).value["id"] for path in (role, S + role)] == [role, S + role]
+    cloud.pool.forward = lambda _: Response(403, {"error": {"code": "AuthorizationFailed"}})
+    assert cloud.code("GET", role) == "AuthorizationFailed"
