@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from hsm_pool.common.file_locks import try_lock
 from tests.selection import is_full, is_last_of_group, pools_of, scope_of
 
 
@@ -32,7 +33,7 @@ class _PoolSlots:
     def __init__(self, directory: Path, count: int) -> None:
         self._directory, self._count = directory, count
         self._needed: Counter[str] = Counter()
-        self._held: set[Any] = set()
+        self._held = 0
         self._files = contextlib.ExitStack()
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
@@ -52,18 +53,19 @@ class _PoolSlots:
         finally:
             if is_last_of_group(item, nextitem):
                 self._files.close()
-                self._held.clear()
+                self._held = 0
 
     def _acquire(self, needed: int) -> None:
         paths = [self._directory / f"pool-slot-{number}" for number in range(self._count)]
-        slots = [self._files.enter_context(path.open("w")) for path in paths]
         with (self._directory / "pool-queue").open("w") as queue:
             fcntl.flock(queue, fcntl.LOCK_EX)  # two processes with half of their slots would deadlock
             while True:
-                for slot in slots:
-                    with contextlib.suppress(BlockingIOError):
-                        fcntl.flock(slot, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                        self._held.add(slot)
-                    if len(self._held) == needed:
+                for path in paths:
+                    path.touch()
+                    with contextlib.ExitStack() as attempt:
+                        if attempt.enter_context(try_lock(path)) is not None:
+                            self._files.push(attempt.pop_all())
+                            self._held += 1
+                    if self._held == needed:
                         return
                 time.sleep(0.1)
