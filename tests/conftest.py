@@ -41,6 +41,7 @@ _OWN_VARIABLES = ("MHSM_HISTORY", "MHSM_TEST_FAILURES")
 """Variables that the tests read themselves."""
 
 pytest_plugins = (
+    "tests.chaos.totals",
     "tests.selection",
     "tests.support.pool_slots",
     "tests.support.retries",
@@ -116,7 +117,7 @@ def officers() -> list[TestOfficer]:
 
 @pytest.fixture(scope="session")
 def other_officers() -> list[TestOfficer]:
-    """Three more officers, with other keys. Generating a key takes about a third of a second."""
+    """Three more officers, with other keys."""
     return make_officers(3)
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.tools.chaos import Plan, Verdict, hosts, own_disk, run
+from tests.chaos import totals
 from tests.selection import default_cases
 
 pytestmark = [pytest.mark.chaos, pytest.mark.pool, pytest.mark.timeout(3600)]
@@ -122,7 +123,9 @@ HOSTS = Plan(
 
 @pytest.mark.longer_with_soak
 @pytest.mark.parametrize("name", default_cases(PLANS, "short", others=pytest.mark.soak))
-def test_the_pool_keeps_its_promises(name: str, soak: bool, seed: int, tmp_path: Path) -> None:
+def test_the_pool_keeps_its_promises(
+    name: str, soak: bool, seed: int, tmp_path: Path, record_property
+) -> None:
     plan = PLANS[name]
     if name == "power" and (lacking := own_disk.why_unavailable() or own_disk.missing_programs("strace")):
         pytest.skip(lacking)
@@ -133,13 +136,16 @@ def test_the_pool_keeps_its_promises(name: str, soak: bool, seed: int, tmp_path:
     assert result.verdict is Verdict.VALID, "\n".join([*result.reasons, f"report: {tmp_path}"])
     assert result.faults  # on a busy machine, recovering from one fault may take most of the time
     assert result.operations > 100
+    record_property(totals.PROPERTY, (len(result.faults), result.operations))
     if plan.idle_seconds:
         assert result.periods_asleep
         assert result.details["writes"]["reads_after_idle"]
 
 
 @pytest.mark.soak
-def test_the_pool_keeps_its_promises_on_three_hosts(soak: bool, seed: int, tmp_path: Path) -> None:
+def test_the_pool_keeps_its_promises_on_three_hosts(
+    soak: bool, seed: int, tmp_path: Path, record_property
+) -> None:
     """Runs as a subprocess, because this process has threads in the host's network namespace."""
     try:
         hosts.as_root()
@@ -161,3 +167,4 @@ def test_the_pool_keeps_its_promises_on_three_hosts(soak: bool, seed: int, tmp_p
         0,
     )
     assert report["faults"] >= 1
+    record_property(totals.PROPERTY, (report["faults"], report["operations"]))
