@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from hsm_pool.errors import VaultReadOnly
 from tests.selection import full_only
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm
@@ -47,6 +48,21 @@ def test_the_clock_and_faults_hold_at_every_partition(testing_pool: RunningPool,
     assert "2 of 2" in run(pool, "fault list")
     over_http = rest.call("GET", "/_mhsm/faults", version="").value
     assert document(pool, "fault clear") == over_http == {"faults": [added | {"matched": 2, "injected": 2}]}
+
+
+def test_a_vault_is_read_only_at_every_partition_until_it_fails_back(testing_pool: RunningPool) -> None:
+    secret = "vaults/standby/secrets/db"
+    with testing_pool.client("administrator") as administrator:
+        administrator.create_vault("standby", administrators=["client/administrator"])
+        stored = administrator.set_secret(secret, "first")
+        run(testing_pool, "vault failover standby")
+        for index in range(3):
+            with testing_pool.client("administrator", partition=index) as client:
+                assert client.get_secret(secret).value == b"first"
+                with pytest.raises(VaultReadOnly):
+                    client.set_secret(secret, "second")
+        run(testing_pool, "vault failback standby")
+        assert administrator.set_secret(secret, "second").name != stored.name
 
 
 @pytest.mark.full

@@ -14,7 +14,7 @@ from security_domain import container
 from tests.support.running_pool import RunningPool, TestOfficer, changes, make_officers, until
 from tests.support.store_access import StoreAccess
 
-pytestmark = [pytest.mark.pool, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 EC = {"key_type": keys_pb2.KEY_TYPE_EC, "curve": keys_pb2.CURVE_P256}
 DIGEST = bytes(32)
@@ -35,6 +35,27 @@ def lock(pool: RunningPool) -> None:
     pool.await_states(["LOCKED"] * 3)
 
 
+@pytest.fixture
+def recovered(make_pool, make_api_pool, officers: list[TestOfficer]) -> RunningPool:
+    """A new pool, into which a quorum has brought the security domain of a lost one."""
+    lost = make_api_pool()
+    lost.activate(officers, 2)
+    lost.down()
+    pool = make_pool(attended=True)
+    pool.file = lost.file
+    with pool.client("administrator") as client:
+        with pytest.raises(InvalidField):
+            client.init_recovery(0, lost.file[:-1])
+        begun = client.init_recovery(0, lost.file)
+        assert begun.pool_id == container.parse(lost.file).pool_id != pool.connection.pool_id
+        assert not submit(client, pool, begun, officers[:1]).complete
+        assert pool.states() == ["PROVISIONED"] * 3
+        assert submit(client, pool, begun, officers[2:]).complete
+    pool.await_states(["SERVING"] * 3)
+    return pool
+
+
+@pytest.mark.full
 def test_a_quorum_is_proved_and_nothing_changes(pool: RunningPool) -> None:
     """G4: a proof needs a quorum, leaves no child behind and changes neither header nor keys."""
     with pool.client("administrator") as client:
@@ -58,15 +79,15 @@ def test_a_quorum_is_proved_and_nothing_changes(pool: RunningPool) -> None:
     assert pool.states() == ["SERVING"] * 3
 
 
+@pytest.mark.pool(own=True)
 def test_new_shares_unlock_after_a_rotation_and_old_ones_do_not(
-    make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
+    recovered: RunningPool, officers: list[TestOfficer], other_officers: list[TestOfficer]
 ) -> None:
     """G4: after a rotation the new quorum unlocks; a share of the old file is refused and named."""
-    pool = make_pool(attended=True)
-    pool.activate(officers, 2)
+    pool = recovered
     with pool.client() as user:
         user.create_key("kept", **EC)
-    old_file, new = pool.file, make_officers(4)
+    old_file, new = pool.file, [*other_officers, *make_officers(1)]
     with pool.client("administrator") as client:
         begun = client.rotate_shares([officer.certificate_der for officer in new], 3, 2)
         middle = submit(client, pool, begun, officers[1:])
@@ -97,6 +118,7 @@ def test_new_shares_unlock_after_a_rotation_and_old_ones_do_not(
     pool.down()
 
 
+@pytest.mark.full
 def test_a_rolled_back_header_is_detected(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
@@ -118,6 +140,7 @@ def test_a_rolled_back_header_is_detected(
     pool.down()
 
 
+@pytest.mark.full
 def test_a_share_submitted_for_a_proof_cannot_authorize_a_rotation(
     pool: RunningPool, officers: list[TestOfficer]
 ) -> None:
@@ -148,6 +171,7 @@ def test_a_share_submitted_for_a_proof_cannot_authorize_a_rotation(
         client.cancel_ceremony(0, proof.attempt_id)
 
 
+@pytest.mark.full
 def test_only_one_of_two_concurrent_share_rotations_succeeds(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:
@@ -167,33 +191,17 @@ def test_only_one_of_two_concurrent_share_rotations_succeeds(
     pool.down()
 
 
+@pytest.mark.full
+@pytest.mark.pool(own=True)
 def test_a_lost_pools_domain_is_recovered_in_a_new_pool(
-    make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
+    recovered: RunningPool, officers: list[TestOfficer]
 ) -> None:
-    """G4: a quorum brings the old security domain into a new pool, which is then active and empty."""
-    lost = make_pool(attended=True)
-    lost.activate(officers, 2)
-    file = lost.file
-    lost.down()
-    found = make_pool(attended=True)
-    with found.client("administrator") as client:
-        with pytest.raises(InvalidField):
-            client.init_recovery(0, file[:-1])
-        begun = client.init_recovery(0, file)
-        assert begun.pool_id == container.parse(file).pool_id != found.connection.pool_id
-        assert not submit(client, found, begun, officers[:1]).complete
-        assert found.states() == ["PROVISIONED"] * 3
-        assert submit(client, found, begun, officers[2:]).complete
-        found.await_states(["SERVING"] * 3)
-        with pytest.raises(AlreadyActivated):
-            client.download_security_domain([officer.certificate_der for officer in officers], 2)
-    with found.client() as user:
+    """G4: the new pool is active, and the same officers unlock it later."""
+    with recovered.client("administrator") as client, pytest.raises(AlreadyActivated):
+        client.download_security_domain([officer.certificate_der for officer in officers], 2)
+    with recovered.client() as user:
         user.create_key("new", **EC)
-    lock(found)
-    with found.client("administrator") as client:
-        begun = client.init_recovery(1)
-        assert submit(client, found, begun, officers[:2]).complete, "the same officers unlock it later"
-    found.await_states(["SERVING"] * 3)
-    with found.client() as user:
+    lock(recovered)
+    recovered.unlock(officers[:2], partition=1)
+    with recovered.client() as user:
         user.sign("keys/new", "ES256", DIGEST)
-    found.down()

@@ -6,8 +6,10 @@ import os
 import signal
 import sys
 import uuid
+from datetime import UTC, datetime, timedelta
 
 import pytest
+from azure.storage.blob import generate_container_sas
 
 from hsm_pool.cloud.settings import BLOB_CA_CERTIFICATE, CA_CERTIFICATE
 from hsm_pool.node.supervision.processes import is_running
@@ -63,6 +65,36 @@ def test_blobs_are_unreadable_while_their_customer_managed_key_is_disabled(testi
         body_of(owner.call("PATCH", created["key"]["kid"], {"attributes": {"enabled": enabled}}))
         mhsm("clock", "advance", "1h", "--data-dir", str(testing_pool.directory))
         assert status(owner, "HEAD", BLOB) == expected
+
+
+def test_a_full_backup_is_stored_in_an_account_and_restored(testing_pool):
+    owner, hsm = GatewayClient(testing_pool.directory), "https://first.managedhsm.azure.net"
+    group = f"{owner.subscription}/resourceGroups/shop"
+    account = f"{group}/providers/Microsoft.Storage/storageAccounts/shop"
+    for url, body in (
+        (group, PLACED),
+        (account, PLACED),
+        (f"{account}/blobServices/default/containers/full", {}),
+    ):
+        body_of(owner.call("PUT", url, body))
+    key = body_of(owner.call("POST", f"{account}/listKeys", {}))["keys"][0]["value"]
+    expiry = datetime.now(UTC) + timedelta(hours=1)
+    token = generate_container_sas("shop", "full", key, permission="crdwl", expiry=expiry)
+    storage = {"storageResourceUri": "https://shop.blob.core.windows.net/full", "token": token}
+
+    def run_job(method, path, body):
+        url = owner.call(method, hsm + path, body).headers["azure-asyncoperation"]
+        until(lambda: owner.call("GET", url).value["status"] != "InProgress", 60, "the end of the job")
+        job = owner.call("GET", url).value
+        assert job["status"] == "Succeeded", job
+        return job
+
+    saved = body_of(owner.call("POST", f"{hsm}/keys/saved/create", {"kty": "EC-HSM"}))["key"]
+    folder = run_job("POST", "/backup", storage)["azureStorageBlobContainerUri"]
+    assert status(owner, "HEAD", f"{folder}/manifest.json") == 200
+    body_of(owner.call("DELETE", f"{hsm}/keys/saved"))
+    run_job("PUT", "/restore", {"sasTokenParameters": storage, "folderToRestore": folder.rpartition("/")[2]})
+    assert body_of(owner.call("GET", f"{hsm}/keys/saved"))["key"] == saved
 
 
 @pytest.mark.full

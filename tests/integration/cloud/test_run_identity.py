@@ -1,4 +1,4 @@
-"""``mhsm run --identity`` on a real pool, with the Azure SDK."""
+"""``mhsm run --identity`` and ``--app`` on a real pool, with the Azure SDK."""
 
 from __future__ import annotations
 
@@ -82,6 +82,11 @@ def test_a_program_has_exactly_the_roles_of_its_identity(testing_pool):
     assert "had no effect" not in as_reader.stderr
     as_app = run("--identity", "app", sys.executable, "-c", READ_SECRET, client_id)
     assert as_app.stdout.split() == ["403", "403", "hello"]
+
+    reference = {"name": "GREETING", "value": "@Microsoft.KeyVault(VaultName=shop-kv;SecretName=greeting)"}
+    settings = {"keyVaultReferenceIdentity": identity["id"], "siteConfig": {"appSettings": [reference]}}
+    put(site, {**HERE, "identity": block, "properties": settings})
+    assert run("--app", "app", "printenv", "GREETING").stdout == "hello\n"
 
     cluster = put(
         f"{group}/providers/Microsoft.ContainerService/managedClusters/fleet",

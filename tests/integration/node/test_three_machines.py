@@ -18,7 +18,7 @@ from tests.support.fabric_access import retry_until_others_serve
 from tests.support.retries import report_retry
 from tests.support.running_pool import until
 
-pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
+pytestmark = [pytest.mark.pool, pytest.mark.slow]
 
 WRITER = """
 import select, sys
@@ -150,6 +150,7 @@ def test_g2_a_key_created_on_one_machine_works_on_the_others(machines: Machines)
     machines.run(BRIDGE, "-c", ON_EACH, machines.operator, "signer")
 
 
+@pytest.mark.full
 def test_g1_no_acknowledged_key_is_lost_while_a_machine_is_cut_off_in_one_direction(
     machines: Machines,
 ) -> None:
@@ -177,6 +178,7 @@ def test_g1_no_acknowledged_key_is_lost_while_a_machine_is_cut_off_in_one_direct
         assert set(acknowledged) <= set(names)
 
 
+@pytest.mark.full
 def test_g1_a_machine_that_lost_its_disk_is_replaced_from_the_first_one(machines: Machines) -> None:
     """The machine keeps only what was copied to it at pool creation: its node's identity."""
     machines.use("key", "create", "kept", "--type", "EC", "--curve", "P-256")
@@ -205,6 +207,7 @@ def test_g1_a_machine_that_lost_its_disk_is_replaced_from_the_first_one(machines
         assert "kept" in names
 
 
+@pytest.mark.full
 def test_a_machine_is_restarted_alone(machines: Machines) -> None:
     """In an attended pool, a machine that lost its keys in a power cut gets them from the others."""
     machines.use("key", "create", "before", "--type", "EC", "--curve", "P-256")

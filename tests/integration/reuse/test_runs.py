@@ -23,10 +23,15 @@ SUITE = """
 import os, pathlib
 from azure.keyvault.secrets import SecretClient
 
-def test_secret(managed_hsm):
+def test_secret(managed_hsm, pytestconfig):
     pathlib.Path(managed_hsm.connection.pool_id + ".used").touch()
     vault = managed_hsm.vault("kv1")
     secrets = SecretClient(vault.url, vault.credential)
+    if pytestconfig.getoption("--mhsm-proxy"):
+        from azure.identity import EnvironmentCredential
+
+        assert "127.0.0.1:" in os.environ["HTTPS_PROXY"]
+        secrets = SecretClient("https://kv1.vault.azure.net", EnvironmentCredential())
     assert secrets.get_secret("password").value == "seeded"
     secrets.set_secret("password", "changed")
 
@@ -162,6 +167,7 @@ def test_pytest_reuses_the_pool_of_a_killed_run_and_repeats_the_findings_of_the_
 
 @pytest.mark.parametrize("option", ["--mhsm-reuse", "--mhsm-proxy"])
 @pytest.mark.full
+@pytest.mark.pool(count=2)
 def test_xdist_workers_each_reuse_their_own_pool(project, option):
     project.remove_pools()
     earlier = set(project.directory.glob("*.used"))
