@@ -38,7 +38,7 @@ class Load:
 
     def _repeat(self, kind: str) -> None:
         with self._pool.client() as client:
-            while not self._stop.is_set():
+            while not self._stop.wait(0.03):  # leaves the CPU to the restarting partitions
                 try:
                     if kind == "write":
                         client.update_key("keys/signer", tags={"number": str(self.done[kind])})

@@ -21,7 +21,7 @@ from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_record, se
 from mhsm.keys.v1 import keys_pb2
 from security_domain import container, shares
 from security_domain.secret import Secret
-from security_domain.submission import Context, seal_submission
+from security_domain.submission import VERIFICATION, Context, seal_submission
 from tests.selection import full_only
 from tests.support.core_commands import oid
 from tests.support.running_pool import RunningPool, TestOfficer, until
@@ -142,14 +142,16 @@ def test_a_forged_share_is_rejected_and_its_officer_named(
     pool: RunningPool, officers: list[TestOfficer]
 ) -> None:
     """G4: a share with a valid checksum that is not the officer's own is rejected, naming the officer."""
-    pool.kill_everything()
-    pool.await_states(["LOCKED"] * 3)
     domain = container.parse(pool.file)
     forged = shares.split(Secret(os.urandom(32)), 2, 3)[0]
     with pool.client("administrator") as client:
-        begun = client.init_recovery(0)
+        begun = client.verify_security_domain(0)
         context = Context(
-            begun.attempt_id, begun.exchange_public_key, pool_id=domain.pool_id, generation=domain.generation
+            begun.attempt_id,
+            begun.exchange_public_key,
+            VERIFICATION,
+            pool_id=domain.pool_id,
+            generation=domain.generation,
         )
         liar = domain.officers[1].thumbprint
         with pytest.raises(ShareRefused) as refused:
@@ -158,7 +160,6 @@ def test_a_forged_share_is_rejected_and_its_officer_named(
         for officer in (officers[0], officers[1]):
             progress = client.submit_share(0, begun.attempt_id, pool.submission(officer, begun))
         assert progress.complete
-    pool.await_states(["SERVING"] * 3)
 
 
 def test_a_sealed_record_opens_under_its_own_id_only() -> None:
