@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import functools
+import inspect
 import random
 import re
 import zlib
@@ -84,10 +85,15 @@ SHARED_POOLS = (
 )
 """The modules of a group run on one pool, cleared of keys and ceremonies in between."""
 
-OWN_POOL_WITH_FULL = frozenset({"tests/integration/fabric_controller/test_hostile_controller.py"}).union(
-    *_SHARED_BY_DEFAULT
-)
-"""Modules that leave their group with --full, because their other tests are long or damage the pool."""
+OWN_POOL_WITH_FULL = frozenset(
+    {
+        "tests/cli/test_commands.py",
+        "tests/integration/cloud/test_diagnostic_logs.py",
+        "tests/integration/fabric_controller/test_hostile_controller.py",
+        "tests/integration/policy/test_policy_report.py",
+    }
+).union(*_SHARED_BY_DEFAULT)
+"""Modules that leave their group with --full: their other tests are long, damage the pool or need two."""
 
 INDEPENDENT_TESTS = (
     "tests/mutants/test_mutants.py",
@@ -250,21 +256,32 @@ def _markers(item: pytest.Item) -> set[str]:
     return {marker.name for marker in item.iter_markers()}
 
 
+def _has_own_pool(item: pytest.Item) -> bool:
+    """Return whether a test creates a pool, and uses none that outlives it."""
+    options = {name: value for mark in item.iter_markers("pool") for name, value in mark.kwargs.items()}
+    creates_pool = (
+        "make_pool" in item.fixturenames and "make_pool" in inspect.signature(item.function).parameters
+    )
+    return options.get("own", creates_pool and "count" not in options)
+
+
 def _long_modules_first(items: list[pytest.Item], *, full: bool, shuffled: bool) -> list[pytest.Item]:
     """Sort the short modules last, so that the test processes finish at about the same time.
 
-    Modules with two pools follow those with one, so that no process has to wait for their slots.
+    Modules with two pools follow those with one, so that no process has to wait for their slots. Tests with
+    their own pool run before the pool of their module or group starts, so that they need no second slot.
     """
     pools: Counter[str] = Counter()
     for item in items:
         module = module_of(item.nodeid)
         pools[module] = max(pools[module], pools_of(item, full=full))
+    ranks = {module: rank for rank, module in enumerate(pools)}
 
-    def position(item: pytest.Item) -> tuple[int, int]:
-        module = module_of(item.nodeid)
+    def position(item: pytest.Item) -> tuple[int, ...]:
+        module, is_later = module_of(item.nodeid), not _has_own_pool(item)
         if (number := shared_pool_of(module, full=full)) is not None:
-            return number, 0 if shuffled else SHARED_POOLS[number].index(module)
-        return len(SHARED_POOLS) + (not pools[module]), pools[module]
+            return number, is_later, 0 if shuffled else SHARED_POOLS[number].index(module)
+        return len(SHARED_POOLS) + (not pools[module]), pools[module], ranks[module], is_later
 
     return sorted(items, key=position)
 

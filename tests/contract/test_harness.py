@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import re
 import subprocess
 import sys
 import textwrap
@@ -220,6 +221,19 @@ def test_three_processes_run_at_most_two_pools(run):
     assert "6 passed" in run(
         modules, "-pxdist.plugin", "-ptests.support.pool_slots", "-n3", "--basetemp=base"
     )
+
+
+def test_a_test_with_its_own_pool_runs_before_the_pool_of_its_module(run):
+    module = """
+        def test_shared(pool): pass
+        @pytest.mark.pool(count=2)
+        def test_both(pool, make_pool): pass
+        def test_own(make_pool): pass
+        @pytest.mark.pool(own=True)
+        def test_marked(): pass
+    """
+    output = run({"test_pools.py": module}, "--collect-only")
+    assert re.findall(r"::test_(\w+)", output) == ["own", "marked", "shared", "both"]
 
 
 def test_the_tests_of_a_crashed_process_still_run(run):

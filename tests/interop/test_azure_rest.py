@@ -132,6 +132,7 @@ def test_az_restores_a_locked_pool(pool: RunningPool, workspace: Path, tmp_path:
 
 @pytest.mark.full
 @pytest.mark.usefixtures("pool")
+@pytest.mark.pool(count=2)
 def test_az_restores_a_lost_domain_into_a_new_pool(
     make_pool: Callable[..., RunningPool], workspace: Path, tmp_path: Path
 ) -> None:

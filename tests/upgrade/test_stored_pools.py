@@ -229,6 +229,7 @@ def test_blobs_are_unchanged(control_plane: shop.ControlPlane) -> None:
 
 @pytest.mark.full
 @pools_with_test_controls
+@pytest.mark.pool(count=2)
 def test_a_deleted_managed_hsm_recovers_with_its_keys(stored: StoredPool) -> None:
     before, cloud = stored.content["resources"], Cloud(stored.data)
     check_name = f"{PROVIDER}/checkMhsmNameAvailability"

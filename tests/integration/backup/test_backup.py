@@ -288,15 +288,14 @@ def test_a_single_key_is_restored(filled: RunningPool, tmp_path: Path) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.pool(count=2)
 def test_a_backup_of_another_domain_is_refused(
-    filled: RunningPool, make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
+    filled: RunningPool, make_api_pool, officers: list[TestOfficer], tmp_path: Path
 ) -> None:
     """G3, G4: another pool with the very same officers cannot open it."""
     take(filled, tmp_path / "backup")
     with filled.client() as user:
         single = user.backup_key("keys/wrap")
-    other = make_pool(attended=True)
+    other = make_api_pool()
     other.activate(officers, 2)
     with other.client("administrator") as administrator, other.client() as user:
         with pytest.raises(BackupRefused):
@@ -433,7 +432,6 @@ def interrupt_a_restore(location: Path, at: tuple[str, str]) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.pool(count=2)
 def test_the_backup_commands(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], tmp_path: Path
 ) -> None:

@@ -116,7 +116,6 @@ def test_any_two_of_three_officers_unlock_and_one_does_not(
 
 
 @pytest.mark.full
-@pytest.mark.pool(count=2)
 def test_three_of_five_officers_unlock_and_two_do_not(make_pool: Callable[..., RunningPool]) -> None:
     """G4: the same with another quorum, in another order, at another partition."""
     officers = make_officers(5)
@@ -245,7 +244,6 @@ def test_recovery_is_rejected_while_the_pool_is_serving(pool: RunningPool) -> No
 
 
 @pytest.mark.full
-@pytest.mark.pool(count=2)
 def test_an_unattended_pool_restarts_by_itself(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:

@@ -97,6 +97,7 @@ def test_a_slow_request_keeps_its_connection(pool):
     assert time.monotonic() - began >= 9
 
 
+@pytest.mark.pool(count=2)
 def test_an_additional_managed_hsm_recovers_too(pool, officers):
     second = SecondHsm(pool)
     second.put(initialAdminObjectIds=[second.alice.client_id])

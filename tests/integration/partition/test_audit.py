@@ -463,6 +463,7 @@ def small_disk_pool(
 
 
 @pytest.mark.full
+@pytest.mark.pool(own=True)
 def test_a_full_disk_stops_one_partition_and_loses_no_record(small_disk_pool: RunningPool) -> None:
     pool = small_disk_pool
     position = pool.directory / "nodes/0/audit"

@@ -12,6 +12,7 @@ from tests.support.second_hsm import SECOND, SecondHsm
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full]
 
 
+@pytest.mark.pool(count=2)
 def test_summaries_cover_other_hsms_and_resets(tmp_path, officers):
     with ManagedHSM(tmp_path / "pool") as pool:
         connection, collected = pool.connection, []

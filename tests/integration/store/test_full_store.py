@@ -120,7 +120,6 @@ def test_a_pool_heals_without_a_restart_too(small: RunningPool) -> None:
 
 
 @pytest.mark.full
-@pytest.mark.pool(count=2)
 def test_a_write_flood_is_rejected_without_stopping_the_pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer]
 ) -> None:

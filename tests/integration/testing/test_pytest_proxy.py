@@ -64,7 +64,7 @@ def pool_directories(machine):
     return list(machine.temporary.glob("mhsm-pytest-*"))
 
 
-@pytest.mark.pool
+@pytest.mark.pool(count=2)
 @pytest.mark.full
 @pytest.mark.parametrize(
     ("options", "processes"),

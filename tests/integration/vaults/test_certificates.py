@@ -383,6 +383,7 @@ def test_contacts(call: VaultClient) -> None:
 
 
 @pytest.mark.full
+@pytest.mark.pool(own=True)
 def test_due_certificates_are_renewed_exactly_once_despite_a_kill(
     pool_with_clock: RunningPool, clock: MovedClock
 ) -> None:
