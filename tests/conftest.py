@@ -75,10 +75,10 @@ def pytest_configure(config: pytest.Config) -> None:
     # The package installs etcd for itself into the repository when none is on PATH.
     os.environ["PATH"] = f"{os.environ['PATH']}:{ROOT / '.etcd'}"
     if (etcd := config.getoption("--etcd")) is not None:
-        directory = etcd.absolute() if etcd.is_dir() else etcd.absolute().parent
-        if not (directory / "etcd").is_file():
-            raise pytest.UsageError(f"--etcd: there is no {directory / 'etcd'}")
-        os.environ["PATH"] = f"{directory}:{os.environ['PATH']}"
+        program = etcd / "etcd" if etcd.is_dir() else etcd
+        if program.name != "etcd" or not program.is_file():
+            raise pytest.UsageError(f"--etcd must be a file named etcd or its directory, got {etcd}")
+        os.environ["PATH"] = f"{program.absolute().parent}:{os.environ['PATH']}"
 
 
 def pytest_collection_finish() -> None:

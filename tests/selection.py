@@ -179,8 +179,6 @@ def is_soak(config: pytest.Config) -> bool:
 def _in_tier(config: pytest.Config, markers: set[str]) -> bool:
     if config.getoption("--quick") and markers & _NOT_QUICK:
         return False
-    if any("::" in argument for argument in config.args):  # a test that is named always runs
-        return True
     if config.getoption("--soak"):
         return bool(markers & {"soak", "longer_with_soak"})
     if "soak" in markers:
@@ -188,12 +186,22 @@ def _in_tier(config: pytest.Config, markers: set[str]) -> bool:
     return "full" not in markers or is_full(config)
 
 
+def _is_named(item: pytest.Item) -> bool:
+    """Return whether a ``FILE::TEST`` argument names this test, its function or its class."""
+    name = item.nodeid.partition("::")[2]
+    return any(
+        (name == given or name.startswith((f"{given}[", f"{given}::"))) and item.path.samefile(file)
+        for file, _, given in (argument.partition("::") for argument in item.config.args)
+    )
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     full = is_full(config)
     number, count = config.getoption("--shard") or (1, 1)
     selected, deselected = [], []
     for item in items:
-        runs = _in_tier(config, _markers(item)) and shard_of(item.nodeid, count, full=full) == number
+        is_wanted = _in_tier(config, _markers(item)) or _is_named(item)
+        runs = is_wanted and shard_of(item.nodeid, count, full=full) == number
         (selected if runs else deselected).append(item)
     if deselected:
         config.hook.pytest_deselected(items=deselected)

@@ -126,6 +126,13 @@ def test_a_tier_selects_its_tests_and_lists_only_their_programs(run, tmp_path, o
     assert (tmp_path / "needs.txt").read_text().split() == sorted(expected)
 
 
+def test_a_named_test_does_not_change_the_tier_of_other_paths(run):
+    module = "def test_plain(): pass\n@pytest.mark.slow\n@pytest.mark.soak\ndef test_long(): pass"
+    arguments = ("--collect-only", "--quick", "tests/test_a.py", "tests/test_b.py::test_long")
+    output = run({"test_a.py": module, "test_b.py": module}, *arguments)
+    assert re.findall(r"test_(.).py::test_(\w+)", output) == [("a", "plain"), ("b", "long")]
+
+
 def test_a_shuffle_is_reproducible_and_keeps_the_users_of_a_fixture_together(run):
     module = """
         @pytest.fixture(scope="module", params=["a", "b"])

@@ -34,16 +34,19 @@ _REMAINDERS = {"vaults": 0, "idle": 3}
 def main() -> int:
     """Run schedules until one fails, and return 1 if one does."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--seed", type=int, default=1, help="of the first schedule")
-    parser.add_argument("--schedules", type=int, default=1, help="how many, with the seeds that follow")
-    parser.add_argument("--seconds", type=float, help="of processor time, after which no further one begins")
+    parser.add_argument("--seed", type=int, default=1, help="the seed of the first schedule")
+    parser.add_argument("--schedules", type=int, default=1, help="how many consecutive seeds to run")
+    parser.add_argument("--seconds", type=float, help="start no schedule after this much CPU time")
     parser.add_argument("--replay", action="store_true", help="begin with the seeds that failed once")
-    parser.add_argument("--trace", action="store_true", help="tell what happens")
+    parser.add_argument("--trace", action="store_true", help="print every event")
+    scenario_options = parser.add_mutually_exclusive_group()
     for name, remainder in _REMAINDERS.items():
-        parser.add_argument(
+        scenario_options.add_argument(
             f"--{name}", dest="remainder", action="store_const", const=remainder, help="only this scenario"
         )
     options = parser.parse_args()
+    if options.schedules < 1:
+        parser.error("--schedules must be at least 1")
 
     gc.disable()
     import_product(_MODULES)
