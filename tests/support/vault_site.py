@@ -16,6 +16,8 @@ from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
 from hsm_pool.identity.issuer import SIGNING_KEY, load_or_create_key
 from tests.support.rest_client import RestClient, token_of
+from tests.support.retries import report_retry
+from tests.support.running_pool import until
 from tests.unit.cloud.resource_manager import Cloud, S
 
 ENCRYPTION_USER = "e147488a-f6f5-4113-8e2d-b22465e65bf6"
@@ -36,7 +38,14 @@ class Link(FirstPool):
         if self.failure and request.parts[0] == "keys":
             return Response(self.failure, {"error": {"code": "Any", "message": ""}})
         headers = {"authorization": self.client.authorization["Authorization"], **request.headers}
-        return super().forward(replace(request, headers=headers))
+        return until(lambda: self._forward_with_lease(replace(request, headers=headers)), 60, "a lease")
+
+    def _forward_with_lease(self, request):
+        response = super().forward(request)
+        if response.status == 503 and "no freshness lease" in str(response.value):
+            report_retry("forwarded request after NotFresh")
+            return None
+        return response
 
 
 class Site:
