@@ -14,6 +14,7 @@ from tests.support.running_pool import ROOT
 SCRIPT = ROOT / "scripts" / "run-examples"
 TIMEOUT_SECONDS = 1500
 _SMALL = ("sops", "cosign", "vault")
+_MORE_HSMS = (pytest.mark.full, pytest.mark.pool(count=2))
 EXAMPLES = [
     pytest.param(("python", "node"), marks=pytest.mark.needs("python-sdk", "javascript")),
     pytest.param(
@@ -25,8 +26,8 @@ EXAMPLES = [
         ("spring-boot", "jarsigner"),
         marks=[pytest.mark.full, pytest.mark.needs("examples/spring-boot", "examples/jarsigner")],
     ),
-    pytest.param(("az",), marks=[pytest.mark.full, pytest.mark.needs("az", "azurite")]),
-    pytest.param(("disaster-recovery",), marks=[pytest.mark.full, pytest.mark.needs("az", "azurite")]),
+    pytest.param(("az",), marks=[*_MORE_HSMS, pytest.mark.needs("az", "azurite")]),
+    pytest.param(("disaster-recovery",), marks=[*_MORE_HSMS, pytest.mark.needs("az", "azurite")]),
     pytest.param(("rotation-handler",), marks=[pytest.mark.full, pytest.mark.needs("az", "python-sdk")]),
     pytest.param(
         ("diagnostic-logs", str(ROOT / "tests/interop/diagnostic_settings")),
@@ -39,7 +40,7 @@ EXAMPLES = [
     pytest.param(("az-web-app",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("bicep",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep")]),
     pytest.param(("azure-policy",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep", "terraform")]),
-    pytest.param(("terraform",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
+    pytest.param(("terraform",), marks=[*_MORE_HSMS, pytest.mark.needs("terraform")]),
     pytest.param(("terraform-identity",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
     pytest.param(("terraform-encryption",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
     pytest.param(
