@@ -14,10 +14,10 @@ from hsm_pool.partition.attestation.evidence import client_report_data
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
 from hsm_pool.partition.core.model import CheckpointRecord, checkpoint_name
 from hsm_pool.partition.core.testing import faults
-from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
-from hsm_pool.partition.runtime.status import PartitionState
+from hsm_pool.partition.runtime.status import PartitionState, Status
 from hsm_pool.partition.sandbox import hardening
 from mhsm.evidence.v1 import evidence_pb2
 from security_domain import container
@@ -80,32 +80,45 @@ def _quorum(security_domain_file: bytes) -> int:
     return container.parse(security_domain_file).required
 
 
+def _can_serve(status: Status) -> bool:
+    runtime = status.runtime
+    return runtime is not None and status.state is PartitionState.SERVING and runtime.replica.is_available()
+
+
 class PoolStatus:
     """Answers status and health queries for monitoring. Callers need no RBAC role for these queries."""
 
     def __init__(self, partition: Partition, ceremonies: Ceremonies) -> None:
         self._partition = partition
         self._ceremonies = ceremonies
+        self._first_lease_deadline = 0.0
 
     def accepts_pool_requests(self) -> bool:
         """Return whether this partition should accept requests addressed to the pool as a whole.
 
         Every serving partition accepts them. If no partition holds the pool's keys, for example before
         activation, only partition 0 accepts them. This ensures that all the requests that activate or unlock
-        the pool reach the same partition.
+        the pool reach the same partition. Partition 0 then keeps accepting while it waits for its first
+        lease, for at most one lease period, because no other partition may be listening yet. The listeners
+        poll this method, and the period starts at the last call that found the pool without keys.
         """
         status = self._partition.status
-        if status.runtime and status.state is PartitionState.SERVING:
-            return status.runtime.replica.is_available()
-        nobody = status.state is PartitionState.PROVISIONED or status.cause is Cause.NOBODY_HOLDS_KEYS
-        return nobody and self._partition.settings.index == 0
+        if _can_serve(status):
+            self._first_lease_deadline = 0.0
+            return True
+        if self._partition.settings.index != 0:
+            return False
+        if status.state is PartitionState.PROVISIONED or status.cause is Cause.NOBODY_HOLDS_KEYS:
+            self._first_lease_deadline = boot_time() + limits.LEASE_SECONDS
+            return True
+        awaits_lease = status.state in {PartitionState.HEALING, PartitionState.SERVING}
+        return awaits_lease and boot_time() < self._first_lease_deadline
 
     def is_ready(self) -> bool:
         """Return whether this partition is serving and ``mhsm up`` has finished starting the pool."""
         own_directory = Path(self._partition.settings.data_directory)  # POOL/nodes/N/partition
         pool_directory = own_directory.parent.parent.parent
-        serving = self._partition.status.state is PartitionState.SERVING
-        return serving and self.accepts_pool_requests() and not starting.is_marked(pool_directory)
+        return _can_serve(self._partition.status) and not starting.is_marked(pool_directory)
 
     def status(self) -> PartitionStatus:
         """Return the partition's current status.
