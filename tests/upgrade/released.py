@@ -43,8 +43,11 @@ FIRST = Release("9e5f157", 5)
 WITH_VAULTS = Release("961ec03", 5, has_vaults=True)
 WITH_CLOUD = Release("5530338", 5, has_vaults=True, has_cloud=True)
 VERSION_1_0 = Release("31c39be8", 5, has_vaults=True, has_cloud=True, has_documents=True, version="1.0.0")
-RELEASES = (FIRST, WITH_VAULTS, WITH_CLOUD, VERSION_1_0)
+VERSION_1_1 = replace(VERSION_1_0, commit="e8843b46", version="1.1.0")
+RELEASES = (FIRST, WITH_VAULTS, WITH_CLOUD, VERSION_1_0, VERSION_1_1)
 """Before changing a stored format, add the last commit that writes the old one."""
+LATEST = RELEASES[-1]
+"""The release that the gate checks. The others need --full."""
 WITH_POLICY = replace(VERSION_1_0, commit="00680abf")
 """Adds record level 7 and new documents to 1.0. Only these additions and its public API are tested."""
 

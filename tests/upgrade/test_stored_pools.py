@@ -39,7 +39,7 @@ from tests.support.webhook import Webhook
 from tests.upgrade import control_plane_content as shop
 from tests.upgrade import make_content, resource_content, token_content, vault_content
 from tests.upgrade.payment_content import CHECK_DIGITS, LONG_LABEL, ask
-from tests.upgrade.released import CURRENT, RELEASES, VERSION_1_0, Program, Release
+from tests.upgrade.released import CURRENT, LATEST, RELEASES, Program, Release
 from tests.upgrade.resource_content import DELETED_HSM, GROUP, HSM, KEY, LOCATION, PROVIDER, Cloud
 from tests.upgrade.rest_content import Application
 from tests.upgrade.stored_pool import PoolKind, StoredPool, kept, share
@@ -48,7 +48,7 @@ from tests.upgrade.vault_content import DIGEST, LEGACY, MAIN
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(1200)]
 
 KINDS = [PoolKind(release, seal) for release in RELEASES for seal in ("attended", "platform")]
-BY_DEFAULT = PoolKind(VERSION_1_0, "platform")
+BY_DEFAULT = PoolKind(LATEST, "platform")
 """The other pools need --full."""
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.selection import default_cases
-from tests.upgrade.released import CURRENT, FIRST, RELEASES, ROOT, WITH_POLICY, Program, Release
+from tests.upgrade.released import CURRENT, FIRST, LATEST, RELEASES, ROOT, WITH_POLICY, Program, Release
 from tests.upgrade.surface import section, unlisted
 
 pytestmark = pytest.mark.slow
@@ -47,7 +47,7 @@ print(json.dumps(found))
 
 
 @pytest.fixture(
-    params=default_cases((*RELEASES, WITH_POLICY), WITH_POLICY),
+    params=default_cases((*RELEASES, WITH_POLICY), LATEST),
     ids=lambda release: release.commit,
 )
 def release(request: pytest.FixtureRequest) -> Release:
@@ -128,7 +128,7 @@ def test_the_released_pytest_options_are_listed_as_public(program_of: Callable[.
     """test_public_api.py compares the current list with the plugin."""
     old, new = (
         set(re.findall("`(.+?)`", section(next(tree.glob("docs/**/public-api.md")).read_text(), "pytest")))
-        for tree in (program_of(WITH_POLICY, compiled=False).tree, ROOT)
+        for tree in (program_of(LATEST, compiled=False).tree, ROOT)
     )
     assert "--mhsm-reuse" in old
     assert old <= new
