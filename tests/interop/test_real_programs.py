@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-import re
-import signal
-import subprocess
 from pathlib import Path
 
 import pytest
 
+from tests.interop.example_runner import TIMEOUT_SECONDS, results, run_examples
 from tests.support.running_pool import ROOT
 
-SCRIPT = ROOT / "scripts" / "run-examples"
-TIMEOUT_SECONDS = 1500
 _SMALL = ("sops", "cosign", "vault")
-_MORE_HSMS = (pytest.mark.full, pytest.mark.pool(count=2))
 EXAMPLES = [
     pytest.param(("python", "node"), marks=pytest.mark.needs("python-sdk", "javascript")),
     pytest.param(
@@ -26,8 +21,6 @@ EXAMPLES = [
         ("spring-boot", "jarsigner"),
         marks=[pytest.mark.full, pytest.mark.needs("examples/spring-boot", "examples/jarsigner")],
     ),
-    pytest.param(("az",), marks=[*_MORE_HSMS, pytest.mark.needs("az", "azurite")]),
-    pytest.param(("disaster-recovery",), marks=[*_MORE_HSMS, pytest.mark.needs("az", "azurite")]),
     pytest.param(("rotation-handler",), marks=[pytest.mark.full, pytest.mark.needs("az", "python-sdk")]),
     pytest.param(
         ("diagnostic-logs", str(ROOT / "tests/interop/diagnostic_settings")),
@@ -40,7 +33,6 @@ EXAMPLES = [
     pytest.param(("az-web-app",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("bicep",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep")]),
     pytest.param(("azure-policy",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep", "terraform")]),
-    pytest.param(("terraform",), marks=[*_MORE_HSMS, pytest.mark.needs("terraform")]),
     pytest.param(("terraform-identity",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
     pytest.param(("terraform-encryption",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
     pytest.param(
@@ -50,22 +42,6 @@ EXAMPLES = [
     ),
 ]
 """Each group shares one pool."""
-
-
-def run_examples(*arguments: str) -> tuple[int, str]:
-    """Return the script's exit code and output."""
-    command = [SCRIPT, "--no-setup", *arguments]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as script:
-        try:
-            output, _ = script.communicate(timeout=TIMEOUT_SECONDS)
-        except subprocess.TimeoutExpired:
-            script.send_signal(signal.SIGTERM)  # not SIGKILL: the script must stop its pool
-            output, _ = script.communicate(timeout=120)
-    return script.returncode, output
-
-
-def results(output: str) -> list[tuple[str, str]]:
-    return re.findall(r"^(passed|FAILED) (\S+) \(\d+ s\)$", output, re.MULTILINE)
 
 
 @pytest.mark.pool
