@@ -10,7 +10,7 @@ from typing import Any
 from urllib.parse import urlencode, urlsplit
 
 from tests.support.rest_client import Reply
-from tests.support.running_pool import SECONDS_MIN, mhsm, until
+from tests.support.running_pool import SECONDS_MIN, mhsm
 
 MANAGEMENT = "https://management.azure.com"
 
@@ -50,14 +50,6 @@ class GatewayClient:
             url += f"?api-version={'2023-07-01' if management else '7.5'}"
         headers = {"Authorization": f"Bearer {self.token(resource)}", "Content-Type": "application/json"}
         return self.send(method, url, None if body is None else json.dumps(body).encode(), headers)
-
-    def run_job(self, method: str, url: str, body: Any) -> dict[str, Any]:
-        """Start a backup or restore job, and return its status once it has succeeded or failed."""
-        started = self.call(method, url, body)
-        assert started.status == 202, started.value
-        status_url = started.headers["azure-asyncoperation"]
-        until(lambda: self.call("GET", status_url).value["status"] != "InProgress", 120, "the end of the job")
-        return self.call("GET", status_url).value
 
     def send(self, method: str, url: str, body: bytes | None = None, headers: Any = ()) -> Reply:
         """Send a request as it is."""

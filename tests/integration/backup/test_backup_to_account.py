@@ -10,6 +10,7 @@ import pytest
 from azure.storage.blob import generate_container_sas
 
 from tests.support.gateway_client import GatewayClient
+from tests.support.running_pool import until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.needs("azurite")]
 
@@ -29,7 +30,11 @@ def test_jobs_need_the_access_that_azure_requires(make_pool):
 
     def job(path, storage, **restore):
         body = {"sasTokenParameters": storage, **restore} if restore else storage
-        return client.run_job("PUT" if restore else "POST", f"{HSM}{path}?api-version=7.6", body)
+        started = client.call("PUT" if restore else "POST", f"{HSM}{path}?api-version=7.6", body)
+        assert started.status == 202, started.value
+        url = started.headers["azure-asyncoperation"]
+        until(lambda: call("GET", url)["status"] != "InProgress", 120, "the end of the job")
+        return call("GET", url)
 
     def error(path, storage, **restore):
         return job(path, storage, **restore)["statusDetails"] or ""

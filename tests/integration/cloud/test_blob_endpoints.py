@@ -83,7 +83,9 @@ def test_a_full_backup_is_stored_in_an_account_and_restored(testing_pool):
     storage = {"storageResourceUri": "https://shop.blob.core.windows.net/full", "token": token}
 
     def run_job(method, path, body):
-        job = owner.run_job(method, hsm + path, body)
+        url = owner.call(method, hsm + path, body).headers["azure-asyncoperation"]
+        until(lambda: owner.call("GET", url).value["status"] != "InProgress", 60, "the end of the job")
+        job = owner.call("GET", url).value
         assert job["status"] == "Succeeded", job
         return job
 
