@@ -230,6 +230,13 @@ API_FEATURES: Final = CompatRule(
     "The azure-rest-api-specs repository, and Azure's error AKV.SKR.1001 for key release with an older "
     "api-version. Azure's responses for other features have not been checked.",
 )
+DATA_ACTION: Final = CompatRule(
+    "data-action",
+    "Azure returns 403 if the caller lacks the data action that the operation requires. For example, reading "
+    "certificate contacts requires certificatecontacts/write, which Key Vault Reader lacks.",
+    "Assign a role that has the data action, such as Key Vault Certificates Officer for contacts.",
+    "Issue 27911 of azure-powershell.",
+)
 BLOB_ACTIONS: Final = CompatRule(
     "blob-actions",
     "Azure returns 403: container ACLs, index tags and account information need their own actions, which "
@@ -365,6 +372,15 @@ CONTAINER_APP_SECRET: Final = CompatRule(
     "Writing a container app fails if the identity of one of its secrets cannot read the keyVaultUrl.",
     "Use a user-assigned identity, and create the secret and the identity's role before the app.",
     "Issues 722, 739 and 1174 of microsoft/azure-container-apps",
+    service=RESOURCE_MANAGER,
+)
+POLICY_ASSIGNMENT: Final = CompatRule(
+    "policy-assignment",
+    "Azure rejects an invalid policy assignment, such as one with nonComplianceMessages for a definition "
+    "that checks keys, secrets or certificates.",
+    "Correct or remove the property that the finding names.",
+    "Issue 1849 of Azure/Enterprise-Scale; pull request 243 of Azure/alzlib. Azure's response has not been "
+    "checked.",
     service=RESOURCE_MANAGER,
 )
 AZURE_POLICY: Final = CompatRule(
