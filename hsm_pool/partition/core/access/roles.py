@@ -357,9 +357,11 @@ def _check_management(view: View, access: Access, wanted: azure_rbac.Management)
         # The assignments of a vault are stored under its name alone, so their operations ignore the group.
         vault = view.get(vault_name(name))
         group = wanted.resource.group
+        # Recovering a vault restores its assignments, so they can still be deleted while it is soft-deleted.
+        is_deletion = wanted.action == f"{azure_rbac.ASSIGNMENTS}/delete"
         if (
             not isinstance(vault, VaultRecord)
-            or vault.deleted
+            or (vault.deleted and not is_deletion)
             or not resource_scopes.is_in_group(vault, group)
         ):
             raise VaultNotFound(f"vault {name} was not found in this resource group")
