@@ -46,14 +46,14 @@ class JsonFields:
 
     def __init__(self, value: Mapping[str, Any], path: str = "") -> None:
         self.value = value
-        self._path = path
+        self.path = path
 
     def __contains__(self, name: str) -> bool:
         return self.value.get(name) is not None
 
     def field(self, name: str) -> str:
         """Return the full path of a field in the request, such as ``policy.key_props.kty``."""
-        return f"{self._path}.{name}" if self._path else name
+        return f"{self.path}.{name}" if self.path else name
 
     def field_error(self, message: str, name: str) -> InvalidField:
         """Build an InvalidField error whose message starts with the field's path."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Iterable
 from contextlib import nullcontext
 from dataclasses import replace
@@ -28,6 +29,7 @@ from hsm_pool.cloud.resource_manager.provider import (
     not_found,
 )
 from hsm_pool.cloud.resource_manager.scope_guard import ScopeGuard
+from hsm_pool.common import arm_json
 from hsm_pool.common.resource_ids import GROUP_TYPE, ResourceId
 from hsm_pool.errors import InvalidField
 
@@ -90,7 +92,7 @@ class Engine:
             return self.compat.serve(partial(self._delete, call, kind, handle))
         with nullcontext() if method == "GET" else self._guard.hold(call.id, deleting=False):
             call, _ = self.check(call)
-            return self.compat.serve(partial(self._run, handle, call))
+            return self.compat.serve(partial(self._run, kind, handle, _normalized(call)))
 
     def _delete(self, call: ArmCall, kind: ResourceType, handle: Handler) -> Response:
         """Delete a resource after what depends on it, so that a failure leaves nothing orphaned."""
@@ -130,7 +132,7 @@ class Engine:
         return call, target
 
     def check_policy(self, call: ArmCall) -> None:
-        admission.check(self._documents, call, report=False)
+        admission.check(self._documents, call, self._type_of(call.id), report=False)
 
     def find(self, call: ArmCall) -> Document | None:
         find = self._type_of(call.id).find
@@ -149,10 +151,10 @@ class Engine:
         """Return the names of the types that have a provider, without their actions."""
         return [kind.name for kind in self._types.values() if not kind.post]
 
-    def _run(self, handle: Handler, call: ArmCall) -> Response:
+    def _run(self, kind: ResourceType, handle: Handler, call: ArmCall) -> Response:
         action = f"{call.id.type}/{_VERBS.get(call.request.method, 'read')}"
         request_rules.check(call, action, Directory(self._documents))
-        admission.check(self._documents, call, report=True)
+        admission.check(self._documents, call, kind, report=True)
         return handle(call)
 
     def _type_of(self, target: ResourceId) -> ResourceType:
@@ -238,6 +240,20 @@ class Engine:
         if not items and call.id.parent.type == GROUP_TYPE:
             self._require_group(call)
         return lists.page(call, items, kind.filter_fields)
+
+
+def _normalized(call: ArmCall) -> ArmCall:
+    """Return the call whose body the checks and the handler read."""
+    if call.request.method not in {"PUT", "PATCH"}:
+        return call
+    try:
+        given = call.request.json()
+    except InvalidField:
+        return call  # the handler rejects it, or reads it as lenient JSON
+    body = arm_json.normalized(given)
+    if body.keys() == given.keys():
+        return call
+    return replace(call, request=replace(call.request, body=json.dumps(body).encode()))
 
 
 def _is_allowed(call: ArmCall, kind: ResourceType, verb: str) -> bool:

@@ -116,6 +116,10 @@ class ResourceType:
     the resource's state in a pool or another group, or raises ApiError to reject the deletion. It must be
     idempotent.
     """
+    patched: Callable[[ArmCall], Document | None] | None = None
+    """Returns the resource as ``patch`` would store it, or None if it does not exist. A type that policies
+    apply to must have it.
+    """
     access: Access = Access.ROLES
     filter_fields: Collection[str] | None = ()
     """The fields that ``$filter`` may name, or None if ``list`` applies the filter itself."""

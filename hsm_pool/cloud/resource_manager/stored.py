@@ -10,6 +10,7 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, not_found
+from hsm_pool.common import arm_json
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema
 from hsm_pool.common.resource_ids import ResourceId
@@ -66,7 +67,7 @@ class StoredResources:
             if stored is None:
                 raise not_found(call.id)
             replaced = {name: body[name] for name in ("tags", "identity") if name in body}
-            patched = _apply_merge_patch(stored, body) | replaced
+            patched = arm_json.merged(stored, body) | replaced
             return Response(200, self._save(call, JsonFields(_without_nulls(patched)), stored))
 
     def _delete(self, call: ArmCall) -> Response:
@@ -110,17 +111,3 @@ def returned_fields(value: Any) -> Any:
 
 def _without_nulls(fields: Mapping[str, Any]) -> Document:
     return {name: value for name, value in fields.items() if value is not None}
-
-
-def _apply_merge_patch(stored: Mapping[str, Any], patch: Mapping[str, Any]) -> Document:
-    """Apply a JSON merge patch (RFC 7396)."""
-    merged = dict(stored)
-    for name, value in patch.items():
-        if value is None:
-            merged.pop(name, None)
-        elif isinstance(value, dict):
-            before = stored.get(name)
-            merged[name] = _apply_merge_patch(before if isinstance(before, dict) else {}, value)
-        else:
-            merged[name] = value
-    return merged

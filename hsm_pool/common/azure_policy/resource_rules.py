@@ -7,10 +7,11 @@ validated, so they accept any JSON. As in Azure, names and strings are compared 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from ipaddress import IPv4Address, IPv4Network
 from typing import Any
 
+from hsm_pool.common.arm_json import field_at
 from hsm_pool.common.azure_policy.model import (
     AUDIT_EFFECT,
     EFFECT,
@@ -25,16 +26,13 @@ from hsm_pool.common.azure_policy.model import (
 
 _SOFT_DELETE_BY_DEFAULT_SINCE = "2019-09-01"
 _PUBLIC_NETWORK_ACCESS_SINCE = "2021-06-01-preview"
-_CONNECTIONS = "privateEndpointConnections"
+CONNECTIONS = "privateEndpointConnections"
 
 _Range = tuple[int, int]
 
 
 def _get(value: Any, path: str) -> Any:
-    for name in path.lower().split("."):
-        fields = value.items() if isinstance(value, Mapping) else ()
-        value = next((item for key, item in fields if key.lower() == name), None)
-    return value
+    return field_at(value, *path.split("."))
 
 
 def _items(facts: ResourceFacts, path: str) -> Sequence[Any]:
@@ -129,17 +127,17 @@ def _firewall(facts: ResourceFacts, values: Values, now_ms: int) -> Mismatch | N
 
 
 def _private_endpoint(facts: ResourceFacts, _values: Values, _now_ms: int) -> Mismatch | None:
-    if _items(facts, _CONNECTIONS):
+    if _items(facts, CONNECTIONS):
         return None
-    return Mismatch(f"properties.{_CONNECTIONS}", _get(facts.properties, _CONNECTIONS), "a non-empty list")
+    return Mismatch(f"properties.{CONNECTIONS}", _get(facts.properties, CONNECTIONS), "a non-empty list")
 
 
 def _private_link(facts: ResourceFacts, _values: Values, _now_ms: int) -> Mismatch | None:
     path = "properties.privateLinkServiceConnectionState.status"
-    states = [_get(connection, path) for connection in _items(facts, _CONNECTIONS)]
+    states = [_get(connection, path) for connection in _items(facts, CONNECTIONS)]
     if any(_equals(state, "Approved") for state in states):
         return None
-    return Mismatch(f"properties.{_CONNECTIONS}", states or None, "a list with an approved connection")
+    return Mismatch(f"properties.{CONNECTIONS}", states or None, "a list with an approved connection")
 
 
 RESOURCE_DEFINITIONS = index_by_name(

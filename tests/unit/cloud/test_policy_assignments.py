@@ -16,6 +16,8 @@ DEFINITIONS = f"{AUTHORIZATION}/policyDefinitions"
 INITIATIVE = f"{S}{AUTHORIZATION}/policySetDefinitions/set"
 RBAC = f"{DEFINITIONS}/12d4fa5e-1f9f-4c21-97a9-b99b3c6611b5"
 HSM_PURGE = f"{DEFINITIONS}/c39ba22d-4428-4149-b981-70acb31fc383"
+HSM_FIREWALL = f"{DEFINITIONS}/19ea9d63-adee-4431-a95e-1913c6c1c75f"
+PRIVATE_ENDPOINT = f"{DEFINITIONS}/5f0bc445-3935-4915-9981-011aa2b46147"
 VAULTS = f"{GROUP}/providers/Microsoft.KeyVault/vaults"
 DENIED = "RequestDisallowedByPolicy"
 
@@ -74,6 +76,38 @@ def test_put_is_checked_before_defaults_and_patch_after_merging(cloud):
     assert cloud.code("PATCH", f"{HSMS}/old", {"tags": {"a": "b"}}) == 200
     assert cloud.code("PATCH", f"{HSMS}/old", {"properties": {"publicNetworkAccess": "Enabled"}}) == DENIED
     assert cloud.code("PATCH", f"{HSMS}/old", {"properties": {"enablePurgeProtection": True}}) == 200
+
+
+@pytest.mark.parametrize(
+    ("body", "outcome"),
+    [
+        ({"properties": {"networkAcls": {"defaultAction": ""}}}, DENIED),
+        ({"PROPERTIES": {"NetworkAcls": {"DEFAULTACTION": ""}}}, DENIED),
+        ({"properties": {"networkAcls": {"defaultAction": "", "DefaultAction": None}}}, DENIED),
+        ({"Properties": {"networkAcls": {"defaultAction": "allow"}}, "properties": None}, DENIED),
+        ({"properties": {"networkAcls": {"defaultAction": None}}}, 200),
+        ({"properties": {"networkAcls": None, "publicNetworkAccess": ""}}, 200),
+        ({"properties": {"networkAcls": {}}}, 200),
+    ],
+)
+def test_patch_cannot_open_a_firewall_that_a_policy_requires(cloud, body, outcome):
+    cloud.assign(HSM_FIREWALL)
+    assert cloud.create("closed", networkAcls={"defaultAction": "Deny"}).is_success
+    assert cloud.code("PATCH", f"{HSMS}/closed", body) == outcome
+    assert not cloud.store.read().hsms["closed"].public
+
+
+def test_empty_string_resets_a_network_setting_visibly(cloud):
+    cloud.create("closed", networkAcls={"defaultAction": "Deny"}, publicNetworkAccess="Disabled")
+    body = {"properties": {"networkAcls": {"defaultAction": ""}, "publicNetworkAccess": ""}}
+    shown = cloud.call("PATCH", f"{HSMS}/closed", body).value["properties"]
+    assert (shown["networkAcls"]["defaultAction"], shown["publicNetworkAccess"]) == ("Allow", "Enabled")
+
+
+def test_request_cannot_claim_a_private_endpoint(cloud):
+    cloud.assign(PRIVATE_ENDPOINT)
+    claim = {"PrivateEndpointConnections": [{"id": "claimed"}]}
+    assert cloud.put_vault(**claim) == cloud.code("PATCH", VAULT_ID, {"properties": claim}) == DENIED
 
 
 def test_only_a_real_recovery_is_exempt(cloud):

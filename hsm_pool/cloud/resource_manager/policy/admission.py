@@ -1,6 +1,7 @@
 """Checks a PUT or PATCH of a vault or Managed HSM against the policy assignments.
 
-As in Azure, the rules see a PUT before defaults are applied, and a PATCH merged with the stored resource.
+As in Azure, the rules see a PUT before defaults are applied. For a PATCH, they see the resource that the
+provider would store.
 """
 
 from __future__ import annotations
@@ -8,15 +9,16 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
-from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.policy import assignments
-from hsm_pool.cloud.resource_manager.provider import ArmCall
-from hsm_pool.common import compat_rules
+from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
+from hsm_pool.common import arm_json, compat_rules
 from hsm_pool.common.azure_policy.model import Effect, ResourceFacts, Target, Violation, evaluate
+from hsm_pool.common.azure_policy.resource_rules import CONNECTIONS
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, ResourceId
 
 DENIAL_CODE: Final = "RequestDisallowedByPolicy"
@@ -24,14 +26,14 @@ TARGETS: Final = {target.lower(): target for target in (Target.VAULT, Target.HSM
 """By lowercase resource type."""
 
 
-def check(documents: DocumentStore, call: ArmCall, *, report: bool) -> None:
+def check(documents: DocumentStore, call: ArmCall, kind: ResourceType, *, report: bool) -> None:
     """Raise ApiError if a rule denies the request.
 
     If ``report`` is true, record a finding for each rule that would deny it if it were enforced.
     """
     if call.request.method not in {"PUT", "PATCH"} or call.id.type.lower() not in TARGETS:
         return
-    violations = list(_violations(documents, call))
+    violations = list(_violations(documents, call, kind))
     if denials := [(violation, message) for violation, message in violations if violation.rule.denies]:
         # The pool has not authorized a vault's request yet, and the denial reveals assignments.
         call.permissions.require(
@@ -43,7 +45,9 @@ def check(documents: DocumentStore, call: ArmCall, *, report: bool) -> None:
         call.report(compat_rules.AZURE_POLICY, message.removesuffix("."))
 
 
-def _violations(documents: DocumentStore, call: ArmCall) -> Iterator[tuple[Violation, str]]:
+def _violations(
+    documents: DocumentStore, call: ArmCall, kind: ResourceType
+) -> Iterator[tuple[Violation, str]]:
     """Yield each violation of a rule with the effect Deny, and the assignment's message for it."""
     target = TARGETS[call.id.type.lower()]
     rules = [
@@ -55,14 +59,10 @@ def _violations(documents: DocumentStore, call: ArmCall) -> Iterator[tuple[Viola
     ]
     if not rules or call.id.is_collection:
         return
-    stored, body = call.engine.find(call.to(call.id)), _merge({}, call.request.json())
-    if call.request.method == "PATCH":
-        if stored is None or not body.get("properties"):  # Azure skips these rules if only tags change
-            return
-        body = _merge(_merge({}, stored), body)
-    properties = body["properties"] if isinstance(body.get("properties"), dict) else {}
-    if stored:
-        properties.pop("createmode", None)  # only a real recovery is exempt
+    stored = call.engine.find(call.to(call.id))
+    properties = _properties(call, kind, stored)
+    if properties is None:
+        return
     facts = ResourceFacts(target, properties, call.request.query["api-version"])
     keys = {call.id.key, _stored_id(call, stored).key}
     for scoped, rule, message in rules:
@@ -75,15 +75,26 @@ def _stored_id(call: ArmCall, stored: Document | None) -> ResourceId:
     return ResourceId.parse(stored["id"]) if stored else call.id
 
 
-def _merge(base: Any, patch: Any, depth: int = 0) -> Any:
-    """Merge objects as the providers do: names ignore case, and null or "" means absent."""
-    if not isinstance(patch, dict) or depth > limits.REST_BODY_DEPTH_MAX:
-        return patch
-    merged = dict(base) if isinstance(base, dict) else {}
-    for name, value in patch.items():
-        if value not in (None, ""):
-            merged[name.lower()] = _merge(merged.get(name.lower()), value, depth + 1)
-    return merged
+def _properties(call: ArmCall, kind: ResourceType, stored: Document | None) -> Document | None:
+    """Return the properties that the rules see, or None if the rules do not apply."""
+    properties = _properties_of(call.request.json())
+    if call.request.method == "PATCH":
+        assert kind.patched
+        if stored is None or not properties:  # Azure skips these rules if only tags change
+            return None
+        properties = _properties_of(kind.patched(call))
+    if stored:
+        properties.pop("createmode", None)  # only a real recovery is exempt
+    if CONNECTIONS.lower() in properties:  # read-only, so the provider ignores the request's value
+        properties[CONNECTIONS.lower()] = arm_json.field_at(stored, "properties", CONNECTIONS)
+    return properties
+
+
+def _properties_of(resource: Document | None) -> Document:
+    properties = arm_json.field_at(resource, "properties")
+    if not isinstance(properties, dict):
+        return {}
+    return dict(arm_json.lowercase(JsonFields(properties)).value)
 
 
 def _denial(target: ResourceId, denials: list[tuple[Violation, str]]) -> ApiError:

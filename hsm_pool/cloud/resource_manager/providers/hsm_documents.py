@@ -80,7 +80,7 @@ def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHs
 
     If ``merge`` is true (PATCH), omitted fields keep their values. Otherwise (PUT), an omitted SKU, identity,
     network setting or set of tags is reset. Properties that can be set only at creation never change, and
-    purge protection can only be turned on.
+    purge protection can only be turned on. An empty string resets a network setting.
 
     Raises:
         InvalidField: The request is invalid, or changes a property that can be set only at creation.
@@ -95,9 +95,10 @@ def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHs
     if tenant := properties.string("tenantId") or hsm.written.get("tenantId"):
         written["tenantId"] = tenant  # every tenant is an alias of the pool's
     if "publicNetworkAccess" in properties:
-        written["publicNetworkAccess"] = properties.string("publicNetworkAccess")
+        written["publicNetworkAccess"] = properties.string("publicNetworkAccess") or "Enabled"
     if "networkAcls" in properties:
-        written["networkAcls"] = {**before.get("networkAcls", {}), **properties.nested("networkAcls").value}
+        rules = {**before.get("networkAcls", {}), **properties.nested("networkAcls").value}
+        written["networkAcls"] = {name: value for name, value in rules.items() if value != ""}
     if len(json.dumps(written)) > limits.VAULT_RESOURCE_BYTES_MAX:
         raise body.field_error(f"must have at most {limits.VAULT_RESOURCE_BYTES_MAX} bytes", "properties")
     public = _admits_loopback(JsonFields(written, "properties"))

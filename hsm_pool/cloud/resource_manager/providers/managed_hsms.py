@@ -74,6 +74,7 @@ class ManagedHsms:
                 *writes,
                 get=self._get,
                 release=self._check_deletion,
+                patched=self._patched,
                 access=named,
                 listed=True,
             ),
@@ -224,6 +225,13 @@ class ManagedHsms:
             hsm = documents.apply_update(self._require(resources, call.id), body, merge=True)
             self._save(resources, hsm)
         return self._response(call, hsm)
+
+    def _patched(self, call: ArmCall) -> Document | None:
+        hsm = self._find(self._store.read(), call.id)
+        if hsm is None:
+            return None
+        changed = documents.apply_update(hsm, call.body(documents.SCHEMA), merge=True)
+        return self._document(call, changed, self._read_routes())
 
     def _check_deletion(self, call: ArmCall) -> None:
         unsaved = self._store.read()

@@ -10,6 +10,7 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
+from hsm_pool.common import arm_json
 from hsm_pool.common.azure_subscription import ID_ONLY_PARAMETER
 
 TYPE: Final = "Microsoft.KeyVault/vaults"
@@ -33,7 +34,15 @@ class Vaults:
 
     def types(self) -> Sequence[ResourceType]:
         return [
-            ResourceType(TYPE, self._find, self._list, forward=self._forward, release=_release, listed=True),
+            ResourceType(
+                TYPE,
+                self._find,
+                self._list,
+                forward=self._forward,
+                release=_release,
+                patched=self._patched,
+                listed=True,
+            ),
             ResourceType(
                 "Microsoft.KeyVault/checkNameAvailability", forward=self._forward, access=Access.EVERYONE
             ),
@@ -52,6 +61,11 @@ class Vaults:
                 raise
         target = f"{call.request.target}&{ID_ONLY_PARAMETER}=true"
         return self._first_pool.find(replace(call.request, target=target))
+
+    def _patched(self, call: ArmCall) -> Document | None:
+        """Predict the pool's result. The pool applies the policies again to the vault that it stores."""
+        stored = self._find(call.to(call.id))
+        return stored and arm_json.merged(stored, call.request.json(), ignored=(None, ""))
 
     def _list(self, call: ArmCall) -> list[Document]:
         return self._first_pool.visible_items(call.request)

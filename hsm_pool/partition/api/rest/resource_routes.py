@@ -13,6 +13,7 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.common import azure_subscription, compat_rules
 from hsm_pool.common.azure_policy.model import ResourceFacts, Target
+from hsm_pool.common.azure_policy.resource_rules import CONNECTIONS
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField, VaultExists, VaultNotFound
@@ -210,7 +211,11 @@ class ResourceRoutes:
         addressed = ResourceId.from_segments(request.http.parts, "path").key
         key = resource_scopes.key_in(stored) if stored and not stored.deleted else addressed
         version = request.http.query.get("api-version", "")
-        facts = ResourceFacts(Target.VAULT, {**properties.value, "createMode": None}, version)
+        seen = {**properties.value, "createMode": None}
+        if CONNECTIONS in properties:  # read-only, so the request's value is not stored
+            before = self._document(request, stored)["properties"] if stored else {}
+            seen[CONNECTIONS] = before.get(CONNECTIONS)
+        facts = ResourceFacts(Target.VAULT, seen, version)
         self._vaults.policy.check(request.call, key, facts, report=not documents.is_for_azure_host(request))
 
     def _set_policies(self, request: RestCall) -> Response:
