@@ -16,7 +16,7 @@ from hsm_pool.cloud.resource_manager.encrypted import PRIVATE
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
 from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import identities
-from hsm_pool.cloud.resource_manager.recorded_types import field_at, spelling
+from hsm_pool.common.arm_json import field_at, spelling
 from hsm_pool.common.resource_ids import ResourceId
 
 CLUSTER_TYPE: Final = "microsoft.containerservice/managedclusters"

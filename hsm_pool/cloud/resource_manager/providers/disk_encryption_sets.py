@@ -11,11 +11,12 @@ from typing import Final
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager import encrypted
-from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources, Encryption, folded
+from hsm_pool.cloud.resource_manager.encrypted import EncryptedResources, Encryption
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyUrl
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
 from hsm_pool.common import compat_rules, timestamps
+from hsm_pool.common.arm_json import folded
 from hsm_pool.common.json_fields import JsonFields
 
 TYPE: Final = "Microsoft.Compute/diskEncryptionSets"

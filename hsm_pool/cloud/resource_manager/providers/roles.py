@@ -14,6 +14,7 @@ from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.providers import vaults
 from hsm_pool.common import resource_filters
+from hsm_pool.common.arm_json import field_at
 
 _NAMESPACE: Final = "Microsoft.Authorization"
 _ANY_SUBSCRIPTION: Final = "/subscriptions/00000000-0000-0000-0000-000000000000"
@@ -42,7 +43,7 @@ class Roles:
         response = self._first_pool.forward(replace(request, target=prefix + request.target))
         recorded, guid = recorded_types.table().roles, call.id.name.lower()
         # The pool names an unknown role by its GUID.
-        is_unknown = recorded_types.field_at(response.value, "properties", "roleName") == guid
+        is_unknown = field_at(response.value, "properties", "roleName") == guid
         if guid in recorded and (is_unknown or response.status == HTTPStatus.NOT_FOUND):
             return Response(200, _recorded_role(call, guid))
         if not response.is_success:
