@@ -208,6 +208,14 @@ KEY_ROTATION_DELAY: Final = CompatRule(
     "Each service's documentation on customer-managed keys.",
     service=RESOURCE_MANAGER,
 )
+HSM_PURGE_PROTECTION: Final = CompatRule(
+    "hsm-purge-protection",
+    "Azure requires purge protection for a Managed HSM that holds a customer-managed key.",
+    "Enable purge protection for the Managed HSM. For the first one, use mhsm up --purge-protection.",
+    "Each service's documentation on customer-managed keys. The acceptance tests of "
+    "terraform-provider-azurerm omit the protection, and Azure's response has not been checked.",
+    service=RESOURCE_MANAGER,
+)
 SQL_HEALING_DELAY: Final = CompatRule(
     "sql-healing-delay",
     "An inaccessible SQL database can take an hour to come back online after access to its key is restored.",
@@ -268,6 +276,15 @@ BACKUP_BEFORE_RESTORE: Final = CompatRule(
     "Back up the target first, for example with az keyvault backup start.",
     "Managed HSM documentation on disaster recovery. Azure's response has not been checked.",
     service="Managed HSM",
+)
+BACKUP_OUTSIDE_STORE: Final = CompatRule(
+    "backup-outside-store",
+    "A backup or restore job sends its credential, and any backup, to the host in its URL, even if the "
+    "storage account's name is mistyped.",
+    "Check the host name. To block such jobs, use mhsm run --isolate.",
+    "Managed HSM documentation on backup and restore.",
+    service="Managed HSM",
+    notice=True,
 )
 ROLE_PRINCIPAL: Final = CompatRule(
     "role-principal",
@@ -346,16 +363,20 @@ ONE_SYSTEM_TOPIC: Final = CompatRule(
 DIAGNOSTIC_SETTING: Final = CompatRule(
     "diagnostic-setting",
     "Azure rejects a diagnostic setting that has an unknown category or no destination, is a resource's "
-    "sixth, or sends a category to the same destination as another setting.",
-    "Enable AuditEvent, audit or allLogs, in one setting for each destination.",
-    "Azure Monitor documentation. Azure's responses have not been checked.",
+    "sixth, sends a category to the same destination as another setting, mixes categories with category "
+    "groups, or is new and has a retention period.",
+    "Enable one of AuditEvent, audit and allLogs, in one setting for each destination. For retention, use "
+    "the storage account's lifecycle management.",
+    "Azure Monitor documentation; issue 167 of microsoft/OHDSIonAzure; issue 22719 of azure-rest-api-specs. "
+    "Azure's responses have not been checked.",
     service=RESOURCE_MANAGER,
 )
 DIAGNOSTIC_DESTINATION: Final = CompatRule(
     "diagnostic-destination",
-    "Azure rejects a diagnostic setting whose storage account is missing, Premium or in another region, or "
-    "whose keys the caller may not list.",
-    "First create a Standard account in the resource's region, and give the caller listKeys/action on it.",
+    "Azure rejects a diagnostic setting if a destination is not a resource ID, if its storage account is "
+    "missing, Premium or in another region, or if the caller may not list the account's keys.",
+    "Use the destination's resource ID. A storage account must be a Standard account in the resource's "
+    "region, on which the caller has listKeys/action.",
     "Azure Monitor documentation. Azure's responses have not been checked.",
     service=RESOURCE_MANAGER,
 )
@@ -373,6 +394,25 @@ CONTAINER_APP_SECRET: Final = CompatRule(
     "Use a user-assigned identity, and create the secret and the identity's role before the app.",
     "Issues 722, 739 and 1174 of microsoft/azure-container-apps",
     service=RESOURCE_MANAGER,
+)
+APP_SETTINGS: Final = CompatRule(
+    "app-settings",
+    "Azure returns 400 for an invalid setting name in a Linux app, and for a container app's secret that has "
+    "an invalid name, has no value or is referenced but not defined.",
+    "Name a Linux app's settings with letters, digits, periods and underscores (__ instead of a colon). Name "
+    "a secret with lowercase letters, digits and inner hyphens, and give it a value or a keyVaultUrl.",
+    "Issue 91884 of azure-docs; issue 116 of Azure/container-apps-deploy-action; issue 2673 of "
+    "pulumi-azure-native. Azure's response to an undefined secret has not been checked.",
+    service=RESOURCE_MANAGER,
+)
+PLACEHOLDER: Final = CompatRule(
+    "placeholder",
+    "Azure would have a real value, such as a key or an address, where this secret or grant has a "
+    "placeholder from a resource that is only recorded.",
+    "If your test depends on the value, pass it as a parameter or variable.",
+    "The simulator's own placeholders; see mhsm help templates.",
+    service=RESOURCE_MANAGER,
+    notice=True,
 )
 POLICY_ASSIGNMENT: Final = CompatRule(
     "policy-assignment",
