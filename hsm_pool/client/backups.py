@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import time
 import uuid
@@ -19,6 +20,7 @@ from hsm_pool.errors import BackupRefused, InvalidField, KeyExists, LimitExceede
 from hsm_pool.limits import BACKUP_MANIFEST_BYTES_MAX, BACKUP_PART_BYTES_MAX, PARTITIONS
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
+from security_domain.encoding import encode
 
 MANIFEST = "manifest.json"
 STARTED = "started.json"
@@ -154,6 +156,21 @@ def manifest_of(location: Location) -> bytes:
         what = "it was started but not finished" if STARTED in existing else "the manifest is missing"
         raise InvalidField(f"there is no complete backup: {what}", field="location")
     return location.read(MANIFEST, BACKUP_MANIFEST_BYTES_MAX)
+
+
+def verify_parts(location: Location, manifest: bytes, progress: Progress) -> None:
+    """Read every part and compare it with its digest in a manifest that the pool has verified.
+
+    Raises:
+        BackupRefused: A part was modified.
+        InvalidField: A part is missing.
+    """
+    digests = _field(manifest, MANIFEST, "parts", list)
+    for index, digest in enumerate(digests):
+        content = location.read(_part(index), BACKUP_PART_BYTES_MAX)
+        if encode(hashlib.sha256(content).digest()) != digest:
+            raise BackupRefused(f"{_part(index)} does not match its digest in {MANIFEST}")
+        progress("parts checked", index + 1, len(digests))
 
 
 def download(pool: Pool, source: Location, target: Location, progress: Progress) -> None:
