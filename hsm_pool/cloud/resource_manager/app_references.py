@@ -24,9 +24,9 @@ from hsm_pool.cloud.resource_manager.apps import App, Reference
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import identities
-from hsm_pool.cloud.resource_manager.recorded_types import field_at
 from hsm_pool.cloud.templates.values import is_secure
 from hsm_pool.common import azure_hosts, compat_rules
+from hsm_pool.common.arm_json import field_at
 from hsm_pool.common.resource_ids import ResourceId
 
 _Send = Callable[[Request], Response]

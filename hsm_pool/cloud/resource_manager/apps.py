@@ -17,8 +17,8 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.placeholder_text import contains_placeholder
 from hsm_pool.cloud.resource_manager import marks
 from hsm_pool.cloud.resource_manager.providers import web_apps
-from hsm_pool.cloud.resource_manager.recorded_types import field_at
 from hsm_pool.cloud.templates import values
+from hsm_pool.common.arm_json import field_at
 from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 

@@ -19,6 +19,7 @@ from hsm_pool.cloud.resource_manager.provider import (
 from hsm_pool.cloud.resource_manager.recorded_types import with_computed
 from hsm_pool.cloud.resource_manager.root_keys import KeyChoice, RootKey, RootKeys, Service
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources, returned_fields
+from hsm_pool.common.arm_json import field_at, folded
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 
@@ -169,13 +170,6 @@ def with_view(kind: ResourceType, view: Callable[[ArmCall, Document], Document])
     )
 
 
-def folded(fields: JsonFields, name: str) -> JsonFields:
-    """Return a nested object with lowercase field names, because Azure accepts any letter case."""
-    spelled = next((key for key in reversed(list(fields.value)) if key.lower() == name.lower()), name)
-    nested = fields.nested(spelled).value
-    return JsonFields({key.lower(): value for key, value in nested.items()}, fields.field(name))
-
-
 def record(body: JsonFields, private: Document | None = None, **properties: object) -> Document:
     """Return the document for a body. ``properties`` replace its own in any case; None removes one."""
     properties["provisioningState"] = "Succeeded"
@@ -198,11 +192,7 @@ def principal_of(resource: Document, user_assigned_id: str = "") -> str:
 
 
 def _restricts(properties: JsonFields, name: str, harmless: Collection[str]) -> bool:
-    value: object = properties.value
-    for part in name.lower().split("."):
-        value = (
-            {key.lower(): item for key, item in value.items()}.get(part) if isinstance(value, dict) else None
-        )
+    value = field_at(properties.value, *name.split("."))
     return value not in (None, "", [], {}) and str(value).lower() not in harmless
 
 

@@ -13,7 +13,8 @@ from typing import Any, Final
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.templates import placeholders
-from hsm_pool.cloud.templates.values import REDACTED, Placeholder, Secure, field, is_secure, mark, redact
+from hsm_pool.cloud.templates.values import REDACTED, Placeholder, Secure, is_secure, mark, redact
+from hsm_pool.common.arm_json import field_at
 from hsm_pool.common.resource_ids import ResourceId
 
 _Path = tuple[str | int, ...]
@@ -121,7 +122,7 @@ def _parts(value: Any) -> Iterator[tuple[str | int, Any]]:
         yield from value.items()
     elif isinstance(value, list):
         names = [
-            redact(field(item, "name")) if isinstance(item, dict) else None for item in map(_guess, value)
+            redact(field_at(item, "name")) if isinstance(item, dict) else None for item in map(_guess, value)
         ]
         counts = Counter(name for name in names if isinstance(name, str))
         for index, (name, item) in enumerate(zip(names, value, strict=True)):

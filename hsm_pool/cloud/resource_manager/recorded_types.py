@@ -13,6 +13,7 @@ from typing import Any, Final
 from hsm_pool.cloud import placeholder_text
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
+from hsm_pool.common.arm_json import field_at, spelling
 from hsm_pool.common.resource_ids import ResourceId, contains
 
 _ANY_NAME: Final = "*"
@@ -56,18 +57,6 @@ def table() -> Table:
 
 def row(target: ResourceId) -> Row:
     return table().types.get(target.type.lower()) or Row()
-
-
-def field_at(value: Any, *path: str) -> Any:
-    """Return a nested field in any letter case, or None. A recorded body can have any shape."""
-    for name in path:
-        value = value.get(spelling(value, name)) if isinstance(value, dict) else None
-    return value
-
-
-def spelling(fields: Mapping[str, Any], name: str) -> str:
-    """Return the key that equals ``name`` except for letter case, or ``name`` if there is none."""
-    return next((key for key in reversed(list(fields)) if key.lower() == name.lower()), name)
 
 
 def with_computed(resource: Document) -> Document:

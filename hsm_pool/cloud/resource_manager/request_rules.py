@@ -11,6 +11,7 @@ from hsm_pool.cloud.directory import APPLICATION, GROUP, Directory, is_generated
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.provider import ArmCall
 from hsm_pool.common import action_patterns, compat_rules
+from hsm_pool.common.arm_json import folded, lowercase
 from hsm_pool.common.compat_rules import CompatRule
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
@@ -55,14 +56,14 @@ def _withdrawn_action(call: ArmCall, action: str) -> Iterator[_Violation]:
 
 def _in_body(call: ArmCall, directory: Directory) -> Iterator[_Violation]:
     kind = call.id.type.lower()
-    body = _lowercase(JsonFields(call.request.json()))
-    properties = _lowercase(body.nested("properties"))
+    body = lowercase(JsonFields(call.request.json()))
+    properties = folded(body, "properties")
     if not kind.startswith((f"{_VAULTS}/", f"{_HSMS}/")):  # keys and secrets have the data plane's tags
         yield from _tag_names(call, properties if kind == "microsoft.resources/tags" else body)
     if kind == "microsoft.authorization/roleassignments":
         yield from _role_principal(properties, directory)
     if kind in {_VAULTS, _HSMS, f"{_VAULTS}/accesspolicies"} and not call.id.key.endswith("policies/remove"):
-        policies = [_lowercase(policy).string("objectid") for policy in properties.objects("accesspolicies")]
+        policies = [lowercase(policy).string("objectid") for policy in properties.objects("accesspolicies")]
         for principal_id in dict.fromkeys([*policies, *(properties.strings("initialadminobjectids") or ())]):
             if mistake := _mistaken_id(principal_id, directory):
                 name = (call.id.root or call.id).name
@@ -111,7 +112,3 @@ def _mistaken_id(guid: str, directory: Directory) -> str:
     if application := directory.application(guid) or directory.get(APPLICATION, guid):
         return f"the app registration {application['displayName']} instead of its service principal"
     return ""
-
-
-def _lowercase(fields: JsonFields) -> JsonFields:
-    return JsonFields({name.lower(): value for name, value in fields.value.items()})

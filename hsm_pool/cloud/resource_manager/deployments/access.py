@@ -13,7 +13,8 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.templates.placeholders import Origins, derive, guess_as, merge, origins_of
 from hsm_pool.cloud.templates.resources import Resource
-from hsm_pool.cloud.templates.values import Placeholder, field
+from hsm_pool.cloud.templates.values import Placeholder
+from hsm_pool.common.arm_json import field_at
 
 _GRANTS: Final[dict[str, tuple[str, ...]]] = {
     "microsoft.authorization/roleassignments": ("principalId", "roleDefinitionId", "scope", "condition"),
@@ -78,8 +79,8 @@ def _deciding_origins(resource: Resource, body: Document, types: dict[str, tuple
     names = types.get(resource.id.type.lower())
     if names is None:
         return ()
-    properties = field(body, "properties")
-    deciding = [field(properties, name) for name in names] if isinstance(properties, dict) else properties
+    properties = field_at(body, "properties")
+    deciding = [field_at(properties, name) for name in names] if isinstance(properties, dict) else properties
     return merge(origins_of(deciding), resource.condition_origins, resource.scope_origins)
 
 
@@ -88,22 +89,24 @@ def restrict(resource: Resource, body: Document) -> tuple[Document, list[Change]
     changes: list[Change] = []
     if restrictive := _RESTRICTIVE.get(resource.id.type.lower()):
         # The request might not be sent on Azure, or be sent to another resource.
-        properties = derive(field(body, "properties"), merge(resource.condition_origins, resource.id_origins))
+        properties = derive(
+            field_at(body, "properties"), merge(resource.condition_origins, resource.id_origins)
+        )
         if isinstance(properties, dict) and (
-            mode := origins_of(field(properties, "enableRbacAuthorization"))
+            mode := origins_of(field_at(properties, "enableRbacAuthorization"))
         ):
             # Either mode could grant access that the other does not.
             properties = _with(properties, "accessPolicies", derive([], mode))
         if origins_of(properties):
             body = _with(body, "properties", _restrict(properties, restrictive, "properties", changes))
-    identity = field(body, "identity")
+    identity = field_at(body, "identity")
     fields = guess_as(identity, "object")
     if (
         isinstance(fields, dict)
-        and field(fields, "userAssignedIdentities")
+        and field_at(fields, "userAssignedIdentities")
         and (origins := origins_of(identity))
     ):
-        has_own = "systemassigned" in guess_as(derive(field(fields, "type"), origins), "string").lower()
+        has_own = "systemassigned" in guess_as(derive(field_at(fields, "type"), origins), "string").lower()
         body = _with(body, "identity", {"type": "SystemAssigned" if has_own else "None"})
         changes.append(("identity.userAssignedIdentities was omitted", origins))
     return body, changes
@@ -118,7 +121,7 @@ def _restrict(value: Any, restrictive: Any, path: str, changes: list[Change]) ->
                 fields = _with(fields, name, item)
             return fields
         for name, inner in restrictive.items() if isinstance(value, dict) else ():
-            if origins_of(item := field(value, name)):
+            if origins_of(item := field_at(value, name)):
                 value = _with(value, name, _restrict(item, inner, f"{path}.{name}", changes))
         return value
     if not isinstance(restrictive, list):

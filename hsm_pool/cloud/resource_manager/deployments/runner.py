@@ -300,11 +300,11 @@ class Runner:
                 f"{leaked}. They are masked here. Declare the outputs as secure, or remove them."
             )
             warnings.add("SecureValueInOutput", target, message)
-        for name, item in () if plan.owner else outputs.items():
-            if origins := placeholders.origins_of(item):
-                warnings.add_placeholder(
-                    "PlaceholderUsed", target, f"The output {name} has a placeholder", origins
-                )
+        if not plan.owner:  # a module's outputs are reported where its parent uses them
+            for name, item in outputs.items():
+                if origins := placeholders.origins_of(item):
+                    effect = f"The output {name} has a placeholder"
+                    warnings.add_placeholder("PlaceholderUsed", target, effect, origins)
         if visible:
             await self._send(self._view.save_marks, target, {"properties": {"outputs": visible}})
 

@@ -22,9 +22,9 @@ from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_na
 from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.providers import hsm_documents, storage_accounts, vaults
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
-from hsm_pool.cloud.resource_manager.recorded_types import field_at
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources
 from hsm_pool.common import compat_rules, timestamps
+from hsm_pool.common.arm_json import field_at
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField

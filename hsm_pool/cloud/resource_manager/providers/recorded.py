@@ -35,8 +35,8 @@ from hsm_pool.cloud.resource_manager.providers.cluster_identities import (
 )
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.subscription import register_action
-from hsm_pool.cloud.resource_manager.recorded_types import field_at
 from hsm_pool.cloud.resource_manager.stored import StoredResources, returned_fields
+from hsm_pool.common.arm_json import field_at, spelling
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, SUBSCRIPTION_TYPE, ResourceId
 
@@ -180,7 +180,7 @@ class RecordedTypes:
             resource.setdefault("kind", "linux" if field_at(resource, "properties", "reserved") else "app")
         elif name.startswith(_CONTAINER_APPS):
             for secret in _container_secrets(resource):
-                secret.pop(recorded_types.spelling(secret, "value"), None)
+                secret.pop(spelling(secret, "value"), None)
         elif name.startswith("microsoft.network/"):
             _add_inline_ids(resource)
         return resource

@@ -14,10 +14,11 @@ from typing import Final
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager import encrypted
-from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, EncryptedResources, Encryption, folded
+from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, EncryptedResources, Encryption
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyState, KeyUrl
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.root_keys import MINUTE_MS, KeyChoice, RootKey, Service
+from hsm_pool.common.arm_json import folded
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 

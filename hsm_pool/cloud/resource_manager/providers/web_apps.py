@@ -15,8 +15,8 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import recorded_types
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
-from hsm_pool.cloud.resource_manager.recorded_types import field_at
 from hsm_pool.cloud.resource_manager.stored import returned_fields
+from hsm_pool.common.arm_json import field_at, spelling
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 
@@ -130,7 +130,7 @@ class WebApps:
     def _put(self, call: ArmCall) -> Response:
         site, name = call.id.parent, call.id.name.lower()
         body = JsonFields(call.request.json())
-        properties = dict(body.nested(recorded_types.spelling(body.value, "properties")).value)
+        properties = dict(body.nested(spelling(body.value, "properties")).value)
         with self.documents.transaction():
             if not self.documents.get(site.key):
                 raise not_found(site, "ParentResourceNotFound")
