@@ -10,6 +10,7 @@ from hsm_pool.cloud.messages import Request, Response
 from hsm_pool.cloud.placeholder_text import contains_placeholder
 from hsm_pool.cloud.principals import Caller
 from hsm_pool.cloud.resets import Resets
+from hsm_pool.cloud.resource_manager.providers import storage_accounts
 from tests.unit.cloud.deployments import (
     DEPLOYMENTS,
     SECRET,
@@ -321,3 +322,54 @@ def test_functions_that_describe_the_cloud(cloud, monkeypatch):
         values(cloud.deploy(template(outputs=outputs(**{text: f"[{text}]" for text in expected}))))
         == expected
     )
+
+
+def account_admits(cloud, properties, arguments=None):
+    """Deploy a storage account. Return whether it admits a backup with a SAS, and with a managed identity."""
+    account = resource(storage_accounts.TYPE, "cargo", properties=properties)
+    cloud.deploy(template(account, parameters=SECURE if arguments else {}), arguments)
+    found = storage_accounts.StorageAccounts(cloud.encrypted).account("cargo")
+    return found.admits(trusted_service=False), found.admits(trusted_service=True)
+
+
+@pytest.mark.parametrize(
+    ("properties", "admits"),
+    [
+        ({"networkAcls": {"defaultAction": "Allow"}, "accessTier": f"[{OWNER}]"}, (True, True)),
+        ({"networkAcls": {"defaultAction": f"[if({MAYBE}, 'Allow', 'Deny')]"}}, (False, True)),
+        ({"networkAcls": CLOSED | {"bypass": f"[if({MAYBE}, 'AzureServices', 'None')]"}}, (False, False)),
+        ({"networkAcls": f"[if({MAYBE}, null(), createObject())]"}, (False, False)),
+        ({"networkAcls": CLOSED, "NetworkAcls": f"[if({MAYBE}, createObject(), null())]"}, (False, False)),
+        ({"publicNetworkAccess": f"[if({MAYBE}, 'Enabled', 'Disabled')]"}, (False, True)),
+        (f"[if({MAYBE}, createObject(), null())]", (False, False)),
+    ],
+)
+def test_a_placeholder_does_not_open_a_storage_account(cloud, properties, admits):
+    assert account_admits(cloud, properties) == admits
+
+
+@pytest.mark.parametrize(
+    ("properties", "value"),
+    [({"networkAcls": {"defaultAction": PASSWORD}}, "Deny"), ({"publicNetworkAccess": PASSWORD}, "Disabled")],
+)
+def test_a_masked_value_does_not_open_a_storage_account(cloud, properties, value):
+    assert account_admits(cloud, properties, {"password": value}) == (False, True)
+
+
+def test_a_placeholder_does_not_disable_immutability(cloud):
+    policy = {"state": f"[if({MAYBE}, 'Disabled', 'Locked')]"}
+    account_admits(cloud, {"immutableStorageWithVersioning": {"immutabilityPolicy": policy}})
+    account = cloud.properties(f"{GROUP}/providers/{storage_accounts.TYPE}/cargo")
+    assert account["immutableStorageWithVersioning"]["immutabilityPolicy"] == {"state": "Unlocked"}
+
+
+@pytest.mark.parametrize(
+    ("exportable", "policy"), [(True, f"[base64({OWNER})]"), (f"[{MAYBE}]", "e30"), (True, "e30")]
+)
+def test_a_placeholder_does_not_decide_who_can_release_a_key(cloud, exportable, policy):
+    properties = {"attributes": {"exportable": exportable, "exp": 1}, "release_policy": {"data": policy}}
+    done = cloud.deploy(template(resource("Microsoft.KeyVault/vaults/keys", "kv1/k", properties=properties)))
+    if (exportable, policy) != (True, "e30"):
+        assert ORIGIN in warnings(done, "AccessNotGranted")
+        properties = {"attributes": {"exportable": False, "exp": 1}}
+    assert cloud.pool.bodies["k"]["properties"] == properties

@@ -43,9 +43,15 @@ _RESTRICTIVE: Final[dict[str, Document]] = {
     },
     "microsoft.keyvault/vaults/accesspolicies": {"accessPolicies": []},
     "microsoft.keyvault/managedhsms": {**_FIREWALL, "initialAdminObjectIds": []},
-    "microsoft.storage/storageaccounts": {"allowSharedKeyAccess": False, "allowBlobPublicAccess": False},
+    "microsoft.storage/storageaccounts": {
+        **_FIREWALL,
+        "allowSharedKeyAccess": False,
+        "allowBlobPublicAccess": False,
+        "immutableStorageWithVersioning": {"immutabilityPolicy": {"state": "Unlocked"}},
+    },
 }
 """The most restrictive value of each property that controls access. An array keeps its known items."""
+_KEYS: Final = ("microsoft.keyvault/vaults/keys", "microsoft.keyvault/managedhsms/keys")
 _POLICIES: Final[dict[str, tuple[str, ...]]] = {
     "microsoft.authorization/policyassignments": (
         "policyDefinitionId",
@@ -99,6 +105,8 @@ def restrict(resource: Resource, body: Document) -> tuple[Document, list[Change]
             properties = _with(properties, "accessPolicies", derive([], mode))
         if origins_of(properties):
             body = _with(body, "properties", _restrict(properties, restrictive, "properties", changes))
+    if resource.id.type.lower() in _KEYS:
+        body = _restrict_release(body, changes)
     identity = field_at(body, "identity")
     fields = guess_as(identity, "object")
     if (
@@ -112,6 +120,22 @@ def restrict(resource: Resource, body: Document) -> tuple[Document, list[Change]
     return body, changes
 
 
+def _restrict_release(key: Document, changes: list[Change]) -> Document:
+    """Return a key that is not exportable if a placeholder would decide who can release it."""
+    properties = field_at(key, "properties")
+    fields = guess_as(properties, "object")
+    attributes, policy = field_at(fields, "attributes"), field_at(fields, "release_policy")
+    if guess_as(policy, "any") is None:
+        return key
+    enclosing = [value for value in (properties, attributes) if isinstance(value, Placeholder)]
+    origins = origins_of([*enclosing, policy, field_at(attributes, "exportable")])
+    if not origins:
+        return key
+    changes.append(("properties.release_policy was omitted, and the key is not exportable", origins))
+    attributes = _with(guess_as(derive(attributes, origins), "object"), "exportable", False)
+    return _with(key, "properties", _with(_with(fields, "attributes", attributes), "release_policy", None))
+
+
 def _restrict(value: Any, restrictive: Any, path: str, changes: list[Change]) -> Any:
     if isinstance(restrictive, dict):
         if isinstance(value, Placeholder):
@@ -120,7 +144,7 @@ def _restrict(value: Any, restrictive: Any, path: str, changes: list[Change]) ->
             for name, item in restrictive.items():
                 fields = _with(fields, name, item)
             return fields
-        for name, inner in restrictive.items() if isinstance(value, dict) else ():
+        for name, inner in restrictive.items():
             if origins_of(item := field_at(value, name)):
                 value = _with(value, name, _restrict(item, inner, f"{path}.{name}", changes))
         return value

@@ -72,8 +72,9 @@ class Account:
         """Return whether the network rules admit another Azure service."""
         properties = folded(JsonFields({"properties": self.properties}), "properties")
         rules = folded(properties, "networkAcls")
-        is_private = properties.string("publicnetworkaccess").lower() == "disabled"
-        if is_private or rules.string("defaultaction").lower() == "deny":
+        # Any other value restricts access, such as the mask that a deployment stores for a secure value.
+        is_public = properties.string("publicnetworkaccess").lower() in {"", "enabled"}
+        if not is_public or rules.string("defaultaction").lower() not in {"", "allow"}:
             return trusted_service and "azureservices" in (rules.string("bypass") or "AzureServices").lower()
         return True
 
