@@ -34,6 +34,8 @@ from security_domain.versions import other_version
 PLATFORM_ROOT = "pki/platform-root.crt"
 OWNER_ROOT = "pki/owner-root.crt"
 ADMISSION_POLICY = "policy/admission-policy.json"
+SEED_EXCLUSIONS = "seed-policy-exclusions.json"
+"""The scopes that an interrupted seed of release 1.1 added to each policy assignment's ``notScopes``."""
 POOL_FORMAT = 5
 """Format of a single-machine pool.
 

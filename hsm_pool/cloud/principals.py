@@ -23,7 +23,7 @@ from hsm_pool.client import development_client
 from hsm_pool.cloud.directory import Directory, Principal
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.guids import GUID
-from hsm_pool.common.settings import PRIVATE_NETWORK_CLAIM, TRUSTED_SERVICE_CLAIM
+from hsm_pool.common.settings import POLICY_EXEMPT_CLAIM, PRIVATE_NETWORK_CLAIM, TRUSTED_SERVICE_CLAIM
 
 OWNERS: Final = (development_client.NAME, "administrator")
 """The principals that may perform every management action without a role assignment."""
@@ -138,6 +138,7 @@ class Principals:
         *,
         trusted_service: bool = False,
         private_network: bool = False,
+        policy_exempt: bool = False,
     ) -> AccessToken:
         """Return a token with the claims that Entra ID gives a service principal.
 
@@ -163,6 +164,8 @@ class Principals:
             claims[TRUSTED_SERVICE_CLAIM] = True
         if private_network:
             claims[PRIVATE_NETWORK_CLAIM] = True
+        if policy_exempt:
+            claims[POLICY_EXEMPT_CLAIM] = True
         return self._sign(claims, limits.DEVELOPMENT_TOKEN_SECONDS)
 
     def by_secret(self, secret: str) -> Principal | None:

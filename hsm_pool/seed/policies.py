@@ -18,13 +18,14 @@ from urllib.parse import quote
 
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection
-from hsm_pool.client.data_directory import ADMISSION_POLICY
+from hsm_pool.client.data_directory import ADMISSION_POLICY, SEED_EXCLUSIONS
 from hsm_pool.cloud.client import CloudClient, CloudError, Document
 from hsm_pool.cloud.deploying import QUERY
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.azure_policy import pool_policy
 from hsm_pool.common.file_locks import try_lock
 from hsm_pool.common.resource_ids import ResourceId, contains
+from hsm_pool.errors import DisallowedByPolicy, VersionsDiffer
 from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
 from hsm_pool.seed.model import Action, Change, InvalidSeed, PolicyAssignment, PolicyMember, Seed
 
@@ -32,6 +33,7 @@ _AUTHORIZATION: Final = "providers/Microsoft.Authorization"
 _KEY_VAULT: Final = "providers/Microsoft.KeyVault"
 _JOURNAL: Final = "seed-policy-exclusions.json"
 """The scopes that were added to each assignment. If the process is killed, the next seed removes them."""
+_DENIAL: Final = "was disallowed by policy"
 _LOCK_SECONDS: Final = 120.0
 _POLL_SECONDS: Final = 0.05
 
@@ -86,6 +88,30 @@ class SeededPolicies:
                 yield
             finally:
                 self._remove_exclusions()
+        self.warnings.append(f"{denial} The seed was exempted; mhsm policy report lists all violations.")
+
+    @contextmanager
+    def exemption(self, denial: str) -> Iterator[str]:
+        """Yield an access token of the development client whose writes of objects no assignment denies.
+
+        Raises:
+            VersionsDiffer: The pool, or the partition that took a write, runs release 1.1.
+        """
+        action = f"{self._client.subscription}/providers/{pool_policy.EXEMPTION_ACTION}"
+        try:
+            token = self._client.call("POST", action + QUERY, {})["access_token"]
+        except CloudError as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+            message = "The pool was started by a version that cannot exempt a seed: restart it"
+            raise VersionsDiffer(f"{denial} {message}") from None
+        try:
+            yield token
+        except (DisallowedByPolicy, CloudError) as error:
+            if _DENIAL not in str(error):
+                raise
+            message = "A partition runs a version that cannot exempt a seed: upgrade it first"
+            raise VersionsDiffer(f"{denial} {message}") from None
         self.warnings.append(f"{denial} The seed was exempted; mhsm policy report lists all violations.")
 
     def _assign(self, wanted: PolicyAssignment) -> None:
@@ -173,6 +199,34 @@ class SeededPolicies:
     @cached_property
     def _client(self) -> CloudClient:
         return CloudClient.of_principal(self._connection, development_client.NAME)
+
+
+def remove_leftover_exclusions(connection: Connection) -> None:
+    """Remove the scopes that an interrupted seed of release 1.1 left in ``notScopes``, and no others.
+
+    Raises:
+        OSError: The journal cannot be read, or Resource Manager rejects a change. The journal is retained.
+    """
+    journal = Path(connection.data_directory, SEED_EXCLUSIONS)
+    lock = journal.with_suffix(".lock")
+    lock.touch()
+    with try_lock(lock) as descriptor:
+        if descriptor is None:  # that seed is still running, and removes them itself
+            return
+        try:
+            added_scopes = json.loads(journal.read_bytes()).items()
+        except (ValueError, AttributeError):
+            raise OSError(
+                f"{journal} is damaged: check each assignment's notScopes, then delete it"
+            ) from None
+        client = CloudClient.of_principal(connection, development_client.NAME)
+        for assignment_id, added in added_scopes:
+            target = quote(assignment_id) + QUERY
+            current = client.find(target).get("properties", {}).get("notScopes", [])
+            remaining = [scope for scope in current if scope not in added]
+            if remaining != current:
+                client.call("PATCH", target, {"properties": {"notScopes": remaining}})
+        journal.unlink()
 
 
 def has_had_assignments(connection: Connection) -> bool:

@@ -18,6 +18,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import data_directory
 from hsm_pool.client.connection import load_running
 from hsm_pool.errors import MHSMError
+from hsm_pool.tools.interruption import interruptible
 
 if TYPE_CHECKING:
     from hsm_pool.client.connection import Connection
@@ -102,6 +103,18 @@ def seed_for_start(
     return schema.with_policy_preset(loaded, azure_policy) if azure_policy else loaded
 
 
+def remove_leftover_exclusions(connection: Connection) -> None:
+    """Undo what an interrupted seed of release 1.1 did to the policy assignments, or print a warning."""
+    if not Path(connection.data_directory, data_directory.SEED_EXCLUSIONS).exists():
+        return
+    from hsm_pool.seed import policies  # slow to import
+
+    try:
+        policies.remove_leftover_exclusions(connection)
+    except OSError as error:
+        echo(f"warning: an interrupted seed's vaults are still excluded from Azure Policy: {error}", err=True)
+
+
 def apply_at_start(connection: Connection, loaded: Seed, *, as_json: bool) -> None:
     """Create or update the objects that are declared in the file given to ``mhsm up --seed-file``.
 
@@ -154,7 +167,9 @@ def apply(file: Path, check: bool, baseline: Baseline, summary: bool, data_dir: 
     if check:
         report({"valid": True}, as_json=as_json, text=f"{file} is valid")
         return
-    applied = _apply(data_dir, loaded, baseline, as_json=as_json)
+    with interruptible():
+        remove_leftover_exclusions(load_running(data_dir))
+        applied = _apply(data_dir, loaded, baseline, as_json=as_json)
     # The offset is saved with each vault, object and role assignment, so a seed without any saves none.
     if baseline != "keep" and applied.changes and _is_clock_ahead(load_running(data_dir)):
         echo(_CLOCK_IN_BASELINE, err=True)

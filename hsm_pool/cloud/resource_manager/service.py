@@ -14,6 +14,7 @@ from hsm_pool.cloud.resource_manager.engine import Engine
 from hsm_pool.cloud.resource_manager.event_grid.delivery import Deliveries
 from hsm_pool.cloud.resource_manager.event_grid.routes import EventGrid
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
+from hsm_pool.cloud.resource_manager.policy.exemptions import Exemptions
 from hsm_pool.cloud.resource_manager.policy.routes import Policies
 from hsm_pool.cloud.resource_manager.provider import Provider, ResourceType
 from hsm_pool.cloud.resource_manager.providers import hsm_documents
@@ -70,6 +71,7 @@ def resource_manager(
         KeyVaultMetadata(),
         Roles(first_pool),
         Policies(documents, blocks, sync_policy),
+        Exemptions(principals),
         PrivateEndpoints(documents, first_pool),
         EventGrid(documents, first_pool, deliveries, blocks, written),
         StorageAccounts(encrypted),

@@ -30,6 +30,8 @@ WRITER: Final = "azure policy"
 
 The space makes it an invalid name in every request for credentials, so only the cloud process can act as it.
 """
+EXEMPTION_ACTION: Final = "Microsoft.Authorization/mhsmExemptionToken"
+"""The POST action of a subscription that returns a token whose writes of objects are not denied."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,10 +64,10 @@ class Outcome:
     reply: Reply
     changes: Changes
     violations: Sequence[Violation] = ()
-    """The command's violations of Azure Policy assignments that are not enforced."""
+    """The command's violations of Azure Policy assignments that did not deny it."""
 
 
-def apply(command: Command, view: View, real_time_ms: int = 0) -> Outcome:
+def apply(command: Command, view: View, real_time_ms: int = 0, *, policy_exempt: bool = False) -> Outcome:
     """Validate a command against the current state, and return its reply and record changes.
 
     The changes include the events that the command causes. ``real_time_ms`` stamps those of a command that
@@ -78,7 +78,7 @@ def apply(command: Command, view: View, real_time_ms: int = 0) -> Outcome:
     """
     outcome = _route(command, view)
     if isinstance(command, azure_policy.GovernedCommand) and (
-        violations := azure_policy.check(command, outcome.reply, view)
+        violations := azure_policy.check(command, outcome.reply, view, exempt=policy_exempt)
     ):
         outcome = replace(outcome, violations=violations)
     caused = events.caused_by(command, outcome.changes, view, real_time_ms)

@@ -42,7 +42,7 @@ from hsm_pool.partition.core.cluster import store_space
 from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.core.commands import Command, Reply
 from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, stored_bytes
-from hsm_pool.partition.core.objects.azure_policy import GovernedCommand
+from hsm_pool.partition.core.objects.azure_policy import GovernedCommand, exemption_details
 from hsm_pool.partition.core.read_sets import ReadSet
 from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.deadline import Deadline
@@ -97,6 +97,8 @@ class Mutation:
     """The timestamp of the cached response, and of events whose command has no time."""
     read_set: ReadSet = field(default_factory=dict)
     """The records that the command was built from. It is rejected with KeyChanged if one has changed."""
+    policy_exempt: bool = False
+    """Whether the command is committed even if an Azure Policy assignment denies it."""
 
 
 @dataclass(slots=True, eq=False)
@@ -416,7 +418,9 @@ class Committer:
 
     @staticmethod
     def _apply(mutation: Mutation, scratch: Overlay) -> tuple[bytes, Sequence[Violation]]:
-        outcome = dispatch.apply(mutation.command, scratch, mutation.time_ms)
+        outcome = dispatch.apply(
+            mutation.command, scratch, mutation.time_ms, policy_exempt=mutation.policy_exempt
+        )
         scratch.put(outcome.changes)
         reply = mutation.encode_reply(outcome.reply)
         if mutation.request_key:
@@ -424,7 +428,9 @@ class Committer:
             # The cached response is one put; the head and the log entry are two more.
             room = limits.OPERATIONS_PER_TRANSACTION_MAX - 3 - len(scratch.changes)
             scratch.put(idempotency.remember(scratch, record, room))
-        return reply, outcome.violations
+        if mutation.policy_exempt and mutation.operation:
+            mutation.operation.details = exemption_details(outcome.violations)
+        return reply, [violation for violation in outcome.violations if not violation.rule.denies]
 
     def _settle(self, head: chain.Head, transaction: chain.Transaction) -> bool | None:
         """Send a transaction to etcd, and return whether it was committed.

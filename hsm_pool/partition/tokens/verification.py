@@ -21,6 +21,7 @@ from joserfc.jws import JWSRegistry
 from hsm_pool import limits
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.settings import (
+    POLICY_EXEMPT_CLAIM,
     PRIVATE_NETWORK_CLAIM,
     PUBLIC_ADDRESS_CLAIM,
     REQUESTED_RESOURCE_CLAIM,
@@ -60,6 +61,8 @@ class Bearer(NamedTuple):
     """The address that the network rules of vaults check in place of the connection's."""
     application_id: str = ""
     """The ``appid`` claim, or ``azp`` in a version 2 token; "" unless it is a GUID."""
+    policy_exempt: bool = False
+    """Whether Azure Policy must not deny the caller's writes of objects."""
 
 
 def _public_address(claims: dict[str, Any]) -> str:
@@ -140,6 +143,8 @@ class TokenVerifier:
             claims.get(TRUSTED_SERVICE_CLAIM) is True,
             _public_address(claims),
             application.lower() if isinstance(application, str) and GUID.fullmatch(application) else "",
+            # Only the simulated tenant, whose tokens may have any audience, can grant an exemption.
+            policy_exempt=self._any_audience and claims.get(POLICY_EXEMPT_CLAIM) is True,
         )
         if self._keys.age() == (fetched_at, True):  # otherwise the keys changed during verification
             if len(self._cache) >= _CACHED_MAX:

@@ -7,6 +7,7 @@ Restores, recoveries, resets and deletions are not checked, nor are the key and 
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from dataclasses import replace
 from functools import lru_cache
 from typing import Final
@@ -48,6 +49,7 @@ _VAULT_TARGETS: Final = {
     ObjectKind.SECRET: Target.SECRET,
     ObjectKind.CERTIFICATE: Target.CERTIFICATE,
 }
+_AUDITED_ASSIGNMENTS_MAX: Final = 10
 _decode = lru_cache(maxsize=2)(PoolPolicy.decode)
 
 
@@ -93,11 +95,11 @@ def _rules_at(view: View, policy: PoolPolicy, target: Target, key: str) -> list[
     ]
 
 
-def check(command: GovernedCommand, reply: Reply, view: View) -> list[Violation]:
-    """Return a valid command's violations of the assignments that are not enforced.
+def check(command: GovernedCommand, reply: Reply, view: View, *, exempt: bool) -> list[Violation]:
+    """Return a valid command's violations.
 
     Raises:
-        DisallowedByPolicy: The command violates an enforced assignment.
+        DisallowedByPolicy: The command violates an enforced assignment, and is not exempt.
     """
     assert isinstance(reply, VersionReply | CertificateReply)
     rules = rules_for(view, reply.version.object_id)
@@ -111,9 +113,21 @@ def check(command: GovernedCommand, reply: Reply, view: View) -> list[Violation]
     if not (isinstance(command, StoreCertificate) and reply.version.certificate.issued):
         # A pending certificate has no issuer yet, and an update cannot change it.
         violations = [found for found in violations if found.mismatch.field != "issuer.commonName"]
-    if denials := [found for found in violations if found.rule.denies]:
+    denials = [found for found in violations if found.rule.denies]
+    if denials and not exempt:
         raise denial(reply.version.object_id.kind.noun.title(), reply.version.object_id.name, denials)
     return violations
+
+
+def exemption_details(violations: Iterable[Violation]) -> dict[str, str | int | float] | None:
+    """Return the audit record's properties for the assignments that an exempt command bypassed."""
+    bypassed = sorted({found.rule.assignment_id for found in violations if found.rule.denies})
+    if not bypassed:
+        return None
+    return {
+        "policyExemptions": len(bypassed),
+        "exemptedAssignments": ",".join(bypassed[:_AUDITED_ASSIGNMENTS_MAX]),
+    }
 
 
 def facts_of(

@@ -36,6 +36,8 @@ class Caller:
     """The address that the network rules of vaults check in place of the connection's."""
     application_id: str = ""
     """The client id in the caller's token, for the audit log."""
+    policy_exempt: bool = False
+    """Whether the caller's token exempts its writes of objects from Azure Policy."""
 
 
 def identify(uris: list[str], pool_id: str) -> Caller:

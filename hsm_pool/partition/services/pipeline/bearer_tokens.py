@@ -78,4 +78,5 @@ def _caller(bearer: Bearer) -> Caller:
         public_address=bearer.public_address,
         trusted_service=bearer.trusted_service,
         application_id=bearer.application_id,
+        policy_exempt=bearer.policy_exempt,
     )

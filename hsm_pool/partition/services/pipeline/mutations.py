@@ -163,6 +163,7 @@ class _Write(Generic[A]):
             request_key=self.request.key(),
             request_digest=self.request.digest,
             time_ms=self.serving.real_time_ms(),
+            policy_exempt=self.call.identity.policy_exempt,
         )
 
     def response(self, stored: bytes) -> A:
