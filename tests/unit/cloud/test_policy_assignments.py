@@ -4,7 +4,10 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError
+from hsm_pool.cloud.resource_manager.policy import assignments
 from hsm_pool.cloud.resource_manager.policy.assignments import assigned
+from hsm_pool.common.azure_policy.model import Definition
+from hsm_pool.common.azure_policy.pool_policy import EXEMPTION_ACTION
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.core.access.azure_roles import MANAGEMENT_ROLES
 from tests.unit.cloud.deployments import D, Deployer, request, resource, site, template
@@ -18,6 +21,8 @@ RBAC = f"{DEFINITIONS}/12d4fa5e-1f9f-4c21-97a9-b99b3c6611b5"
 HSM_PURGE = f"{DEFINITIONS}/c39ba22d-4428-4149-b981-70acb31fc383"
 HSM_FIREWALL = f"{DEFINITIONS}/19ea9d63-adee-4431-a95e-1913c6c1c75f"
 PRIVATE_ENDPOINT = f"{DEFINITIONS}/5f0bc445-3935-4915-9981-011aa2b46147"
+SECRET_EXPIRY = f"{DEFINITIONS}/98728c90-32c7-4049-8429-847dc0f4fe37"
+CA_NAMES = f"{DEFINITIONS}/d3e82b87-6673-410b-8501-1896b688b9a3"
 VAULTS = f"{GROUP}/providers/Microsoft.KeyVault/vaults"
 DENIED = "RequestDisallowedByPolicy"
 
@@ -44,6 +49,14 @@ class Governed(Deployer):
         members = [{"policyDefinitionId": definition, "parameters": effect(value)}]
         properties = {"parameters": {declared: {"type": "string"}}, "policyDefinitions": members}
         return self.code("PUT", INITIATIVE, {"properties": properties})
+
+    def define_shared_parameter(self, members, items=100):
+        """Each member expands to 260 bytes for each item."""
+        values = {"caCommonNames": {"value": "[parameters('names')]"}}
+        names = {"type": "Array", "defaultValue": [f"{number:0256}" for number in range(items)]}
+        definitions = [{"policyDefinitionId": CA_NAMES, "parameters": values}] * members
+        properties = {"parameters": {"names": names}, "policyDefinitions": definitions}
+        return self.call("PUT", INITIATIVE, {"properties": properties})
 
     def put_vault(self, name="new", **properties):
         return self.code("PUT", f"{VAULTS}/{name}", {"properties": properties})
@@ -165,6 +178,90 @@ def test_unsupported_input_is_rejected_by_name(cloud):
 def test_assignments_are_limited(cloud, monkeypatch):
     monkeypatch.setattr(limits, "POLICY_ASSIGNMENTS_MAX", 1)
     assert [cloud.assign(name=name) for name in "aab"] == [201, 201, "QuotaExceeded"]
+
+
+def test_expansion_stops_at_the_limit(cloud, monkeypatch):
+    assert cloud.define_shared_parameter(200, items=1000).is_success
+    expanded, assign = [], Definition.assign
+    monkeypatch.setattr(
+        Definition, "assign", lambda *args, **options: expanded.append(1) or assign(*args, **options)
+    )
+    response = cloud.call("PUT", f"{S}{ASSIGNMENTS}/rule", {"properties": {"policyDefinitionId": INITIATIVE}})
+    assert (response.status, response.error_code) == (409, "QuotaExceeded")
+    assert "4,194,304 bytes" in response.value["error"]["message"]
+    assert len(expanded) < 20
+    assert cloud.names(S + ASSIGNMENTS) == []
+
+
+def test_the_limit_covers_all_assignments_and_later_edits_of_an_initiative(cloud):
+    cloud.define_shared_parameter(60)
+    codes = [cloud.assign(INITIATIVE, name=name, parameters={}) for name in "abbc"]
+    assert codes == [201, 201, 201, "QuotaExceeded"]
+    assert cloud.define_shared_parameter(90).error_code == "QuotaExceeded"
+    assert len(cloud.properties(INITIATIVE)["policyDefinitions"]) == 60
+    assert sum(len(scoped.rules) for scoped in assigned(cloud.documents)) == 120
+    assert cloud.define_shared_parameter(70).is_success
+
+
+def test_assignments_from_before_the_limit_work_but_cannot_grow(cloud, monkeypatch):
+    cloud.define_shared_parameter(3)
+    cloud.assign(INITIATIVE, name="large", parameters={})
+    cloud.assign()
+    monkeypatch.setattr(assignments, "RULES_BYTES_MAX", 1000)
+    assert cloud.put_vault() == DENIED
+    assert cloud.code("PATCH", f"{S}{ASSIGNMENTS}/large", {"properties": {"notScopes": [GROUP]}}) == 200
+    assert cloud.assign(name="new") == cloud.define_shared_parameter(4).error_code == "QuotaExceeded"
+    assert cloud.define_shared_parameter(2).is_success
+
+
+@pytest.mark.parametrize(
+    ("definition", "properties", "requirement"),
+    [
+        (SECRET_EXPIRY, {"nonComplianceMessages": [{"message": "a"}]}, "keys, secrets or certificates"),
+        (RBAC, {"nonComplianceMessages": [{"message": "a"}, {"message": "b"}]}, "at most one item"),
+        (RBAC, {"nonComplianceMessages": [{}]}, "must have a message"),
+        (
+            INITIATIVE,
+            {"nonComplianceMessages": [{"message": "a", "policyDefinitionReferenceId": "2"}]},
+            "member",
+        ),
+        (RBAC, {"displayName": "n" * 129}, "at most 128"),
+        (RBAC, {"description": "d" * 513}, "at most 512"),
+        (RBAC, {"name": "rule."}, "period"),
+    ],
+)
+def test_invalid_assignment_is_a_finding_or_rejected(cloud, definition, properties, requirement):
+    cloud.define()
+    cloud.enforce("policy-assignment")
+    assert cloud.assign(definition, **properties) == "InvalidCreatePolicyAssignmentRequest"
+    assert cloud.names(S + ASSIGNMENTS) == []
+    cloud.enforce()
+    assert cloud.assign(definition, **properties) == 201
+    assert cloud.findings.rules() == ["policy-assignment"] * 2
+    assert requirement in cloud.findings[1][1]
+
+
+def test_identity_needs_a_location(cloud):
+    body = {"identity": {"type": "SystemAssigned"}, "properties": {"policyDefinitionId": RBAC}}
+    cloud.enforce("policy-assignment")
+    assert cloud.code("PUT", f"{S}{ASSIGNMENTS}/rule", body) == "InvalidCreatePolicyAssignmentRequest"
+    assert cloud.code("PUT", f"{S}{ASSIGNMENTS}/rule", body | {"location": "westeurope"}) == 201
+
+
+def test_valid_messages_and_patches_of_other_fields_are_not_findings(cloud):
+    cloud.assign(name="old", displayName="n" * 129)
+    cloud.enforce("policy-assignment")
+    assert cloud.code("PATCH", f"{S}{ASSIGNMENTS}/old", {"properties": {"notScopes": [GROUP]}}) == 200
+    cloud.define()
+    messages = [{"message": "a"}, {"message": "b", "policyDefinitionReferenceId": "1"}]
+    assert cloud.assign(INITIATIVE, nonComplianceMessages=messages, displayName="n" * 128) == 201
+    assert len(cloud.findings) == 1
+
+
+def test_no_role_gets_an_exemption(cloud):
+    cloud.pool.grant(S, "*")
+    for caller in (APPLICATION, "alice"):
+        assert cloud.code("POST", f"{S}/providers/{EXEMPTION_ACTION}", {}, caller) == "AuthorizationFailed"
 
 
 @pytest.mark.parametrize(

@@ -6,6 +6,8 @@ baseline may lack and a reader may not be allowed to see.
 
 from __future__ import annotations
 
+import json
+from collections.abc import Iterable
 from typing import Final
 
 from hsm_pool import limits
@@ -45,6 +47,8 @@ SCHEMA: Final = Schema(
 _MODES: Final = {mode: mode for mode in ("Default", "DoNotEnforce")}
 _SCOPE_RULE: Final = "the subscription, a resource group or a top-level resource"
 _MESSAGE_LENGTH_MAX: Final = 1024
+RULES_BYTES_MAX: Final = 4 * 1024 * 1024
+"""The maximum size of the field :data:`RULES` in all assignments together."""
 
 
 def assigned(documents: DocumentStore) -> list[ScopedRules]:
@@ -68,8 +72,22 @@ def definition_id(properties: JsonFields) -> ResourceId:
     return ResourceId.from_segments(segments, properties.field("policyDefinitionId"))
 
 
-def build(documents: DocumentStore, target: ResourceId, body: JsonFields) -> Document:
-    """Return the fields to store, or raise ApiError, InvalidField or ParameterError."""
+def rules_bytes(assignments: Iterable[Document]) -> int:
+    return sum(len(json.dumps(entry)) for assignment in assignments for entry in assignment[RULES])
+
+
+def room_bytes(documents: DocumentStore, replaced: Iterable[Document]) -> int:
+    """Return how large the rules may be that take the place of those of the assignments ``replaced``."""
+    used = rules_bytes(documents.below(SUBSCRIPTION_KEY, TYPE))
+    # Release 1.1 had no limit. Assignments that exceed it can still be changed, but cannot grow.
+    return max(RULES_BYTES_MAX - used, 0) + rules_bytes(replaced)
+
+
+def build(documents: DocumentStore, target: ResourceId, body: JsonFields, bytes_max: int) -> Document:
+    """Return the fields to store, or raise ApiError, InvalidField or ParameterError.
+
+    The expansion of an initiative stops as soon as the rules exceed ``bytes_max``.
+    """
     properties = body.nested("properties")
     definitions.reject_unknown_fields(properties, _PROPERTIES)
     _check_scopes(target.parent, properties)
@@ -79,19 +97,27 @@ def build(documents: DocumentStore, target: ResourceId, body: JsonFields) -> Doc
         entry.string(REFERENCE_ID).lower(): entry.bounded_string("message", _MESSAGE_LENGTH_MAX)
         for entry in properties.objects("nonComplianceMessages")
     }
-    rules = [
-        {
+    rules = []
+    size = 0
+    for reference_id, definition, values in _members(documents, properties):
+        entry = {
             "rule": definition.assign(str(target), values, enforced=mode == "Default").to_json(),
             "message": messages.get(reference_id.lower()) or messages.get("", ""),
         }
-        for reference_id, definition, values in _members(documents, properties)
-    ]
+        size += len(json.dumps(entry))
+        if size > bytes_max:
+            message = (
+                f"The expanded rules of all policy assignments must not exceed {RULES_BYTES_MAX:,} bytes. "
+                "An initiative's parameter counts once for each member that uses it."
+            )
+            raise ApiError(409, "QuotaExceeded", message)
+        rules.append(entry)
     identity = {"identity": body.value["identity"]} if "identity" in body else {}
     computed = {"scope": str(target.parent), "enforcementMode": mode}
     return {**identity, "properties": {**properties.value, **computed}, RULES: rules}
 
 
-def _members(documents: DocumentStore, properties: JsonFields) -> list[tuple[str, Definition, Values]]:
+def _members(documents: DocumentStore, properties: JsonFields) -> Iterable[tuple[str, Definition, Values]]:
     source, values = definition_id(properties), definitions.parameter_values(properties)
     if source.type.lower() != definitions.INITIATIVE_TYPE.lower():
         definition = definitions.built_in(str(source))
@@ -101,7 +127,7 @@ def _members(documents: DocumentStore, properties: JsonFields) -> list[tuple[str
     if initiative is None:
         raise initiative_not_found(source, 400)
     definitions.check_version(properties, initiative["properties"]["version"])
-    return list(definitions.expand(initiative, values))
+    return definitions.expand(initiative, values)
 
 
 def initiative_not_found(target: ResourceId, status: int) -> ApiError:

@@ -13,11 +13,12 @@ from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.policy_catalog import DEFINITIONS
-from hsm_pool.cloud.resource_manager.policy import assignments, definitions
+from hsm_pool.cloud.resource_manager.policy import assignments, definitions, mistakes
 from hsm_pool.cloud.resource_manager.policy.definitions import INITIATIVE_TYPE
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.stored import StoredResources
+from hsm_pool.common import compat_rules
 from hsm_pool.common.azure_policy.model import ParameterError
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, SUBSCRIPTION_TYPE, ResourceId, contains
@@ -85,7 +86,20 @@ class Policies:
         count = len(self._documents.keys_by_age(SUBSCRIPTION_KEY, assignments.TYPE))
         if stored is None and count >= limits.POLICY_ASSIGNMENTS_MAX:
             raise ApiError(409, "QuotaExceeded", f"At most {count} policy assignments can be stored.")
-        return assignments.build(self._documents, call.id, body)
+        room = assignments.room_bytes(self._documents, [stored] if stored else [])
+        document = assignments.build(self._documents, call.id, body, room)
+        self._report_mistakes(call, body, stored)
+        return document
+
+    def _report_mistakes(self, call: ArmCall, body: JsonFields, stored: Document | None) -> None:
+        inherited: set[str] = set()
+        if stored and call.request.method == "PATCH":
+            inherited.update(mistakes.find(self._documents, call.id.name, JsonFields(stored)))
+        for mistake in mistakes.find(self._documents, call.id.name, body):
+            if mistake not in inherited:
+                error = ApiError(400, "InvalidCreatePolicyAssignmentRequest", "The assignment is invalid.")
+                message = f"wrote the policy assignment {call.id.name}, but {mistake}"
+                call.report(compat_rules.POLICY_ASSIGNMENT, message, error)
 
     def _write(self, handle: Handler, call: ArmCall) -> Response:
         """Store an assignment or initiative, and roll it back unless the pools accept the new rules."""
@@ -97,7 +111,7 @@ class Policies:
             try:
                 with self._documents.transaction():
                     response = handle(call)
-                    self._replace([self._rebuild(assignment) for assignment in dependents])
+                    self._rebuild(dependents)
             except ParameterError as error:
                 raise ApiError(400, error.code, str(error)) from None
             try:
@@ -112,13 +126,20 @@ class Policies:
                 raise
         return response
 
-    def _rebuild(self, assignment: Document) -> Document:
-        target = ResourceId.parse(assignment["id"])
-        try:
-            return assignment | assignments.build(self._documents, target, JsonFields(assignment))
-        except (ParameterError, InvalidField) as error:
-            message = f"The update would invalidate the policy assignment '{target}'. {error}"
-            raise ApiError(400, "InvalidPolicySetParameterUpdate", message) from None
+    def _rebuild(self, dependents: list[Document]) -> None:
+        """Expand a changed initiative again for each of its assignments."""
+        if not dependents:
+            return
+        room = assignments.room_bytes(self._documents, dependents)
+        for assignment in dependents:
+            target = ResourceId.parse(assignment["id"])
+            try:
+                fields = assignments.build(self._documents, target, JsonFields(assignment), room)
+            except (ParameterError, InvalidField) as error:
+                message = f"The update would invalidate the policy assignment '{target}'. {error}"
+                raise ApiError(400, "InvalidPolicySetParameterUpdate", message) from None
+            room -= assignments.rules_bytes([fields])
+            self._replace([assignment | fields])
 
     def _replace(self, documents: list[Document]) -> None:
         """Overwrite documents, except those that were deleted with their scope in the meantime."""
@@ -149,6 +170,8 @@ class Policies:
             self._lock.release()
 
     def _assignments_of(self, initiative: ResourceId) -> list[Document]:
+        if initiative.type.lower() != INITIATIVE_TYPE.lower():
+            return []
         return [
             assignment
             for assignment in self._documents.below(SUBSCRIPTION_KEY, assignments.TYPE)
