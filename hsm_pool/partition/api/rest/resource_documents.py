@@ -10,11 +10,13 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
+from hsm_pool.common import arm_json
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import management_actions
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.audit.record import timestamp
-from hsm_pool.partition.core.access import private_endpoints, trusted_services
+from hsm_pool.partition.core.access import private_endpoints, trusted_services, vault_access
 from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
 from hsm_pool.partition.core.model import AccessPolicy, VaultRecord
 from hsm_pool.partition.core.objects import vaults
@@ -30,6 +32,7 @@ VAULT: Final = f"{GROUP}/providers/{TYPE}/<name>"
 TENANT_PROTECTION: Final = "enableCrossTenantAccessProtection"
 _ROLES_BY_DEFAULT_SINCE: Final = "2026-02-01"
 _KINDS: Final = ("keys", "secrets", "certificates", "storage")
+_PERMISSIONS: Final = frozenset({*vault_access.PERMISSIONS, *vault_access.STORAGE_PERMISSIONS})
 _WORDS: Final = {w.lower(): w for w in ("Enabled", "Disabled", "Allow", "Deny", "AzureServices", "None")}
 _LOCAL_DOMAIN: Final = "localhost"
 
@@ -74,10 +77,38 @@ def changed_policies(
         if operation == "add":
             permissions = [*known.get(principal, ()), *named]
         elif operation == "remove":
-            removed = set(map(str.lower, named))
-            permissions = [name for name in known.get(principal, ()) if name.lower() not in removed]
+            permissions = _without(known.get(principal, ()), named)
         changed.append(AccessPolicy(principal, _distinct(permissions)))
     return vaults.with_policies(before, changed, keep_empty=operation != "remove")
+
+
+def _without(granted: Iterable[str], named: Iterable[str]) -> list[str]:
+    """Return the ``granted`` permissions without the ``named`` ones. Either may contain "all".
+
+    Raises:
+        InvalidField: A named permission is unknown, so removing it would leave the access unchanged.
+    """
+    removed = {single for name in named for single in _expanded(name.lower())}
+    if not removed <= _PERMISSIONS:
+        raise InvalidField(
+            "a permission must be a known access policy permission, such as get or all", field="permissions"
+        )
+    remaining = []
+    for name in granted:
+        singles = _expanded(name.lower())
+        if removed.isdisjoint(singles):
+            remaining.append(name)
+        else:
+            remaining += [single for single in singles if single not in removed]
+    return remaining
+
+
+def _expanded(permission: str) -> list[str]:
+    """Return the permissions that one such as "keys/all" includes. Any other includes only itself."""
+    kind, _, name = permission.partition("/")
+    if name != "all":
+        return [permission]
+    return sorted(other for other in _PERMISSIONS if other.startswith(f"{kind}/") and other != permission)
 
 
 def _by_principal(given: Iterable[AccessPolicy]) -> dict[str, list[str]]:
@@ -132,18 +163,8 @@ def patched(before: Mapping[str, Any], body: JsonFields) -> JsonFields:
     ``properties`` and the objects in it are merged field by field. Lists and ``tags`` are replaced whole, as
     in Azure.
     """
-    properties = _apply_patch(before["properties"], body.nested("properties").value)
+    properties = arm_json.merged(before["properties"], body.nested("properties").value, ignored=(None, ""))
     return JsonFields({**before, **body.value, "properties": properties})
-
-
-def _apply_patch(before: Mapping[str, Any], patch: Mapping[str, Any]) -> dict[str, Any]:
-    merged = dict(before)
-    for name, value in patch.items():
-        if isinstance(value, dict) and isinstance(before.get(name), dict):
-            merged[name] = _apply_patch(before[name], value)
-        elif value != "":
-            merged[name] = value
-    return merged
 
 
 def reason_to_deny_deployments(vault: VaultRecord) -> str:
