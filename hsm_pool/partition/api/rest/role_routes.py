@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from hsm_pool.common.json_fields import JsonFields
@@ -102,12 +103,15 @@ class RoleRoutes:
     # -- assignments ---------------------------------------------------------------------
 
     def _list_assignments(self, request: RestCall) -> Response:
+        scope = _scope(request)
         page = self._roles.assignments(
-            request.call, _scope(request), _principal(request), request.page_size(), request.position()
+            request.call, scope, _principal(request), request.page_size(), request.position()
         )
-        return request.page(
-            _path(request, _ASSIGNMENTS), [_assignment(entry) for entry in page.items], page.last
-        )
+        assignments = page.items
+        if not core_roles.is_whole_pool(scope):
+            # Key names ignore case, but az deletes only the assignments whose scope equals its argument.
+            assignments = [replace(entry, scope=scope) for entry in assignments]
+        return request.page(_path(request, _ASSIGNMENTS), list(map(_assignment, assignments)), page.last)
 
     def _assignment(self, request: RestCall) -> Response:
         return Response(
@@ -119,8 +123,10 @@ class RoleRoutes:
         return Response(self._roles.assign(request.call, new, _mutation()), 201)
 
     def _delete_assignment(self, request: RestCall) -> Response:
-        name = assignment_name(request)
-        return Response(self._roles.delete_assignment(request.call, _scope(request), name, _mutation()))
+        deleted = self._roles.delete_assignment(
+            request.call, _scope(request), assignment_name(request), _mutation(), reject_other_scope=True
+        )
+        return Response(deleted)
 
 
 def scope_error(parts: Sequence[str]) -> tuple[str, str] | None:
@@ -247,9 +253,10 @@ def _definition(record: RoleDefinitionRecord) -> Document:
 
 
 def _assignment(assignment: RoleAssignment) -> Document:
-    scope = "" if assignment.scope == core_roles.WHOLE_POOL else assignment.scope
+    # Azure omits "/keys" from the id, as it does "/".
+    prefix = "" if core_roles.is_whole_pool(assignment.scope) else assignment.scope
     return {
-        "id": f"{scope}{_ASSIGNMENTS}/{assignment.name}",
+        "id": f"{prefix}{_ASSIGNMENTS}/{assignment.name}",
         "name": assignment.name,
         "properties": {
             "principalId": assignment.principal_id,

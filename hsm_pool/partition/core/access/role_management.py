@@ -152,7 +152,7 @@ def assignments_of(view: View, principal_id: str) -> tuple[RoleAssignment, ...]:
 
 
 def assignment(view: View, scope: str, name: str) -> RoleAssignment:
-    """Return a role assignment.
+    """Return a role assignment. As in Azure, one at "/keys" is also found at "/", and the reverse.
 
     Raises:
         RoleAssignmentNotFound: No such assignment at that scope.
@@ -163,9 +163,49 @@ def assignment(view: View, scope: str, name: str) -> RoleAssignment:
         if found.scope == scope:
             return found
     for found in named:
-        if roles.same_scope(view, found.scope, scope):
+        if applies_to_same_objects(view, found.scope, scope):
             return found
     raise RoleAssignmentNotFound(f"there is no role assignment {name} at scope {scope}")
+
+
+def applies_to_same_objects(view: View, scope: str, other: str) -> bool:
+    """Return whether two scopes are the same, or are "/" and "/keys"."""
+    if roles.is_whole_pool(scope) and roles.is_whole_pool(other):
+        return True
+    return roles.same_scope(view, scope, other)
+
+
+def check_deletion_scope(view: View, scope: str, name: str) -> None:
+    """Check that deleting the local assignment ``name`` at ``scope`` would not miss the intended assignment.
+
+    Azure's SDKs treat 404 as a successful deletion, and az sends "/" if the user gives no scope. Reporting
+    "not found" for an assignment at another scope would therefore hide that its principal still has access.
+
+    Raises:
+        InvalidField: The assignment is at another scope, or the name is ambiguous.
+    """
+    view.get(ROLES)
+    scopes = [
+        found.scope
+        for found in assignments(view)
+        if found.name == name and not found.scope.startswith(resource_scopes.PREFIXES)
+    ]
+    matching = [found for found in scopes if applies_to_same_objects(view, found, scope)]
+    if scope == roles.WHOLE_POOL and len(matching) > 1:
+        raise InvalidField(
+            f"the role assignments at / and /keys are both named {name}: delete the one at /keys first",
+            field="scope",
+        )
+    if scopes and not matching:
+        # A caller that manages only one key must not learn the names of other keys.
+        actual = "another scope"
+        if roles.is_whole_pool(scope):
+            actual = f"scope {scopes[0]}"
+        raise InvalidField(
+            f"role assignment {name} was not deleted, because it is at {actual}, not at {scope}: "
+            "give its scope in the request",
+            field="scope",
+        )
 
 
 def initial(assigned: list[RoleAssignment]) -> Changes:

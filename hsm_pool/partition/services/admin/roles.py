@@ -227,19 +227,28 @@ class Roles:
         replica = self._partition.serving().replica
         return replica.read_all(roles.permitted(access, decide), call.deadline)
 
-    def delete_assignment(self, call: Call, scope: str, name: str, request: Request[A]) -> A:
+    def delete_assignment(
+        self, call: Call, scope: str, name: str, request: Request[A], *, reject_other_scope: bool = False
+    ) -> A:
+        """Delete a role assignment.
+
+        Raises:
+            RoleAssignmentNotFound: No assignment has that name at that scope.
+            InvalidField: ``reject_other_scope`` is true, and the assignment is at another local scope.
+        """
         scope = roles.parse_scope(scope)
         command = DeleteRoleAssignment(scope, values.guid(name, "name"))
         call.record.role = RoleChange(assignment=command.name, scope=scope)
-        serving, access = self._partition.serving(), call.access(scope)
-        if not access.management:
-            return mutations.commit(serving, call, access, command, request)
+        access = call.access(scope)
 
-        def authorize(view: View) -> None:
-            stored = role_management.assignment(view, scope, command.name)
-            roles.check(view, _for_role(access, stored.role_definition_id))
+        def check(view: View) -> None:
+            if reject_other_scope:
+                role_management.check_deletion_scope(view, scope, command.name)
+            if access.management:
+                stored = role_management.assignment(view, scope, command.name)
+                roles.check(view, _for_role(access, stored.role_definition_id))
 
-        return mutations.transact(serving, call, access, authorize, lambda _: command, request)
+        return mutations.transact(self._partition.serving(), call, access, check, lambda _: command, request)
 
 
 def _for_role(access: roles.Access, role_definition_id: str) -> roles.Access:
@@ -255,9 +264,7 @@ def _listed_at(state: State, assigned: str, listed: str) -> bool:
     example, the list for "/" includes assignments at "/keys". It does not include assignments on individual
     keys.
     """
-    if listed == _ALL_SCOPES or (roles.is_whole_pool(assigned) and roles.is_whole_pool(listed)):
-        return True
-    return roles.same_scope(state, assigned, listed)
+    return listed == _ALL_SCOPES or role_management.applies_to_same_objects(state, assigned, listed)
 
 
 def _sort_key(position: str) -> tuple[str, str]:

@@ -371,8 +371,11 @@ def test_any_sequence_of_role_commands_matches_a_model(commands: list[Command]) 
                 if done:
                     held[new.scope, new.name] = new
             case DeleteRoleAssignment(scope, name):
-                assert done == ((scope.lower(), name) in held)
-                held.pop((scope.lower(), name), None)
+                alias = {"/": "/keys", "/keys": "/"}.get(scope)
+                found = [key for key in ((scope.lower(), name), (alias, name)) if key in held]
+                assert done == bool(found)
+                if found:
+                    del held[found[0]]
             case CreateRoleDefinition(record):
                 definitions[record.role_definition_id] = record.data_actions
             case DeleteRoleDefinition(role_definition_id):
