@@ -26,6 +26,7 @@ class Row:
     properties: Document = field(default_factory=dict)
     instances: Mapping[str, Document] = field(default_factory=dict)
     actions: Mapping[str, Document] = field(default_factory=dict)
+    actions_by_kind: Mapping[str, Document] = field(default_factory=dict)
     singleton: Document | None = None
     deleted_as: str = ""
     omitted: Document = field(default_factory=dict)
@@ -87,9 +88,9 @@ def default_child(target: ResourceId, parent: Document, given: Document | None =
     return {"id": str(target), "name": target.name, "type": target.type, "properties": properties}
 
 
-def action_result(target: ResourceId, action: str) -> Document | None:
+def action_result(target: ResourceId, action: str, kind: str = "") -> Document | None:
     """Return the result of a POST action on a resource, or None if the action is not served."""
-    result = field_at(row(target).actions, action)
+    result = field_at(row(target).actions_by_kind, kind, action) or field_at(row(target).actions, action)
     if result is None and action.lower().startswith("list"):
         result = table().keys
     if result is None:

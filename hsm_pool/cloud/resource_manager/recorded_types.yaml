@@ -5,6 +5,7 @@
 #   properties  defaults for missing properties. NAME? applies only to objects that exist, or to each item of a list
 #   instances   the children of this type that Azure creates with their parent, and their properties. "*" is any name
 #   actions     the result of each POST action
+#   actions_by_kind  the results that differ for a resource of this kind
 #   singleton   the initial body of a child whose path ends with its type
 #   deleted_as  the type under which a deleted resource is listed in its location, until it is purged
 #   omitted     the fields and properties that a response omits if they have this value
@@ -73,6 +74,8 @@ types:
   Compute/virtualMachines:
     omitted: {additionalCapabilities: {}}
     properties: {vmId: $guid}
+  Compute/virtualMachineScaleSets:
+    omitted: {additionalCapabilities: {}}
   ContainerRegistry/registries:
     unique: true
     properties:
@@ -148,6 +151,14 @@ types:
             description: Primary MongoDB Connection String
             connectionString: mongodb://$name:$key@$name.mongo.cosmos.azure.com:10255/?ssl=true
           - {<<: *cosmos-mongo, description: Secondary MongoDB Connection String}
+    actions_by_kind:
+      MongoDB:
+        listConnectionStrings:
+          connectionStrings:
+            - *cosmos-mongo
+            - {<<: *cosmos-mongo, description: Secondary MongoDB Connection String}
+            - {<<: *cosmos-mongo, description: Primary Read-Only MongoDB Connection String}
+            - {<<: *cosmos-mongo, description: Secondary Read-Only MongoDB Connection String}
   DocumentDB/databaseAccounts/sqlDatabases/throughputSettings: &throughput
     instances:
       default:

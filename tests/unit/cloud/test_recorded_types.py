@@ -254,6 +254,24 @@ def test_an_empty_block_that_azurerm_sends_is_not_returned(cloud):
     assert "identity" not in server.result()
 
 
+@pytest.mark.parametrize("kind", ["virtualMachines", "virtualMachineScaleSets"])
+def test_empty_capabilities_are_not_returned(cloud, kind):
+    path = f"{P}Compute/{kind}/deck"
+    assert "additionalCapabilities" not in put(cloud, path, additionalCapabilities={})
+    assert "additionalCapabilities" in put(cloud, path, additionalCapabilities={"ultraSSDEnabled": True})
+
+
+@pytest.mark.parametrize(
+    ("kind", "start"),
+    [("MongoDB", "mongodb://log:"), ("GlobalDocumentDB", "AccountEndpoint="), (None, "AccountEndpoint=")],
+)
+def test_the_first_connection_strings_depend_on_the_kind(cloud, kind, start):
+    path = f"{P}DocumentDB/databaseAccounts/log"
+    put(cloud, path, PLACED | {"kind": kind})
+    items = cloud.call("POST", f"{path}/listConnectionStrings").result()["connectionStrings"]
+    assert [item["connectionString"][: len(start)] for item in items[:4]] == [start] * 4
+
+
 @pytest.mark.parametrize(("name", "revision"), [("orders", "1"), ("orders;rev=3", "3")])
 def test_an_api_has_the_revision_in_its_name(cloud, name, revision):
     put(cloud, f"{P}ApiManagement/service/front")

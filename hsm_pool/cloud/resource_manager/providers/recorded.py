@@ -148,10 +148,9 @@ class RecordedTypes:
         if row.instances:
             find, patch = partial(_find_or_default, kind), partial(_patch_or_create, kind)
             return replace(kind, find=find, list=partial(_list_with_defaults, kind), patch=patch)
-        if target.is_collection:
-            result = recorded_types.action_result(target.parent, name.rpartition("/")[2])
-            if result is not None:
-                return replace(kind, post=partial(_with_status, partial(self._act, result)))
+        action = name.rpartition("/")[2]
+        if target.is_collection and recorded_types.action_result(target.parent, action) is not None:
+            return replace(kind, post=partial(_with_status, partial(self._act, action)))
         return kind
 
     def _write(self, handle: Handler, call: ArmCall) -> Response:
@@ -185,11 +184,15 @@ class RecordedTypes:
             _add_inline_ids(resource)
         return resource
 
-    def _act(self, result: Document, call: ArmCall) -> Response:
+    def _act(self, action: str, call: ArmCall) -> Response:
         target, name = call.id.parent, call.id.type.lower()
         is_purge = name.endswith("/purge") and not target.group  # deleted resources are not retained
-        if not is_purge and not call.engine.find(call.to(target)):
-            raise not_found(target)
+        resource = None
+        if not is_purge:
+            resource = call.engine.find(call.to(target))
+            if not resource:
+                raise not_found(target)
+        result = recorded_types.action_result(target, action, str(field_at(resource, "kind")))
         if name.startswith(_CONTAINER_APPS) and name.endswith("/listsecrets"):
             # azurerm sends an empty keyVaultUrl, but ignores the value of a secret that returns one.
             secrets = _container_secrets(self._documents.get(target.key))
