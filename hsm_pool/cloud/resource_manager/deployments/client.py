@@ -85,7 +85,8 @@ class Client:
 
     def find(self, target: ResourceId) -> Document | None:
         """Return a resource group, which a template may read without a role."""
-        return self._call.engine.find(self._call.to(target))
+        group: Document | None = _as_json(self._call.engine.find(self._call.to(target)))
+        return group
 
     def check_write(self, target: ResourceId) -> None:
         """Raise ApiError if the engine would reject a PUT before it calls the type's handler."""
@@ -213,7 +214,8 @@ class Client:
             with self.run.request():
                 return call.engine.dispatch(call)
 
-        return self._retry(partial(self._guard, call.request, dispatch))
+        response = self._retry(partial(self._guard, call.request, dispatch))
+        return replace(response, value=_as_json(response.value))
 
     def _retry(self, send: Callable[[], Response]) -> Response:
         """Send an idempotent request until the pool is neither throttling nor unavailable."""
@@ -243,6 +245,11 @@ def with_marks(state: Any, body: Any) -> Any:
     if isinstance(state, list) and isinstance(body, list) and len(state) == len(body):
         return list(map(with_marks, state, body))
     return body if state == REDACTED and is_secure(body) else mark_like(body, state)
+
+
+def _as_json(value: Any) -> Any:
+    """Return what an HTTP client would receive. Providers may use tuples and enums, but templates cannot."""
+    return json.loads(json.dumps(value))
 
 
 def _state(resource: Document) -> Any:
