@@ -17,12 +17,14 @@ from typing import Final, Protocol
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
+from hsm_pool.cloud.placeholder_text import contains_placeholder
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, public_fields
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
 from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.providers import hsm_documents, storage_accounts, vaults
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
 from hsm_pool.cloud.resource_manager.stored import NO_EFFECT_HEADER, StoredResources
+from hsm_pool.cloud.templates.values import REDACTED
 from hsm_pool.common import compat_rules, timestamps
 from hsm_pool.common.arm_json import field_at
 from hsm_pool.common.json_fields import JsonFields
@@ -38,6 +40,7 @@ _CATEGORIES: Final = {
     hsm_documents.TYPE.lower(): ("AuditEvent",),
 }
 _GROUPS: Final = ("audit", "allLogs")
+_METRICS: Final = "AllMetrics"
 _STORAGE: Final = "storageAccountId"
 _OTHER_DESTINATIONS: Final = (
     "workspaceId",
@@ -105,9 +108,7 @@ class DiagnosticSettings:
         if parent is None:
             raise not_found(call.id.parent)
         build = partial(self._build, parent)
-        kind = StoredResources(
-            self._documents, build, None, lambda setting: [ALIAS] * (PRIVATE in setting)
-        ).type(TYPE)
+        kind = StoredResources(self._documents, build, schema=None, aliases=_aliases).type(TYPE)
         handle = kind.put if call.request.method == "PUT" else kind.patch
         assert handle
         setting = handle(call).result()
@@ -120,11 +121,12 @@ class DiagnosticSettings:
         self._written.add(call.id.type)
         return Response(200, public_fields(setting))
 
-    def _build(self, parent: Document, call: ArmCall, body: JsonFields, _: Document | None) -> Document:
+    def _build(self, parent: Document, call: ArmCall, body: JsonFields, stored: Document | None) -> Document:
         setting = {name: value for name, value in body.value.items() if name not in {PRIVATE, "delivery"}}
         setting["properties"] = {**body.nested("properties").value, "provisioningState": "Succeeded"}
         siblings = self._documents.below(call.id.parent.child(TYPE).key, TYPE)
-        _check(call, setting, [other for other in siblings if other["name"].lower() != call.id.name.lower()])
+        others = [other for other in siblings if other["name"].lower() != call.id.name.lower()]
+        _check(call, setting, others, is_new=stored is None)
         account = self._destination(call, setting, parent)
         if account and _sends_audit(setting):
             setting[PRIVATE] = self._source(call, parent, account)
@@ -154,6 +156,9 @@ class DiagnosticSettings:
 
     def _destination(self, call: ArmCall, setting: Document, parent: Document) -> str:
         """Return the id of the setting's storage account, or "" if nothing may be written to one."""
+        target = _destination_ids(call, setting).get(_STORAGE)
+        if target is None:
+            return ""
 
         def report(problem: str, status: int = 400, code: str = "BadRequest") -> None:
             message = (
@@ -161,10 +166,6 @@ class DiagnosticSettings:
             )
             call.report(compat_rules.DIAGNOSTIC_DESTINATION, message, ApiError(status, code, ""))
 
-        try:
-            target = ResourceId.parse(str(field_at(setting, "properties", _STORAGE)))
-        except InvalidField:  # absent, or a template's placeholder or secure value
-            return ""
         if not call.permissions.allows(_LIST_KEYS, target):
             report(f"without {_LIST_KEYS}", 403, "LinkedAuthorizationFailed")
             return ""
@@ -180,7 +181,30 @@ class DiagnosticSettings:
         return str(account["id"])
 
 
-def _check(call: ArmCall, setting: Document, others: list[Document]) -> None:
+def _aliases(setting: Document) -> list[str]:
+    if PRIVATE in setting:  # only a setting that delivers has private fields
+        return [ALIAS]
+    return []
+
+
+def _destination_ids(call: ArmCall, setting: Document) -> dict[str, ResourceId]:
+    """Return the destinations whose ids are known, by field name, and report the malformed ones."""
+    ids = {}
+    for name in (_STORAGE, *_OTHER_DESTINATIONS):
+        text = str(field_at(setting, "properties", name) or "")
+        is_secure = call.in_deployment and text == REDACTED
+        if not text or is_secure or contains_placeholder(text):
+            continue
+        try:
+            ids[name] = ResourceId.parse(text)
+        except InvalidField:
+            message = f"gave {call.id.parent.name} a diagnostic setting whose {name} is not a resource ID"
+            error = ApiError(400, "LinkedInvalidPropertyId", "")
+            call.report(compat_rules.DIAGNOSTIC_DESTINATION, message, error)
+    return ids
+
+
+def _check(call: ArmCall, setting: Document, others: list[Document], *, is_new: bool) -> None:
     def report(problem: str, status: int = 400, code: str = "BadRequest") -> None:
         message = f"gave {call.id.parent.name} the diagnostic setting {call.id.name}, {problem}"
         call.report(compat_rules.DIAGNOSTIC_SETTING, message, ApiError(status, code, ""))
@@ -188,6 +212,12 @@ def _check(call: ArmCall, setting: Document, others: list[Document]) -> None:
     for field, known in (("category", _CATEGORIES[call.id.parent.type.lower()]), ("categoryGroup", _GROUPS)):
         if _enabled(setting, "logs", field) - set(map(str.lower, known)):
             report(f"in which a {field} is not {' or '.join(known)}")
+    if _enabled(setting, "metrics", "category") - {_METRICS.lower()}:
+        report(f"in which a metric category is not {_METRICS}")
+    if _enabled(setting, "logs", "category") and _enabled(setting, "logs", "categoryGroup"):
+        report("which has both a category and a categoryGroup")
+    if is_new and _has_retention(setting):
+        report("which is new and has a retentionPolicy with days")
     if not any(field_at(setting, "properties", name) for name in (_STORAGE, *_OTHER_DESTINATIONS)):
         report("which has no destination")
     if len(others) >= _PER_RESOURCE_MAX:
@@ -197,14 +227,27 @@ def _check(call: ArmCall, setting: Document, others: list[Document]) -> None:
             report(f"although {other['name']} sends AuditEvent to the same destination", 409, "Conflict")
 
 
+def _is_enabled(entry: object) -> bool:
+    return str(field_at(entry, "enabled")).lower() == "true"
+
+
+def _enabled_entries(setting: Document, section: str) -> list[Document]:
+    entries = field_at(setting, "properties", section)
+    if not isinstance(entries, list):
+        return []
+    return list(filter(_is_enabled, entries))
+
+
 def _enabled(setting: Document, section: str, *path: str) -> set[str]:
     """Return the lowercase values of a field in the enabled entries of ``logs`` or ``metrics``."""
-    entries = field_at(setting, "properties", section)
-    return {
-        str(value).lower()
-        for entry in (entries if isinstance(entries, list) else ())
-        if str(field_at(entry, "enabled")).lower() == "true" and (value := field_at(entry, *path))
-    }
+    values = (field_at(entry, *path) for entry in _enabled_entries(setting, section))
+    return {str(value).lower() for value in values if value}
+
+
+def _has_retention(setting: Document) -> bool:
+    entries = _enabled_entries(setting, "logs") + _enabled_entries(setting, "metrics")
+    policies = (field_at(entry, "retentionPolicy") for entry in entries)
+    return any(_is_enabled(policy) and field_at(policy, "days") not in (None, 0, "0") for policy in policies)
 
 
 def _sends_audit(setting: Document) -> bool:
@@ -233,7 +276,7 @@ def _list_categories(call: ArmCall) -> list[Document]:
     kind = call.id.type
     return [
         {"id": str(call.id.parent.child(kind, name)), "name": name, "type": kind, "properties": properties}
-        for name, properties in (categories | {"AllMetrics": {"categoryType": "Metrics"}}).items()
+        for name, properties in (categories | {_METRICS: {"categoryType": "Metrics"}}).items()
     ]
 
 

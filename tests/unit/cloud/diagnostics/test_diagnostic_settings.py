@@ -10,9 +10,11 @@ from hsm_pool.cloud.resource_manager.providers.diagnostic_settings import TYPE
 from hsm_pool.common.resource_ids import ResourceId
 from tests.unit.cloud.deployments import Deployer, resource, template
 from tests.unit.cloud.diagnostics.conftest import ACCOUNT, AUDIT, SETTINGS, STANDARD
-from tests.unit.cloud.resource_manager import APPLICATION, VAULT_ID
+from tests.unit.cloud.resource_manager import APPLICATION, GROUP, VAULT_ID
 
 SETTING, DESTINATION = "diagnostic-setting", "diagnostic-destination"
+WORKSPACES = f"{GROUP}/providers/Microsoft.OperationalInsights/workspaces"
+EVENTS = {"category": "AuditEvent", "enabled": True}
 
 
 @pytest.mark.parametrize(
@@ -23,8 +25,14 @@ SETTING, DESTINATION = "diagnostic-setting", "diagnostic-destination"
         ({"logs": [{"category": "AuditEvent", "enabled": False}]}, False, []),
         ({"logs": [{"category": "AzurePolicyEvaluationDetails", "enabled": True}]}, False, []),
         ({"logs": None, "metrics": [{"timeGrain": "PT1M", "enabled": True}]}, False, []),
-        ({"storageAccountId": "", "workspaceId": "placeholder"}, False, []),
-        ({"storageAccountId": "placeholder"}, False, []),
+        ({"storageAccountId": "", "workspaceId": f"{WORKSPACES}/logs"}, False, []),
+        ({"storageAccountId": "notsimulated0123abcd"}, False, []),
+        ({"storageAccountId": "cargo"}, False, [DESTINATION]),
+        ({"storageAccountId": "***"}, False, [DESTINATION]),
+        ({"workspaceId": "logs"}, True, [DESTINATION]),
+        ({"logs": [EVENTS, {"categoryGroup": "allLogs", "enabled": True}]}, True, [SETTING]),
+        ({"logs": [EVENTS, {"categoryGroup": "allLogs", "enabled": False}]}, True, []),
+        ({"metrics": [{"category": "Availability", "enabled": True}]}, True, [SETTING]),
         ({"logs": [{"category": "AuditEvents", "enabled": True}]}, False, [SETTING]),
         ({"storageAccountId": None}, False, [SETTING]),
         ({"storageAccountId": f"{ACCOUNT}2"}, False, [DESTINATION]),
@@ -37,13 +45,37 @@ def test_only_audit_events_for_an_existing_account_are_delivered(site, propertie
     assert site.put(**properties).status == (400 if rules else 200)
 
 
+@pytest.mark.parametrize(("section", "entry"), [("logs", EVENTS), ("metrics", {"enabled": True})])
+def test_only_an_existing_setting_can_have_a_retention_period(site, section, entry):
+    def put(name, **policy):
+        return site.put(name, **{section: [entry | {"retentionPolicy": policy}]}).status
+
+    assert (put("lenient", enabled=True, days=30), site.cloud.findings.rules()) == (200, [SETTING])
+    site.cloud.enforce(SETTING)
+    assert put("lenient", enabled=True, days=60) == 200
+    for policy, status in (((True, 30), 400), ((True, 0), 200), ((False, 30), 200)):
+        site.cloud.call("DELETE", f"{SETTINGS}/lenient")
+        assert put("lenient", enabled=policy[0], days=policy[1]) == status
+
+
+def test_a_secure_destination_is_not_malformed(tmp_path):
+    cloud = Deployer(tmp_path)
+    setting = resource(
+        TYPE, "audit", scope=VAULT_ID, properties=AUDIT | {"storageAccountId": "[parameters('id')]"}
+    )
+    deployed = cloud.deploy(template(setting, parameters={"id": {"type": "securestring"}}), {"id": ACCOUNT})
+    assert (deployed["provisioningState"], cloud.findings) == ("Succeeded", [])
+
+
 def test_strict_mode_applies_the_limits_of_azure(site):
     site.cloud.enforce(SETTING, DESTINATION)
     for number, fields in enumerate(({"location": "y"}, {"sku": {"name": "Premium_LRS"}})):
         site.cloud.call("PUT", f"{ACCOUNT}{number}", STANDARD | fields).result()
         assert site.put(storageAccountId=f"{ACCOUNT}{number}").status == 400
     assert (site.put().status, site.put("same").status) == (200, 409)
-    statuses = [site.put(name, storageAccountId=None, workspaceId=name).status for name in "abcde"]
+    statuses = [
+        site.put(name, storageAccountId=None, workspaceId=f"{WORKSPACES}/{name}").status for name in "abcde"
+    ]
     assert statuses == [200, 200, 200, 200, 409]
 
 
