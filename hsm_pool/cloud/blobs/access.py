@@ -36,6 +36,17 @@ _KEY_MESSAGES: Final = {
     "KeyVaultEncryptionKeyNotFound": "The key vault key is not found to unwrap the encryption key.",
     "KeyVaultVaultNotFound": "The key vault is not found for encryption.",
 }
+_RECORD_INSTEAD: Final = "Resource Manager can record the resource: use a template or azapi_resource."
+_WITH_ACCOUNT_ID: Final = (
+    f"{_RECORD_INSTEAD} With azurerm 4 (but not 3), you can also set storage_account_id."
+)
+_ALTERNATIVES: Final = {
+    "file": _WITH_ACCOUNT_ID,
+    "queue": _WITH_ACCOUNT_ID,
+    "table": _RECORD_INSTEAD,
+    "dfs": "Use a blob container and the blob endpoint instead.",
+}
+"""What to do instead of using each service that is not simulated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,10 +189,7 @@ def _check_supported(request: Request, account: Account) -> None:
     """Reject the requests with which Azurite would bypass the checks of this module."""
     service = operations.service(request)
     if service != "blob" and not (service == "queue" and probes.is_probe(request)):
-        message = (
-            f"The {service} service is not simulated. Resource Manager records queues, shares and tables: "
-            "in Terraform, set storage_account_id instead of storage_account_name."
-        )
+        message = f"The {service} service is not simulated. {_ALTERNATIVES.get(service, '')}".rstrip()
         raise ApiError(400, "FeatureNotSupported", message)
     names = [name for name, _ in _parameters(request)]
     path = request.target.partition("?")[0]

@@ -20,7 +20,8 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request
 from hsm_pool.cloud.resource_manager.compat import Compatibility
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyClient, KeyProblem, KeyState, KeyUrl
-from hsm_pool.common.compat_rules import KEY_ROTATION_DELAY, SQL_HEALING_DELAY
+from hsm_pool.common import azure_hosts
+from hsm_pool.common.compat_rules import HSM_PURGE_PROTECTION, KEY_ROTATION_DELAY, SQL_HEALING_DELAY
 from hsm_pool.common.resource_ids import ResourceId
 
 MINUTE_MS: Final = 60_000
@@ -110,8 +111,8 @@ class RootKeys:
         try:
             now_ms = self._client.now_ms()
             key = choice and self._read_key(choice)
-            if key:
-                _check_suitable(key, service, now_ms)
+            if choice and key:
+                self._check_suitable(choice, key, service, now_ms)
             root_key = (
                 self._recover(stored, service, choice) if stored and stored.wrapped else _new_root_key()
             )
@@ -123,7 +124,7 @@ class RootKeys:
         """Raise ApiError unless a key could protect a root key."""
         try:
             now_ms, key = self._client.now_ms(), self._read_key(choice)
-            _check_suitable(key, service, now_ms)
+            self._check_suitable(choice, key, service, now_ms)
             self._wrap(choice, key, _new_root_key(), now_ms)
         except KeyProblem as problem:
             raise service.error(problem) from None
@@ -190,7 +191,7 @@ class RootKeys:
         """Unwrap the root key, and rewrap it if there is a newer version. Return the key that protects it."""
         if not state.wrapped:
             key = self._read_key(choice)
-            _check_suitable(key, service, now_ms)
+            self._check_suitable(choice, key, service, now_ms)
             return self._wrap(choice, key, _new_root_key(), now_ms), key
         key = {}
         if choice.follows_latest:
@@ -199,7 +200,7 @@ class RootKeys:
                 is_early = now_ms < _created_ms(key) + service.rotation_ms
                 waits = is_early and self._compat.enforces(KEY_ROTATION_DELAY)
                 if _version(key) != KeyUrl.parse(state.url).version and not waits:
-                    _check_suitable(key, service, now_ms)
+                    self._check_suitable(choice, key, service, now_ms)
                     root_key = self._before_rotation(state, service, choice, key, now_ms)
                     return self._wrap(choice, key, root_key, now_ms), key
         if not key or _version(key) != KeyUrl.parse(state.url).version:
@@ -256,6 +257,23 @@ class RootKeys:
             deleted = self._client.call(choice.principal_id, url.host, f"/deletedkeys/{url.name}")
             return 1000 * int(deleted["deletedDate"])
         return 0
+
+    def _check_suitable(self, choice: KeyChoice, key: Document, service: Service, now_ms: int) -> None:
+        _check_type(key, service)
+        _check_valid(key, now_ms)
+        if "Purgeable" not in key["attributes"]["recoveryLevel"]:
+            return
+        problem = KeyProblem(Cause.PURGEABLE, "The key's vault or Managed HSM must have purge protection.")
+        host = KeyUrl.parse(choice.url).host
+        if not host.endswith(f".{azure_hosts.HSM_DOMAIN}"):
+            raise problem
+        message = f"chose a customer-managed key in {host}, which has no purge protection"
+        try:
+            self._compat.report(
+                Request("GET", "/", {}), HSM_PURGE_PROTECTION, message, service.error(problem)
+            )
+        except ApiError as error:  # the callers take an ApiError for an unavailable pool
+            raise KeyProblem(Cause.PURGEABLE, str(error)) from None
 
     def _read_key(self, choice: KeyChoice) -> Document:
         url = KeyUrl.parse(choice.url)
@@ -317,13 +335,10 @@ def _check_valid(key: Document, now_ms: int) -> None:
         raise KeyProblem(Cause.KEY, f"The key {url} is not valid yet.")
 
 
-def _check_suitable(key: Document, service: Service, now_ms: int) -> None:
-    if "Purgeable" in key["attributes"]["recoveryLevel"]:
-        raise KeyProblem(Cause.PURGEABLE, "The key's vault or Managed HSM must have purge protection.")
+def _check_type(key: Document, service: Service) -> None:
     public = key["key"]
     bits = int.from_bytes(base64.urlsafe_b64decode(public.get("n", "") + "==")).bit_length()
     if bits not in service.key_bits or not {"wrapKey", "unwrapKey"} <= set(public["key_ops"]):
         sizes = " or ".join(map(str, service.key_bits))
         message = f"The key must be an RSA key of {sizes} bits that allows wrapKey and unwrapKey."
         raise KeyProblem(Cause.UNSUITABLE, message)
-    _check_valid(key, now_ms)

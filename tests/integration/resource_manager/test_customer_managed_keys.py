@@ -10,6 +10,7 @@ import pytest
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyProblem
 from hsm_pool.errors import InvalidField
+from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from tests.support.vault_site import PLACED, WITH_IDENTITY, Site
 from tests.unit.cloud.resource_manager import S
 
@@ -59,6 +60,21 @@ def test_set_up_needs_purge_protection(pool, tmp_path):
     site = Site(pool, tmp_path, enablePurgeProtection=None)
     site.grant()
     assert site.encrypt() == "KeyVaultPolicyError"
+
+
+@pytest.mark.full
+def test_a_managed_hsm_needs_purge_protection_only_in_strict_mode(site, pool):
+    host = "first.managedhsm.azure.net"
+    with pool.client("administrator") as administrator:
+        administrator.create_role_assignment(site.principal, CRYPTO_USER.role_definition_id)
+    with pool.client() as client:
+        client.create_key("cargo", key_type="RSA", size_bits=2048)
+    site.cloud.enforce("hsm-purge-protection")
+    assert site.encrypt("cargo", host=host) == "KeyVaultPolicyError"
+    site.cloud.enforce()
+    assert site.encrypt("cargo", host=host) == 200
+    assert site.cloud.findings.rules().count("hsm-purge-protection") == 2
+    assert site.error() is None
 
 
 @pytest.mark.parametrize(
