@@ -19,7 +19,7 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.placeholder_text import contains_placeholder
 from hsm_pool.cloud.principals import Principals
-from hsm_pool.cloud.resource_manager import apps
+from hsm_pool.cloud.resource_manager import app_rules, apps
 from hsm_pool.cloud.resource_manager.apps import App, Reference
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType
@@ -80,7 +80,7 @@ class AppReferences:
 
     def add_to(self, kind: ResourceType) -> ResourceType:
         """Return ``kind`` with handlers that check a container app before they write it."""
-        if kind.name.lower() not in apps.CONTAINER_TYPES:
+        if kind.name.lower() not in app_rules.CONTAINER_TYPES:
             return kind
         assert kind.put and kind.patch
         return replace(kind, put=partial(self._write, kind.put), patch=partial(self._write, kind.patch))

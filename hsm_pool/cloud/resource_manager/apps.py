@@ -15,7 +15,8 @@ from hsm_pool.cloud import app_settings
 from hsm_pool.cloud.directory import Directory, Principal
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.placeholder_text import contains_placeholder
-from hsm_pool.cloud.resource_manager import marks
+from hsm_pool.cloud.resource_manager import app_rules, marks
+from hsm_pool.cloud.resource_manager.app_rules import CONTAINER_TYPES, containers, items
 from hsm_pool.cloud.resource_manager.providers import web_apps
 from hsm_pool.cloud.templates import values
 from hsm_pool.common.arm_json import field_at
@@ -26,7 +27,6 @@ _NAME_VARIABLES: Final = {
     "microsoft.app/containerapps": "CONTAINER_APP_NAME",
     "microsoft.app/jobs": "CONTAINER_APP_JOB_NAME",
 }
-CONTAINER_TYPES: Final = tuple(_NAME_VARIABLES)
 TYPES: Final = (*web_apps.SITE_TYPES, *CONTAINER_TYPES)
 _CONNECTION_TYPES: Final = (
     *("MYSQL", "SQL", "SQLAZURE", "CUSTOM", "NOTIFICATIONHUB", "SERVICEBUS", "EVENTHUB", "APIHUB"),
@@ -117,7 +117,7 @@ class App:
         ]
 
     def container_names(self) -> list[str]:
-        return [_text(container, "name").lower() for container in self._containers()]
+        return [_text(container, "name").lower() for container in containers(self._properties)]
 
     def settings(self, container: str = "") -> app_settings.AppSettings:
         """Return the environment of the app, or of one of its containers; by default the first."""
@@ -141,9 +141,16 @@ class App:
                 result.warnings.append(f"{name} is not resolved: App Configuration is not simulated")
         if names := [name for name, value in result.values.items() if contains_placeholder(value)]:
             result.warnings.append(f"these settings contain placeholders: {', '.join(names)}")
+        result.warnings += [f"Azure would reject this app: {problem.text}" for problem in self._problems()]
         if self._documents.has_below(self.id.key, _LINKER_TYPE):
             result.warnings.append("the settings that Service Connector would add are missing")
         return result
+
+    def _problems(self) -> Iterator[app_rules.Problem]:
+        if self.is_container_app:
+            yield from app_rules.container_secrets(self._properties)
+        elif web_apps.is_linux(self._documents, self.id, self._resource):
+            yield from app_rules.linux_settings(self._config("appsettings"))
 
     def _site_settings(self) -> dict[str, str]:
         settings = {name: _text(value) for name, value in self._config("appsettings").items()}
@@ -151,9 +158,7 @@ class App:
             kind = _text(entry, "type").upper().removesuffix("SERVER")
             kinds = (known for index, known in enumerate(_CONNECTION_TYPES) if kind in {known, str(index)})
             settings[f"{next(kinds, 'CUSTOM')}CONNSTR_{name}"] = _text(entry, "value")
-        if "linux" in _text(self._resource, "kind").lower() or field_at(
-            self._config("web"), "linuxFxVersion"
-        ):
+        if web_apps.is_linux(self._documents, self.id, self._resource):
             return {values.mark_like(name, name.replace(".", "_")): text for name, text in settings.items()}
         return settings
 
@@ -163,12 +168,8 @@ class App:
             marks.restore_secrets(self._documents, self.id.child("config", name), stored)["properties"]
         )
 
-    def _containers(self) -> list[Any]:
-        template = field_at(self._properties, "template")
-        return _items(template, "containers") + _items(template, "initContainers")
-
     def _secrets(self) -> Iterator[tuple[str, str | Reference]]:
-        for index, secret in enumerate(_items(self._properties, "configuration", "secrets")):
+        for index, secret in enumerate(items(self._properties, "configuration", "secrets")):
             name, url = _text(secret, "name"), _text(secret, "keyVaultUrl")
             label = f"secrets[{index}]" if values.is_secure(name) else f"the secret {name}"
             text = values.mark_like(url, f"@Microsoft.KeyVault(SecretUri={url})")
@@ -178,9 +179,9 @@ class App:
         names, secrets = self.container_names(), dict(self._secrets())
         if not names:
             return
-        if not container and len(_items(self._properties, "template", "containers")) > 1:
+        if not container and len(items(self._properties, "template", "containers")) > 1:
             result.warnings.append(f"using the first container; to choose one, pass {self.name}/CONTAINER")
-        entries = _items(self._containers()[names.index(container) if container else 0], "env")
+        entries = items(containers(self._properties)[names.index(container) if container else 0], "env")
         for name, entry in {_text(entry, "name"): entry for entry in entries}.items():
             secret_name = _text(entry, "secretRef")
             match secrets.get(secret_name) if secret_name else _text(entry, "value"):
@@ -226,10 +227,6 @@ def key_of(text: str) -> str:
 def _text(value: Any, *path: str) -> str:
     found = field_at(value, *path)
     return "" if found is None else values.mark_like(found, str(values.reveal(found)))
-
-
-def _items(value: Any, *path: str) -> list[Any]:
-    return found if isinstance(found := field_at(value, *path), list) else []
 
 
 def _name(app: ResourceId) -> str:

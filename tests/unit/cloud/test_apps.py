@@ -136,3 +136,18 @@ def test_each_secret_of_a_container_app_has_its_own_reader(cloud):
 def test_fields_of_another_type_are_tolerated(cloud, value):
     put(cloud, WORKER, {"configuration": {"secrets": value}, "template": {"containers": value}})
     assert environment(cloud, "worker")[0] == ROUTING | {"CONTAINER_APP_NAME": "worker"}
+
+
+def test_an_app_that_azure_would_reject_runs_with_a_warning(cloud):
+    put(cloud, APP, {"reserved": True, "siteConfig": {"appSettings": [{"name": "A:B", "value": "c"}]}})
+    variables, warnings = environment(cloud, "app")
+    assert variables["A:B"] == "c"
+    assert warnings == ["Azure would reject this app: the setting name 'A:B' is not allowed on Linux"]
+    containers = [{"env": [{"name": "A", "secretRef": "db"}]}]
+    put(
+        cloud,
+        WORKER,
+        {"configuration": {"secrets": [{"name": "db"}]}, "template": {"containers": containers}},
+    )
+    warning = "Azure would reject this app: the secret 'db' has neither a value nor a keyVaultUrl"
+    assert environment(cloud, "worker")[1] == [warning]

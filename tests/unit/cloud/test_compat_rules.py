@@ -141,3 +141,46 @@ def test_a_retiring_api_version_is_only_a_notice(cloud):
 def test_rules_apply_while_the_pool_cannot_record_findings(cloud):
     cloud.findings.forward = lambda _: ApiError(503, "ServiceUnavailable", "").response
     assert cloud.call("PUT", f"{ACCOUNTS}/a-b", LOCATION).is_success != bool(cloud.compat.strict_rules)
+
+
+SITE = f"{GROUP}/providers/Microsoft.Web/sites/shop"
+PLAN = f"{GROUP}/providers/Microsoft.Web/serverFarms/plan"
+
+
+@pytest.mark.parametrize(
+    ("site", "expected"),
+    [
+        ({"properties": {}}, ()),
+        ({"kind": "functionapp,linux", "properties": {}}, ("app-settings", "BadRequest")),
+        ({"properties": {"reserved": True}}, ("app-settings", "BadRequest")),
+        ({"properties": {"serverFarmId": PLAN}}, ("app-settings", "BadRequest")),
+        ({"properties": {"siteConfig": {"linuxFxVersion": "PYTHON|3.13"}}}, ("app-settings", "BadRequest")),
+    ],
+)
+def test_the_setting_names_of_a_linux_app(cloud, site, expected):
+    check(cloud, PLAN, LOCATION | {"properties": {"reserved": True}})
+    check(cloud, SITE, LOCATION | site)
+    check(cloud, f"{SITE}/config/appsettings", {"properties": {"Database__Pass.word": "a", "A:B": None}})
+    listed = {"appSettings": [{"name": "api-key", "value": "a"}]}
+    check(cloud, f"{SITE}/config/web", {"properties": listed}, *expected)
+    check(cloud, SITE, {"properties": {"siteConfig": listed}}, *expected, method="PATCH")
+    check(cloud, f"{SITE}/config/appsettings", {"properties": {"A:B": "hunter2", "C=hunter2": ""}}, *expected)
+    assert "hunter2" not in str(cloud.findings)
+
+
+@pytest.mark.parametrize("kind", ["containerApps", "jobs"])
+def test_the_secrets_of_a_container_app(cloud, kind):
+    for secret, reference, *code in [
+        ({"name": "db-1", "value": "hunter2"}, "db-1"),
+        ({"name": "***", "value": "***"}, "db"),
+        ({"name": "Db", "value": "hunter2"}, "Db", "ContainerAppInvalidSecretName"),
+        ({"name": "db-", "value": "hunter2"}, None, "ContainerAppInvalidSecretName"),
+        ({"name": "db"}, "db", "ContainerAppSecretInvalid"),
+        ({"name": "db", "value": "", "keyVaultUrl": ""}, "db", "ContainerAppSecretInvalid"),
+        ({"name": "db", "value": "hunter2"}, "other", "ContainerAppSecretRefNotFound"),
+    ]:
+        containers = [{"env": [{"name": "A", "secretRef": reference}]}]
+        properties = {"configuration": {"secrets": [secret]}, "template": {"containers": containers}}
+        path = f"{GROUP}/providers/Microsoft.App/{kind}/worker"
+        check(cloud, path, LOCATION | {"properties": properties}, "app-settings" if code else "", *code)
+        assert "hunter2" not in str(cloud.findings)

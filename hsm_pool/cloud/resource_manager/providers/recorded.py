@@ -17,7 +17,7 @@ from typing import Final
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.resource_manager import recorded_types
+from hsm_pool.cloud.resource_manager import app_rules, recorded_types
 from hsm_pool.cloud.resource_manager.encrypted import public_fields
 from hsm_pool.cloud.resource_manager.provider import (
     POLL_SOON,
@@ -164,7 +164,10 @@ class RecordedTypes:
         if name == subnets.NETWORK_TYPE.lower():
             properties["subnets"] = subnets.for_network(call.id, body.nested("properties"), stored)
         elif name in web_apps.SITE_TYPES:
-            properties = self._web_apps.extract_config(call, properties)
+            properties = self._web_apps.extract_config(call, {**body.value, "properties": properties})
+        elif name in app_rules.CONTAINER_TYPES:
+            problems = [*app_rules.container_secrets(properties), *app_rules.secret_references(properties)]
+            app_rules.report(call, problems)
         elif name == _ASSOCIATION_TYPE:
             _require_learning_mode(call.request.json())
         resource = {**body.value, "properties": properties}

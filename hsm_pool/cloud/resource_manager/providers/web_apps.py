@@ -7,18 +7,20 @@ section is stored only as its own child resource, so the last write wins, as in 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
 from hsm_pool.cloud import placeholder_text
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import Response
-from hsm_pool.cloud.resource_manager import recorded_types
+from hsm_pool.cloud.resource_manager import app_rules, recorded_types
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.stored import returned_fields
 from hsm_pool.common.arm_json import field_at, spelling
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.errors import InvalidField
 
 SITE_TYPES: Final = ("microsoft.web/sites", "microsoft.web/sites/slots")
 PLAN_TYPE: Final = "microsoft.web/serverfarms"
@@ -45,6 +47,18 @@ def config(documents: DocumentStore, site: ResourceId, section: str) -> Document
     return inline[_WEB] | web[_WEB] if section == _WEB else (inline | web).get(section, {})
 
 
+def is_linux(documents: DocumentStore, site: ResourceId, resource: Document) -> bool:
+    """Return whether a site or its plan runs on Linux. Each client says so in another field."""
+    plan = None
+    with suppress(InvalidField):
+        plan = documents.get(ResourceId.parse(str(field_at(resource, "properties", "serverFarmId"))).key)
+    return bool(
+        "linux" in str(field_at(resource, "kind")).lower()
+        or field_at(config(documents, site, _WEB), "linuxFxVersion")
+        or any(field_at(item, "properties", "reserved") is True for item in (resource, plan))
+    )
+
+
 def config_ids(target: ResourceId) -> list[ResourceId]:
     """Return the sections that a write to ``target`` can change."""
     site = target.parent if target.type.lower().endswith("/config") else target
@@ -68,10 +82,12 @@ class WebApps:
             ]
         return types
 
-    def extract_config(self, call: ArmCall, properties: Document) -> Document:
+    def extract_config(self, call: ArmCall, site: Document) -> Document:
         """Store the request's ``siteConfig``, and return the site's other properties. Needs a transaction."""
-        self._update(call.id, field_at(call.request.json(), "properties", "siteConfig"))
-        return _without(properties, "siteconfig")
+        site_config = field_at(call.request.json(), "properties", "siteConfig")
+        self._update(call.id, site_config)
+        self._check_names(call, call.id, site, _split(site_config).get(_SETTINGS, {}))
+        return _without(site["properties"], "siteconfig")
 
     def with_config(self, site: Document) -> Document:
         """Add ``siteConfig`` to a site. As in Azure, it has no settings or connection strings."""
@@ -88,6 +104,11 @@ class WebApps:
                 after = _without(before, *map(str.lower, after)) | after
             if before or after:
                 self._save(site.child("config", section), after)
+
+    def _check_names(self, call: ArmCall, site: ResourceId, resource: Document, settings: Document) -> None:
+        """Call this after storing the request's other changes, which can make it a Linux site."""
+        if is_linux(self.documents, site, resource):
+            app_rules.report(call, app_rules.linux_settings(settings))
 
     def _save(self, target: ResourceId, properties: Document) -> None:
         self.documents.put(target.key, target.type, _document(target, properties))
@@ -132,10 +153,14 @@ class WebApps:
         body = JsonFields(call.request.json())
         properties = dict(body.nested(spelling(body.value, "properties")).value)
         with self.documents.transaction():
-            if not self.documents.get(site.key):
+            resource = self.documents.get(site.key)
+            if not resource:
                 raise not_found(site, "ParentResourceNotFound")
+            if name == _SETTINGS:
+                self._check_names(call, site, resource, _without(properties))
             if name == _WEB:
                 self._update(site, properties)
+                self._check_names(call, site, resource, _split(properties).get(_SETTINGS, {}))
             else:
                 if call.request.method == "PATCH":
                     properties = _without(config(self.documents, site, name) | properties)
