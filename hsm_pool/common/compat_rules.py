@@ -419,8 +419,9 @@ POLICY_ASSIGNMENT: Final = CompatRule(
     "Azure rejects an invalid policy assignment, such as one with nonComplianceMessages for a definition "
     "that checks keys, secrets or certificates.",
     "Correct or remove the property that the finding names.",
-    "Issue 1849 of Azure/Enterprise-Scale; pull request 243 of Azure/alzlib. Azure's response has not been "
-    "checked.",
+    "Azure Policy's assignment structure and resource name rules; issue 1849 of Azure/Enterprise-Scale; "
+    "issue 753 of Azure/enterprise-azure-policy-as-code; pull request 243 of Azure/alzlib. Azure's error "
+    "code is known only for an unknown policyDefinitionReferenceId.",
     service=RESOURCE_MANAGER,
 )
 AZURE_POLICY: Final = CompatRule(

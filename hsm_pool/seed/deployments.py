@@ -86,22 +86,22 @@ class SeededDeployments:
             name = vault.name.lower()
             found = [item for item in seed.objects if isinstance(item, Secret) and item.entry.vault == name]
             if found and _has_firewall(self._get(vault.url_path)):
-                self._converge_secrets(name, _secrets_template(vault, found))
+                self._converge_secrets(_secrets_template(vault, found))
                 moved = set(map(id, found))
                 seed = replace(seed, objects=tuple(item for item in seed.objects if id(item) not in moved))
         return self._changes, seed
 
-    def _converge_secrets(self, vault: str, template: Template) -> None:
+    def _converge_secrets(self, template: Template) -> None:
         try:
             self._converge(template)
         except CloudError as error:
             messages = (detail["message"] for detail in error.error.get("details", ()))
             if not (denial := next((text for text in messages if _POLICY_DENIAL in text), None)):
                 raise
-            with self._policies.excluding([vault], f"{template.where}: {denial}"):
-                self._converge(template)
+            with self._policies.exemption(f"{template.where}: {denial}") as token:
+                self._converge(template, CloudClient(self._client.gateway, lambda: token))
 
-    def _converge(self, template: Template) -> None:
+    def _converge(self, template: Template, client: CloudClient | None = None) -> None:
         deployment = template.deployment
         # A template can read, and overwrite, the resources of earlier ones.
         may_skip = all(change.action == "unchanged" for change in self._changes)
@@ -112,7 +112,7 @@ class SeededDeployments:
                 action = "unchanged"
             else:
                 prepared = azd.prepare(deployment, self._connection, development_client.NAME)
-                state = deploying.deploy(self._client, prepared)
+                state = deploying.deploy(client or self._client, prepared)
                 self.warnings += deploying.warnings(state)
         except UnreadableFile as error:
             raise InvalidSeed(f"{template.where}: {error}") from None
