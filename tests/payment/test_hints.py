@@ -97,3 +97,24 @@ def test_status_suggests_a_component_if_the_pending_ceremony_takes_one(tmp_path)
         admin.return_value.status.return_value = pb.GetPaymentStatusResponse(ceremonies=[pending])
         output = run(tmp_path, "status")
     assert "mhsm payment approve ID --officer-key KEY --component FILE --check-value HEX" in output
+
+
+@pytest.mark.parametrize(
+    ("check_value", "message"),
+    [("", "at least 6 digits"), ("1", "at least 6 digits"), ("000000", "does not have the check value")],
+)
+def test_approve_sends_nothing_without_the_right_check_value(tmp_path, check_value, message):
+    component = tmp_path / "component"
+    component.write_text("01" * 32)
+    pending = pb.Ceremony(
+        state=pb.CEREMONY_STATE_PENDING, proposal=pb.Proposal(create_lmk=pb.CreateLmk(components=2))
+    )
+    files = ("--officer-key", str(component), "--component", str(component))
+    with (
+        mock.patch.object(CommonOptions, "connect"),
+        mock.patch.object(ceremony_commands, "PaymentAdmin") as admin,
+    ):
+        admin.return_value.status.return_value = pb.GetPaymentStatusResponse(ceremonies=[pending])
+        output = run(tmp_path, "approve", "--yes", *files, "--check-value", check_value)
+    assert message in output
+    admin.return_value.approve.assert_not_called()

@@ -122,7 +122,8 @@ def approve(
     If you skip the confirmation with --yes, give the CEREMONY_ID that you reviewed. An administrator could
     have replaced that ceremony with a different one in the meantime.
     """
-    if (component_file is None) != (check_value is None) or len(check_value or "------") < 6:
+    is_too_short = check_value is not None and len(check_value) < 6
+    if (component_file is None) != (check_value is None) or is_too_short:
         raise click.UsageError(
             "--component and --check-value must be given together, and the check value must have at least "
             "6 digits"
