@@ -22,10 +22,12 @@ from hsm_pool import seed
 from hsm_pool.cli.main import mhsm
 from hsm_pool.client.connection import NoConnection
 from hsm_pool.client.errors import PoolClosed
+from hsm_pool.client.pool import Pool
 from hsm_pool.console import monitor, objects, text
 from hsm_pool.console.clients import Clients
-from hsm_pool.errors import PermissionDenied
+from hsm_pool.errors import Overloaded, PermissionDenied
 from hsm_pool.partition.services.compat import compatibility
+from mhsm.compat.v1.compat_pb2 import ListFindingsResponse
 from security_domain import container
 from security_domain.officers import certificate_pem, save_private_key
 from tests.console import sample_data, served
@@ -679,6 +681,22 @@ def test_findings_are_shown_with_their_remedy_and_can_be_cleared(console, pool):
     page = console.text("/compatibility").lower()
     assert all(each.lower() in page for each in (finding.message, finding.azure, finding.remedy))
     assert "No findings" in text_of(act(console, "compat/clear", confirm="yes"))
+
+
+def test_a_partition_that_does_not_respond_is_shown_as_not_checked(console, monkeypatch):
+    get_ceremony = Pool.get_ceremony
+
+    def get_ceremony_except_at_2(client, partition):
+        if partition == 2:
+            raise Overloaded("the partition is busy")
+        return get_ceremony(client, partition)
+
+    monkeypatch.setattr(Pool, "get_ceremony", get_ceremony_except_at_2)
+    monkeypatch.setattr(Pool, "compat_report", lambda _: ListFindingsResponse(missing_partitions=[2]))
+    monkeypatch.setattr(Pool, "clear_compat_findings", lambda _: [2])
+    assert "Ceremonies were not checked at partition 2" in console.text("/ceremonies")
+    assert "Not fully checked" in console.text("/compatibility")
+    assert "findings may remain" in text_of(console.post("/actions/compat/clear", confirm="yes")).lower()
 
 
 def test_the_access_report_shows_used_actions_and_filters_by_principal(console, pool):

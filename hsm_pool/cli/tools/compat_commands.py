@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from datetime import UTC
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -10,6 +11,7 @@ import click
 from hsm_pool.cli.common.exit_codes import FAILED, UNREACHABLE, fail
 from hsm_pool.cli.common.options import CommonOptions, as_administrator
 from hsm_pool.client.compat_summary import no_response_from, summary_lines
+from hsm_pool.cloud.settings import hosted_directory
 from hsm_pool.common import timestamps
 
 if TYPE_CHECKING:
@@ -32,18 +34,24 @@ def report_(check: bool, common: CommonOptions) -> None:
     """List the requests that Azure would have rejected, with how often each occurred and how to fix it."""
     with common.connect() as pool:
         response = pool.compat_report()
+        hosted = hosted_directory(Path(pool.connection.data_directory), "")
+    # Partitions store their findings in memory, and each additional Managed HSM is a separate pool.
+    not_checked = ["requests from before each partition's last start"]
+    not_checked += [f"the Managed HSM {path.name}" for path in sorted(hosted.glob("[!.]*/"))]
     lines = summary_lines(response.findings, per_rule_max=None) or ["no findings"]
     lines += summary_lines(response.notices, per_rule_max=None, noun="notice")
     if response.discarded:
         lines.append(f"older findings that were discarded: {response.discarded}")
     if response.missing_partitions:
         lines.append(f"the report is incomplete: {no_response_from(response.missing_partitions)}")
+    lines += [f"not checked: {subject}" for subject in not_checked]
     document = {
         "findings": [_document(finding) for finding in response.findings],
         "notices": [_document(notice) for notice in response.notices],
         "strict_rules": list(response.strict_rules),
         "missing_partitions": list(response.missing_partitions),
         "discarded": response.discarded,
+        "not_checked": not_checked,
     }
     next_steps = "mhsm help compatibility\nmhsm compat clear" if response.findings else ""
     common.report(document, text=lines, next_steps=next_steps)

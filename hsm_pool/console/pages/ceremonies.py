@@ -104,8 +104,14 @@ def _show(visit: Visit) -> Response:
     if sum(isinstance(each, str) for each in found.values()) == len(responding):
         pool.get_ceremony(responding[0] if responding else 0)  # raises the error that the page shows
     active = [each for each in found.values() if not isinstance(each, str) and not each.complete]
+    not_checked = [
+        row["index"]
+        for row in rows
+        if row["state"] == "UNREACHABLE" or isinstance(found.get(row["index"]), str)
+    ]
     return visit.render(
         "ceremonies.html",
+        not_checked=not_checked,
         states={row["state"] for row in rows},
         ceremonies=[_progress(ceremony, visit.clients) for ceremony in active],
     )

@@ -6,6 +6,8 @@ from typing import Final
 
 from starlette.responses import Response
 
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
+from hsm_pool.client.compat_summary import no_response_from
 from hsm_pool.common.compat_rules import service_of
 from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action, Done, Form, Values
@@ -27,7 +29,8 @@ def _clear(visit: Visit) -> Form:
     visit.section = "compatibility"
 
     def run(_: Values) -> Done:
-        visit.pool(ADMINISTRATOR).clear_compat_findings()
+        if missing := visit.pool(ADMINISTRATOR).clear_compat_findings():
+            fail(f"some findings may remain: {no_response_from(missing)}", "mhsm status", UNREACHABLE)
         return Done("Cleared the findings.")
 
     description = "A finding returns when a program makes the same mistake again."

@@ -13,10 +13,13 @@ pytest.importorskip("azure.keyvault.secrets", reason="Azure's SDK is not install
 
 import requests
 from azure.core.exceptions import HttpResponseError, ResourceNotFoundError
+from click.testing import CliRunner
 
 from hsm_pool import limits
 from hsm_pool.cli.pool import run_report
+from hsm_pool.cli.tools.compat_commands import compat_group
 from hsm_pool.client.pool import Pool
+from hsm_pool.cloud.settings import hosted_directory
 from hsm_pool.common.compat_rules import RULES
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.runtime.peer_broadcast import PeerBroadcast
@@ -214,6 +217,21 @@ def test_a_new_algorithm_needs_a_new_version(azure: Azure) -> None:
     assert rejection(azure, "POST", f"{azure.url()}/keys/mac/sign?api-version=7.5", body)[0] == 400
 
 
+def test_the_check_names_what_it_did_not_read(azure: Azure, monkeypatch: pytest.MonkeyPatch) -> None:
+    where = ("--data-dir", str(azure.pool.directory))
+    monkeypatch.setattr(PeerBroadcast, "call", lambda *_: ([], [2]))
+    other_hsm = hosted_directory(azure.pool.directory, "second")
+    other_hsm.mkdir(parents=True)
+    try:
+        checked = CliRunner().invoke(compat_group, ["report", "--check", *where])
+    finally:
+        other_hsm.rmdir()
+    assert checked.exit_code == 5
+    assert "the report is incomplete: no response from partition 2" in checked.stdout
+    assert "not checked: the Managed HSM second" in checked.stdout
+    assert CliRunner().invoke(compat_group, ["clear", *where]).exit_code == 5
+
+
 def test_the_report_merges_partitions_and_is_the_same_on_every_api(azure: Azure) -> None:
     def make_mistake(partition: int) -> None:
         azure.secrets(partition, api_version="2099-01-01").set_secret("db-password", VALUE)
@@ -229,7 +247,8 @@ def test_the_report_merges_partitions_and_is_the_same_on_every_api(azure: Azure)
     assert azure.administrator.compat_findings(since)[0].count == 2
     where = ("--data-dir", str(azure.pool.directory))
     over_http = RestClient(azure.pool, 1).call("GET", "/_mhsm/compat/findings", version="").value
-    assert json.loads(mhsm("compat", "report", "--json", *where).stdout) == over_http
+    from_command = json.loads(mhsm("compat", "report", "--json", *where).stdout)
+    assert from_command == over_http | {"not_checked": ["requests from before each partition's last start"]}
     checked = mhsm("compat", "report", "--check", *where, check=False)
     assert checked.returncode == 1
     assert f"3x {azure.vault}: {finding.message}\n  Remedy: {finding.remedy}" in checked.stdout
