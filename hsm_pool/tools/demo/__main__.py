@@ -98,7 +98,7 @@ class Demo:
         if lost:
             self.say(f"LOST: {', '.join(lost)}")
         self.say(
-            f"{len(workload.ledger.states)} workload keys compared: {len(lost)} acknowledged writes lost; "
+            f"{len(workload.ledger.known())} workload keys compared: {len(lost)} acknowledged writes lost; "
             "the old signature verifies, the file decrypts"
         )
         return {
@@ -136,7 +136,7 @@ class Demo:
         """Kill a partition and its etcd member under load, and measure the outage and the recovery time."""
         time.sleep(self._seconds / 2)
         victim = random.Random(self._seed).randrange(3)  # noqa: S311 - not used for secrets
-        before = self._incarnation(victim)
+        before = self._await(lambda: self._status(victim), f"the status of partition {victim}").incarnation
         self._await(lambda: workload.writes_in_flight > 0, "a write in flight")
         workload.crypto.mark()
         workload.writes.mark()
@@ -146,6 +146,7 @@ class Demo:
         self.say(f"kill -9 of partition {victim} and its store member, under load")
         self._await(lambda: self._has_recovered(victim, before), "the partition to recover")
         heal_ms = round((time.monotonic() - killed_at) * 1000)
+        self._await_load(workload)
         time.sleep(self._seconds / 2)
         figures = {
             "crypto_gap_ms": workload.crypto.gap_ms(),
@@ -157,6 +158,13 @@ class Demo:
             f"{figures['write_gap_ms']} ms for writes; partition {victim} healed after {heal_ms} ms"
         )
         return figures
+
+    def _await_load(self, workload: Workload) -> None:
+        """Wait until the pool has acknowledged another signature and another write."""
+        signatures = workload.crypto.acknowledged
+        writes = workload.writes.acknowledged
+        self._await(lambda: workload.crypto.acknowledged > signatures, "a signature after the kill")
+        self._await(lambda: workload.writes.acknowledged > writes, "a write after the kill")
 
     def _report_load(self, workload: Workload) -> None:
         for name, tally in (("signatures", workload.crypto), ("writes", workload.writes)):
@@ -204,8 +212,9 @@ class Demo:
 
     def _kill(self, index: int, what: str) -> None:
         process_id = load_connection(self._data).partitions[index].process_ids[what]
-        if process_id:
-            os.kill(process_id, signal.SIGKILL)
+        if not process_id:
+            raise RuntimeError(f"cannot kill the {what} process of node {index}: it is not running")
+        os.kill(process_id, signal.SIGKILL)
 
     def _status(self, index: int) -> Any:
         try:
@@ -213,10 +222,6 @@ class Demo:
                 return pool.partition_status(index)
         except MHSMError:
             return None
-
-    def _incarnation(self, index: int) -> int:
-        status = self._status(index)
-        return status.incarnation if status else 0
 
     def _has_recovered(self, index: int, incarnation: int) -> bool:
         status = self._status(index)
@@ -228,12 +233,14 @@ class Demo:
             status and status.state == state and (status.fresh or state != _SERVING) for status in statuses
         )
 
-    def _await(self, condition: Callable[[], bool], what: str) -> None:
+    def _await(self, condition: Callable[[], Any], what: str) -> Any:
+        """Return the first true value of ``condition``."""
         deadline = time.monotonic() + _WAIT_SECONDS
-        while not condition():
+        while not (value := condition()):
             if time.monotonic() > deadline:
                 raise RuntimeError(f"timed out after {_WAIT_SECONDS:.0f} s waiting for {what}")
             time.sleep(_POLL_SECONDS)
+        return value
 
 
 def main() -> int:

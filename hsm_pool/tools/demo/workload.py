@@ -45,15 +45,23 @@ class Ledger:
         with self.lock:
             self.states[key_id] = (state, public_key_der or self.states.get(key_id, (state, b""))[1])
 
-    def lost(self, pool: Pool) -> list[str]:
-        """Return the ids of keys whose state in the pool differs from the acknowledged state."""
+    def known(self) -> dict[str, tuple[KeyState, bytes]]:
+        """Return the keys that can be compared, which are those whose last write has a known outcome."""
         with self.lock:
-            known = dict(self.states)
-        return [
-            key_id
-            for key_id, (state, public_key) in sorted(known.items())
-            if state is not KeyState.UNKNOWN and _read_key(pool, key_id) != (state, public_key)
-        ]
+            return {
+                key_id: entry for key_id, entry in self.states.items() if entry[0] is not KeyState.UNKNOWN
+            }
+
+    def lost(self, pool: Pool) -> list[str]:
+        """Return the ids of keys whose state in the pool differs from the acknowledged state.
+
+        Raises:
+            RuntimeError: There is no key to compare.
+        """
+        known = self.known()
+        if not known:
+            raise RuntimeError("lost writes were not checked: no key has an acknowledged state")
+        return [key_id for key_id, entry in sorted(known.items()) if _read_key(pool, key_id) != entry]
 
 
 def _read_key(pool: Pool, key_id: str) -> tuple[KeyState | None, bytes]:

@@ -78,7 +78,9 @@ class Rehearsal:
                     "fill", f"created {self._count} keys of each type, with versions and deletions"
                 ):
                     keys.create(pool, self._count, self._seed, self.progress_callback("created"))
-                with self.step("record", "recorded every version; signed and encrypted with every key"):
+                with self.step(
+                    "record", "recorded every version; signed or encrypted with every enabled key"
+                ):
                     before = keys.record(pool, self.progress_callback("recorded"), use=True)
             what = "created custom roles and role assignments at pool and key scope"
             with self.step("roles", what), Pool.connect(lost, "administrator") as administrator:
@@ -102,15 +104,22 @@ class Rehearsal:
                     wrong += roles.mismatches(roles_before, administrator)
         finally:
             down(recovered)
-        for text in wrong[:20]:
-            self.say(f"MISMATCH: {text}")
         parts = ("new_pool", "recover_domain", "restore")
         self.seconds["recovery_total"] = round(sum(self.seconds[part] for part in parts), 3)
-        self.say(f"{len(before)} keys compared, {len(wrong)} mismatches; {len(roles_before)} roles")
+        return self.summarize(len(before), len(roles_before), wrong)
+
+    def summarize(self, key_count: int, role_count: int, wrong: list[str]) -> dict[str, Any]:
+        """Print and return the verdict on a comparison of that many keys and roles."""
+        if key_count != self._count:
+            wrong = [f"pool A listed {key_count} of the {self._count} keys that were created", *wrong]
+        for text in wrong[:20]:
+            self.say(f"MISMATCH: {text}")
+        self.say(f"{key_count} keys compared, {len(wrong)} mismatches; {role_count} roles")
         return {
-            "ok": not wrong and len(before) == self._count,
-            "keys": len(before),
-            "roles": len(roles_before),
+            "ok": not wrong,
+            "compared": True,
+            "keys": key_count,
+            "roles": role_count,
             "mismatches": len(wrong),
             "seconds": self.seconds,
         }
@@ -204,7 +213,13 @@ def main() -> int:
             return INTERRUPTED
         except (RuntimeError, MHSMError) as error:
             print(f"rehearsal: {error} (seed {seed})", file=sys.stderr)
-            summary = {"ok": False, "keys": 0, "mismatches": 0, "seconds": rehearsal.seconds}
+            summary = {
+                "ok": False,
+                "compared": False,
+                "keys": 0,
+                "mismatches": 0,
+                "seconds": rehearsal.seconds,
+            }
     print(json.dumps(summary))
     return 0 if summary["ok"] else 1
 
