@@ -20,7 +20,7 @@ from prometheus_client import CollectorRegistry
 from benchmarks.bench_pool import PARTITIONS, BenchmarkPool
 from benchmarks.offered_load import ITEMS, KEY, Load, Outcome, offered
 from benchmarks.summaries import percentile
-from hsm_pool.errors import MHSMError
+from hsm_pool.errors import KeyNotFound, MHSMError
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.observability.metrics import CallMetrics
@@ -207,12 +207,14 @@ def _cost_us() -> dict[str, float]:
 
 def _lost(pool: BenchmarkPool, names: list[str]) -> int:
     """Return how many acknowledged keys some partition does not have."""
+    if not names:
+        raise RuntimeError("lost writes were not checked: the pool acknowledged no write")
     lost: set[str] = set()
     for index in range(PARTITIONS):
         with pool.client(partition=index, timeout_seconds=30.0) as client:
             for name in names:
                 try:
                     client.get_key(name)
-                except MHSMError:
+                except KeyNotFound:
                     lost.add(name)
     return len(lost)

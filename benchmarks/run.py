@@ -447,6 +447,9 @@ def main() -> int:
     elif not arguments.json:
         print_tables(result)
     print(json.dumps(result))
+    if "overload" in result and result["overload"]["writes"]["lost"]:
+        _say("the pool lost acknowledged writes")
+        return 1
     return 0
 
 

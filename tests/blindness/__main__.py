@@ -20,6 +20,7 @@ from tests.support.process_memory import Unreadable
 from tests.support.running_pool import ROOT
 
 _HITS_SHOWN = 20
+_OMITTED_BY_QUICK = "patch, lost disk, proof of quorum and unlock"
 NOT_COVERED = "docs/concepts/threat-model.md#what-the-proof-of-blindness-covers"
 
 
@@ -38,6 +39,14 @@ class _Progress:
     def seconds(self) -> float:
         """The seconds since the start."""
         return time.monotonic() - self._began
+
+
+def _not_checked(result: Result, *, quick: bool) -> list[str]:
+    if not result.scanned:
+        return ["everything, because the scans did not finish"]
+    if quick:
+        return [_OMITTED_BY_QUICK]
+    return []
 
 
 def _summary(result: Result, mutants_caught: int, seconds: float, *, not_seen: bool) -> dict[str, Any]:
@@ -101,9 +110,7 @@ def main() -> int:
     """Run the proof; the last line of standard output is one JSON object."""
     parser = argparse.ArgumentParser(prog="prove-blind", description="Prove that the controller is blind.")
     parser.add_argument("--json", action="store_true", help="print the JSON object only")
-    parser.add_argument(
-        "--quick", action="store_true", help="without patch, lost disk, proof of quorum and unlock"
-    )
+    parser.add_argument("--quick", action="store_true", help=f"without {_OMITTED_BY_QUICK}")
     arguments = parser.parse_args()
     os.environ["PATH"] = f"{os.environ['PATH']}{os.pathsep}{ROOT / '.etcd'}"
     progress = _Progress(quiet=arguments.json)
@@ -121,8 +128,12 @@ def main() -> int:
         except (NothingProved, ControlFailed, AssertionError, subprocess.SubprocessError) as error:
             print(f"prove-blind: {error}", file=sys.stderr)
     summary = _summary(result, caught, progress.seconds, not_seen=not_seen)
+    summary["not_checked"] = _not_checked(result, quick=arguments.quick)
     if not arguments.json:
-        _report(result)
+        if result.scanned:
+            _report(result)
+        for subject in summary["not_checked"]:
+            print(f"not checked: {subject}")
     print(json.dumps(summary))
     return 0 if summary["ok"] else 1
 

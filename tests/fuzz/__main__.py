@@ -111,6 +111,8 @@ def _fuzz(name: str, seconds: int, output: Path) -> dict[str, Any]:
     findings = _findings(
         targets.load(name), [*_fatal_inputs(directory), *sorted(directory.glob("finding-*"))]
     )
+    if not executions and not findings:
+        raise FuzzerFailed(f"the fuzzer of {name} ran no input; see {directory}")
     return {"target": name, "executions": executions, "directory": str(directory), "findings": findings}
 
 

@@ -84,3 +84,16 @@ def test_the_command_replays_an_input(
     result = CliRunner().invoke(main, ["names", "--replay", str(tmp_path / "input"), "--json"])
     findings = json.loads(result.stdout)["targets"][0]["findings"]
     assert (result.exit_code, len(findings)) == (exit_code, exit_code)
+
+
+@pytest.mark.parametrize("succeeds", [True, False])
+def test_the_command_fails_if_the_fuzzer_runs_no_input(
+    succeeds: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def run_worker(_name: str, _directory: Path, _seconds: int, log: Path) -> bool:
+        log.touch()
+        return succeeds
+
+    monkeypatch.setattr(targets, "load", lambda _: Target("empty", []))
+    monkeypatch.setattr("tests.fuzz.__main__._run_worker", run_worker)
+    assert CliRunner().invoke(main, ["names", "--output", str(tmp_path)]).exit_code == 3

@@ -57,6 +57,8 @@ _EXTERNAL_KEY = "wrapping-1"
 _VAULT = "suites"
 _HSM = "suites-hsm"
 _SECONDS = 1800
+_PYTEST_FINISHED = {0, 1, 5}
+"""pytest's exit codes when it has run all the selected tests: all passed, some failed, none were selected."""
 
 
 _KNOWN_FAILURES = {
@@ -204,6 +206,8 @@ def killing(pool: BenchmarkPool, chance: random.Random) -> Iterator[Counter[int]
     finally:
         over.set()
         thread.join()
+    if not kills:
+        print("not checked: --kill, because the tests ended before the first kill", file=sys.stderr)
 
 
 def environment(
@@ -294,7 +298,7 @@ def run(
                     "asyncio_mode=auto",
                     "-q",
                 ]
-                subprocess.run(
+                done = subprocess.run(
                     [*named, _PYTHON, "-m", "pytest", *plugins, f"--junitxml={report}", *chosen, *arguments],
                     cwd=source,
                     env=environment(pool, second, url, extra_variables),
@@ -303,6 +307,8 @@ def run(
                     stdout=sys.stderr,
                 )
                 outcomes += _outcomes(report, killed=kills is not None)
+                if done.returncode not in _PYTEST_FINISHED:
+                    outcomes.append((name, "error", f"pytest exited with {done.returncode}"))
                 if suite.active and kills is None:
                     with pool.client("administrator") as client:
                         print(*summary_lines(client.compat_findings()), sep="\n", file=sys.stderr)
@@ -402,6 +408,9 @@ def main() -> int:
     outcomes = {
         name: (run_go if name in GO_SUITES else run)(name, more, given.kill, pool_options) for name in names
     }
+    for name, tests in outcomes.items():
+        if all(outcome == "skipped" for _, outcome, _ in tests):
+            tests.append((name, "error", "not checked: no test ran"))
     if given.json:
         print(json.dumps(outcomes))
     else:

@@ -1,0 +1,201 @@
+"""The checks in scripts/ and examples/ fail when a step fails, gives a wrong result, or checks nothing."""
+
+from __future__ import annotations
+
+import json
+import os
+import runpy
+import shutil
+import subprocess
+import sys
+from collections import Counter
+from contextlib import nullcontext
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
+
+import pytest
+
+from tests.blindness import __main__ as blindness
+from tests.blindness import mutants
+from tests.blindness.proof import NothingProved, Proof, Result
+from tests.blindness.scans import Scanned
+from tests.in_process.pool import InProcessPool
+from tests.support.running_pool import ROOT
+
+SCRIPTS = ROOT / "scripts"
+
+
+def write_program(path: Path, body: str) -> None:
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"#!/bin/sh\n{body}\n")
+    path.chmod(0o755)
+
+
+@pytest.mark.parametrize(
+    ("script", "failing", "exit_code"),
+    [
+        ("check", "nothing", 0),
+        ("check", "ruff format", 7),
+        ("check", "ruff check", 7),
+        ("check", "mypy", 7),
+        ("check", "lint-imports", 7),
+        ("check", "python scripts/lint-proto", 7),
+        ("check", "mkdocs", 7),
+        ("test --quick", "nothing", 0),
+        ("test --quick", "mkdocs", 7),
+        ("test --quick", "python -m pytest", 7),
+        ("test", "setup object-store", 7),
+        ("generate client", "python", 7),
+        ("coverage false", "nothing", 1),
+    ],
+)
+def test_a_failed_step_fails_its_script(tmp_path: Path, script: str, failing: str, exit_code: int) -> None:
+    body = f'case "${{0##*/}} $*" in "{failing}"*) exit 7 ;; esac'
+    for name in ("ruff", "mypy", "lint-imports", "python"):
+        write_program(tmp_path / ".venv/bin" / name, body)
+    write_program(tmp_path / ".programs/docs/bin/mkdocs", body)
+    write_program(tmp_path / "scripts/setup", body)
+    for name in ("check", "test", "generate", "generate-client", "coverage", "coverage_hook.py"):
+        shutil.copy(SCRIPTS / name, tmp_path / "scripts")
+    name, *arguments = script.split()
+    done = subprocess.run([tmp_path / "scripts" / name, *arguments], capture_output=True, check=False)
+    assert done.returncode == exit_code, done.stderr
+
+
+@pytest.mark.parametrize(
+    ("steps", "failed"),
+    [
+        ("try echo valid; expect_output ^valid", "0"),
+        ("try false; try true", "1"),
+        ("try echo invalid; expect_output ^valid; try true", "1"),
+    ],
+)
+def test_a_try_script_remembers_a_failed_command_or_wrong_output(
+    tmp_path: Path, steps: str, failed: str
+) -> None:
+    command = ["bash", "-euc", f'source "$0"; {steps}; echo "$failed"', SCRIPTS / "try_steps.sh"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert done.stdout.splitlines()[-1] == failed
+
+
+# The terraform example checks only the exit codes of tofu, and spring-boot connects to a fixed port.
+EXAMPLES = sorted(
+    {path.parent.name for path in ROOT.glob("examples/*/run.sh")} - {"terraform", "spring-boot"}
+)
+CLIENTS = "az cosign dotnet go jar jarsigner java mhsm mvn node python3 sops tofu vault"
+
+
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_an_example_fails_if_its_programs_succeed_without_doing_anything(
+    tmp_path: Path, example: str
+) -> None:
+    called = tmp_path / "called"
+    for name in CLIENTS.split():
+        write_program(tmp_path / "bin" / name, f': >"{called}"')
+    write_program(tmp_path / "bin/openssl", "echo random")
+    variables = dict.fromkeys(
+        ("AZURE_SUBSCRIPTION_ID", "AZURE_TENANT_ID", "AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET"), "unused"
+    )
+    variables["AZURE_STORAGE_CONNECTION_STRING"] = "BlobEndpoint=unused"
+    variables["PATH"] = f"{tmp_path / 'bin'}:{os.defpath}"
+    variables["TMPDIR"] = str(tmp_path)
+    variables["SECONDS"] = "9999"  # ends the examples' waits
+    command = [ROOT / "examples" / example / "run.sh", "certificate", "key"]
+    done = subprocess.run(command, env=variables, capture_output=True, timeout=100, check=False)
+    assert (done.returncode, called.exists()) == (1, True), done.stderr
+
+
+def test_lint_proto_finds_changed_missing_and_extra_files(tmp_path: Path) -> None:
+    for name in ("old/same.py", "new/same.py", "old/changed.pyi", "old/extra.py", "new/missing.py"):
+        write_program(tmp_path / name, "")
+    write_program(tmp_path / "new/changed.pyi", "changed")
+    differences = runpy.run_path(str(SCRIPTS / "lint-proto"))["differences"]
+    assert differences(tmp_path / "old", tmp_path / "new") == ["changed.pyi", "extra.py", "missing.py"]
+
+
+@pytest.mark.parametrize(
+    ("outcomes", "exit_code"),
+    [([], 1), (["skipped"], 1), (["passed", "failure"], 1), (["passed", "skipped"], 0)],
+)
+def test_azure_suites_fails_if_a_test_fails_or_none_ran(
+    monkeypatch: pytest.MonkeyPatch, outcomes: list[str], exit_code: int
+) -> None:
+    from tests.interop import azure_suites
+
+    monkeypatch.setattr(azure_suites, "run", lambda *_: [("test", outcome, "") for outcome in outcomes])
+    monkeypatch.setattr(sys, "argv", ["azure-suites", "azure-keyvault-secrets"])
+    assert azure_suites.main() == exit_code
+
+
+CLEAN = Scanned("memory", "", 1, Counter())
+LEAKED = Scanned("memory", "", 1, Counter({"RSA key (raw)": 1}))
+
+
+@pytest.mark.parametrize(
+    ("result", "missed_mutants", "exit_code"),
+    [
+        (Result([CLEAN], forms=1, control_hits=2), 0, 0),
+        (Result([CLEAN], forms=1, control_hits=2), 1, 1),
+        (Result([LEAKED], forms=1, control_hits=2), 0, 1),
+        (Result([CLEAN], ["a reply had text"], forms=1, control_hits=2), 0, 1),
+        (Result([CLEAN], forms=1, control_hits=1), 0, 1),
+        (Result([CLEAN]), 0, 1),
+    ],
+    ids=["sound", "missed mutant", "leak", "outside the contract", "failed control", "no secrets"],
+)
+def test_prove_blind_fails_unless_every_part_passes(
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    result: Result,
+    missed_mutants: int,
+    exit_code: int,
+) -> None:
+    monkeypatch.setenv("PATH", os.environ["PATH"])  # main() extends it
+    monkeypatch.setattr(Proof, "short", lambda *_, **__: result)
+    monkeypatch.setattr(mutants, "check_all", lambda _: (len(mutants.MUTANTS) - missed_mutants, True))
+    monkeypatch.setattr(sys, "argv", ["prove-blind", "--quick"])
+    assert blindness.main() == exit_code
+    assert "not checked: patch, lost disk" in capsys.readouterr().out
+
+
+def test_an_unfinished_proof_reports_nothing_as_checked(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def fail(_: Proof) -> Result:
+        raise NothingProved("the controller received no error")
+
+    monkeypatch.setenv("PATH", os.environ["PATH"])  # main() extends it
+    monkeypatch.setattr(Proof, "full", fail)
+    monkeypatch.setattr(sys, "argv", ["prove-blind"])
+    assert blindness.main() == 1
+    line, summary = capsys.readouterr().out.splitlines()
+    assert line == f"not checked: {json.loads(summary)['not_checked'][0]}"
+
+
+def test_the_overload_benchmark_fails_on_a_lost_write_or_without_writes(
+    api_pool: InProcessPool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, "pycurl", ModuleType("pycurl"))  # only the load generators use it
+    from benchmarks import overload, run
+
+    with api_pool.client() as client:
+        stored = client.create_key("stored", key_type="EC", curve="P-256").name
+        pool = SimpleNamespace(client=lambda **_: nullcontext(client))
+        assert overload._lost(pool, [stored, "keys/absent"]) == 1
+        with pytest.raises(RuntimeError, match="lost writes were not checked"):
+            overload._lost(pool, [])
+    monkeypatch.setattr(run, "measure_only", lambda *_: {"overload": {"writes": {"lost": 1}}})
+    monkeypatch.setattr(sys, "argv", ["benchmark", "overload", "--json"])
+    assert run.main() == 1
+
+
+@pytest.mark.full
+@pytest.mark.pool
+def test_try_payment_clients_fails_if_the_clients_do_nothing(tmp_path: Path) -> None:
+    script = runpy.run_path(str(SCRIPTS / "try-payment-clients"))
+    for name in (script["_PRESSURE"], script["_FUNCTIONAL"], f"{script['_AWS']}/unused"):
+        write_program(tmp_path / name, "")
+    command = [sys.executable, SCRIPTS / "try-payment-clients", tmp_path, "--python", "true"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False)
+    assert done.returncode == 1, done.stderr
+    assert Counter(word for word in done.stdout.split() if word in {"passed", "FAILED"}) == {"FAILED": 11}
