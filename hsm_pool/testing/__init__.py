@@ -7,7 +7,7 @@
         assert secrets.set_secret("db-password", "hunter2").value == "hunter2"
 
 Every pytest run imports this module, so it is kept cheap: it imports the package's other modules only when a
-pool is needed, and it has no hook that runs for each test.
+pool is needed, and it does not affect a run that uses neither its options nor its fixtures.
 
 In this package, the ``managed_hsm`` module starts the pool, ``session`` applies pytest's options to it, and
 ``process_setup`` configures the test process to use it. ``proxy`` does all that before collection, for
@@ -19,6 +19,7 @@ which is used without a fixture.
 
 from __future__ import annotations
 
+import os
 import sys
 import warnings
 from argparse import Namespace
@@ -44,7 +45,12 @@ _WORKER_FINDINGS = "mhsm_findings"
 _NOTES: pytest.StashKey[list[str]] = pytest.StashKey()
 _WORKER_NOTES = "mhsm_notes"
 _PROXY: pytest.StashKey[Proxy | None] = pytest.StashKey()
+_WATCHED_EVENTS: pytest.StashKey[set[str]] = pytest.StashKey()
 _LOOKUP_EVENTS = frozenset({"socket.getaddrinfo", "socket.gethostbyname"})
+_INI_OPTIONS = (
+    *("mhsm_strict", "mhsm_strict_except", "mhsm_seed_files", "mhsm_azure_policy"),
+    *("mhsm_reuse", "mhsm_proxy", "mhsm_allow_hosts"),
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -113,15 +119,36 @@ def _set_up(config: pytest.Config, flags: Namespace) -> None:
             config, Settings(config, flags), config.stash[_FINDINGS], config.stash[_NOTES]
         )
         config.pluginmanager.register(config.stash[_PROXY])
-        advice = "The client ignores HTTPS_PROXY, so mhsm_proxy cannot redirect it"
-    else:
-        advice = "To use the simulator, set the ini option mhsm_proxy = true or pass --mhsm-proxy"
-    _warn_about_azure_lookups(config, advice)
+    if _is_configured(config, flags):
+        _warn_about_azure_lookups(config)
 
 
-def _warn_about_azure_lookups(config: pytest.Config, advice: str) -> None:
+def _is_configured(config: pytest.Config, flags: Namespace) -> bool:
+    """Return whether the run sets an option of the plugin, filters its warning, or is under ``mhsm run``."""
+    has_flag = any(value for name, value in vars(flags).items() if name.startswith("mhsm_"))
+    has_ini_option = any(config.getini(name) for name in _INI_OPTIONS)
+    filters = [*config.getini("filterwarnings"), *(flags.pythonwarnings or ())]
+    has_filter = any("mhsm" in entry for entry in filters)
+    pool = os.environ.get("MHSM_DATA_DIR", "")
+    trusts_pool = bool(pool) and os.environ.get("SSL_CERT_FILE", "").startswith(pool)
+    return has_flag or has_ini_option or has_filter or trusts_pool
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Also warn in the tests that run before the first one that uses the pool."""
+    if any("_mhsm_lookup_warnings" in getattr(item, "fixturenames", ()) for item in session.items):
+        _warn_about_azure_lookups(session.config)
+
+
+def _warn_about_azure_lookups(config: pytest.Config) -> None:
     """Warn when this process resolves a vault or HSM host of Azure. A proxy's clients never do."""
+    if _WATCHED_EVENTS in config.stash:
+        return
     events = set(_LOOKUP_EVENTS)
+    config.stash[_WATCHED_EVENTS] = events
+    advice = "To use the simulator, set the ini option mhsm_proxy = true or pass --mhsm-proxy"
+    if config.stash.get(_PROXY, None):
+        advice = "The client ignores HTTPS_PROXY, so mhsm_proxy cannot redirect it"
 
     def audit(event: str, arguments: tuple[Any, ...]) -> None:
         if event in events:
@@ -162,10 +189,16 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: p
             terminalreporter.line(line)
 
 
+@pytest.fixture(scope="session")
+def _mhsm_lookup_warnings(pytestconfig: pytest.Config) -> None:
+    """Identifies the tests that use the pool. A suite may have a ``managed_hsm`` fixture of its own."""
+    _warn_about_azure_lookups(pytestconfig)
+
+
 # The function has another name because importing the module managed_hsm sets that attribute of this package.
 @pytest.fixture(scope="session", name="managed_hsm")
 def _managed_hsm(
-    tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config
+    tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config, _mhsm_lookup_warnings: None
 ) -> Iterator[ManagedHSM]:
     """An activated three-partition pool, shared by the session (one per pytest-xdist worker).
 
@@ -174,6 +207,7 @@ def _managed_hsm(
     """
     from hsm_pool.testing import session
     from hsm_pool.testing.managed_hsm import ManagedHSM, PoolNotStarted
+    from hsm_pool.tools.temporary_data import cleanup_process
 
     config = pytestconfig
     if proxy := config.stash.get(_PROXY, None):
@@ -183,11 +217,12 @@ def _managed_hsm(
     seeds, collected = [] if settings.reuse else settings.load_seeds(), config.stash[_FINDINGS]
     with ExitStack() as stack:
         try:
-            pool = stack.enter_context(
-                settings.lease(ManagedHSM, collected, config.stash[_NOTES])
-                if settings.reuse
-                else settings.start(ManagedHSM, tmp_path_factory.mktemp("managed-hsm") / "data")
-            )
+            if settings.reuse:
+                pool = stack.enter_context(settings.lease(ManagedHSM, collected, config.stash[_NOTES]))
+            else:
+                data = tmp_path_factory.mktemp("managed-hsm") / "data"
+                stack.enter_context(cleanup_process(data.parent, data))
+                pool = stack.enter_context(settings.start(ManagedHSM, data))
         except (PoolNotStarted, PermissionError) as error:
             # pytest repeats this for every test, and a traceback would bury the remedy.
             raise pytest.fail.Exception(f"the pool did not start: {error}", pytrace=False) from None

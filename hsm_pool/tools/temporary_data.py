@@ -1,4 +1,4 @@
-"""Provides the data directory of a pool that must not outlive this process."""
+"""Stops and removes a pool that must not outlive this process, even if this process is killed."""
 
 from __future__ import annotations
 
@@ -10,24 +10,42 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-_CLEANUP: Final = (
-    'read -r _; directory=$1; shift; "$@" down --data-dir "$directory/pool"; rm -rf "$directory"'
-)
+from hsm_pool.node.supervision.process_facts import stop_pool
+
+_CLEANUP: Final = 'read -r action; directory=$1; shift; "$@"; [ "$action" = keep ] || rm -rf "$directory"'
 """Runs after a line of input, or when its standard input closes because this process was killed."""
 
 
 @contextmanager
-def temporary_data_directory(prefix: str) -> Iterator[Path]:
-    """Yield the path for a new data directory. Afterwards, stop its pool and remove it."""
-    directory = Path(tempfile.mkdtemp(prefix=prefix))
+def cleanup_process(directory: Path, pool: Path, *, keep_files: bool = True) -> Iterator[None]:
+    """Stop a pool when the block ends or this process is killed, even if the pool is still starting.
+
+    Args:
+        directory: A temporary directory that contains ``pool``. It is removed after a kill.
+        pool: The pool's data directory, as an absolute path. It need not exist yet.
+        keep_files: If false, ``directory`` is also removed when the block ends.
+    """
     cleanup = subprocess.Popen(
-        ["/bin/sh", "-c", _CLEANUP, "sh", str(directory), sys.executable, "-P", "-m", "hsm_pool.cli"],
+        ["/bin/sh", "-c", _CLEANUP, "sh", str(directory), sys.executable, "-P", "-m", __name__, str(pool)],
         stdin=subprocess.PIPE,
         stdout=subprocess.DEVNULL,
         stderr=subprocess.DEVNULL,
         start_new_session=True,
     )
     try:
-        yield directory / "pool"
+        yield
     finally:
-        cleanup.communicate(b"\n")  # a forked child may still hold the pipe open
+        # A line is needed because a forked child may still hold the pipe open.
+        cleanup.communicate(b"keep\n" if keep_files else b"remove\n")
+
+
+@contextmanager
+def temporary_data_directory(prefix: str) -> Iterator[Path]:
+    """Yield the path for a new data directory. Afterwards, stop its pool and remove it."""
+    directory = Path(tempfile.mkdtemp(prefix=prefix))
+    with cleanup_process(directory, directory / "pool", keep_files=False):
+        yield directory / "pool"
+
+
+if __name__ == "__main__":
+    stop_pool(Path(sys.argv[1]))

@@ -1,4 +1,4 @@
-"""Reads the ids, users and namespaces of a pool's processes from the kernel (proc_pid_status(5))."""
+"""Finds and signals a pool's processes, and reads their users and namespaces (proc_pid_status(5))."""
 
 from __future__ import annotations
 
@@ -25,8 +25,10 @@ _KINDS = {
 
 _START_SECONDS = 120
 """How long an unresponsive pool is assumed to be starting, allowing for a busy machine."""
-_GENERATIONS = 2
-"""Depth of the process tree: supervisor, then node agent, then partition."""
+_GENERATIONS = 3
+"""Depth of the process tree below the supervisor: two processes of bubblewrap, then the controller."""
+_STOP_SECONDS = 10.0
+_STOP_POLL_SECONDS = 0.05
 
 
 def supervisor_process_id(directory: Path) -> int | None:
@@ -89,8 +91,56 @@ def signal_own(process_id: int, number: signal.Signals, connection: Connection) 
     return False
 
 
+def stop_pool(directory: Path) -> None:
+    """Stop a pool, and any ``mhsm up`` that is still starting it. Kill them if they do not exit in time."""
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        signaled: set[int] = set()
+        deadline = time.monotonic() + _STOP_SECONDS
+        while (remaining := _pool_starters(directory)) and time.monotonic() < deadline:
+            for process_id in remaining - signaled:
+                with suppress(ProcessLookupError):
+                    os.kill(process_id, number)
+            signaled |= remaining
+            time.sleep(_STOP_POLL_SECONDS)
+
+
+def _pool_starters(directory: Path) -> set[int]:
+    """Return the ids of a pool's ``mhsm up`` commands and supervisors, including one that has no lock yet."""
+    found = set()
+    for process_id, command in process_files("cmdline").items():
+        starts_pool = b"\0up\0" in command or b"\0hsm_pool.node.supervisor\0" in command
+        if starts_pool and b"\0--data-dir\0%b\0" % bytes(directory) in command and _is_own(process_id):
+            found.add(process_id)
+    if supervisor := supervisor_process_id(directory):
+        found.add(supervisor)
+    return found
+
+
+def suspended_process_id(directory: Path) -> int | None:
+    """Return the id of a suspended process of a pool. It is found by its parent, which nobody can fake."""
+    supervisor = supervisor_process_id(directory)
+    for process_id, status in process_files("status").items():
+        if b"\nState:\tT" in status and supervisor in _ancestors(process_id):
+            return process_id
+    return None
+
+
+def process_files(name: str) -> dict[int, bytes]:
+    """Return the content of /proc/PID/NAME for each process that this user may inspect."""
+    found = {}
+    for entry in Path("/proc").iterdir():
+        if entry.name.isdigit():
+            with suppress(OSError):
+                found[int(entry.name)] = (entry / name).read_bytes()
+    return found
+
+
+def _is_own(process_id: int) -> bool:
+    return _status_field(process_id, "Uid:", 1) == os.getuid()
+
+
 def _ancestors(process_id: int) -> Iterator[int]:
-    """Yield the ids of a process, its parent and its grandparent."""
+    """Yield the ids of a process and of its nearest ancestors."""
     yield process_id
     parent: int | None = process_id
     for _ in range(_GENERATIONS):

@@ -4,23 +4,18 @@ from __future__ import annotations
 
 import os
 import shutil
-import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.common.file_locks import try_lock
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
-from hsm_pool.tools.reuse.slots import Slot, process_files
+from hsm_pool.node.supervision.process_facts import stop_pool, supervisor_process_id
+from hsm_pool.tools.reuse.slots import Slot
 
 _POLL_SECONDS: Final = 1.0
-_START_SECONDS: Final = 300.0
-_STOP_SECONDS: Final = 10.0
 
 
 def ensure_running(slot: Slot) -> None:
@@ -46,7 +41,7 @@ def remove_if_due(slot: Slot) -> bool:
                 slot.mark_used()
             elif _is_due(slot):
                 slot.retire()
-                _stop(slot.pool)
+                stop_pool(slot.pool)
                 shutil.rmtree(slot.path, ignore_errors=True)
     return not slot.path.exists()
 
@@ -54,25 +49,6 @@ def remove_if_due(slot: Slot) -> bool:
 def _is_due(slot: Slot) -> bool:
     is_idle = abs(time.time() - slot.last_used()) > limits.REUSE_IDLE_SECONDS
     return is_idle or supervisor_process_id(slot.pool) is None
-
-
-def _stop(directory: Path) -> None:
-    def is_starting() -> bool:
-        commands = process_files("cmdline").values()
-        return any(b"\0up\0" in command and bytes(directory) in command for command in commands)
-
-    _wait_while(is_starting, _START_SECONDS)  # the mhsm up of a killed run may yet start a supervisor
-    for number in (signal.SIGTERM, signal.SIGKILL):
-        if process_id := supervisor_process_id(directory):
-            with suppress(ProcessLookupError):
-                os.kill(process_id, number)
-            _wait_while(lambda: supervisor_process_id(directory) is not None, _STOP_SECONDS)
-
-
-def _wait_while(condition: Callable[[], bool], seconds: float) -> None:
-    deadline = time.monotonic() + seconds
-    while condition() and time.monotonic() < deadline:
-        time.sleep(_POLL_SECONDS / 10)
 
 
 if __name__ == "__main__":

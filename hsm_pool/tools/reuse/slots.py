@@ -66,7 +66,19 @@ def _parent() -> Path:
     parent = Path(tempfile.gettempdir()).resolve() / f"mhsm-reuse-{os.geteuid()}"
     with suppress(FileExistsError):
         parent.mkdir(mode=0o700)
+    if not _is_own(parent):  # another user took the name, so use one that nobody can predict
+        alternatives = sorted(filter(_is_own, parent.parent.glob(f"{parent.name}-*")))
+        if not alternatives:
+            return Path(tempfile.mkdtemp(prefix=f"{parent.name}-", dir=parent.parent))
+        parent = alternatives[0]
     status = parent.lstat()
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o077:
         raise PermissionError(f"{parent} must be your own directory with mode 0700; remove it or set TMPDIR")
     return parent
+
+
+def _is_own(path: Path) -> bool:
+    try:
+        return path.lstat().st_uid == os.geteuid()
+    except FileNotFoundError:
+        return False

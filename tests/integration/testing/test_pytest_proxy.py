@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import re
 import shutil
+import signal
 import sys
 from pathlib import Path
 
 import pytest
 
+from hsm_pool.node.supervision.process_facts import process_files
 from tests.support.running_pool import ROOT, until
 from tests.support.unprivileged_machine import Machine, unprivileged_machine
 
@@ -39,6 +41,28 @@ look_up("kv1.vault.azure.net")
 def test():
     for host in (b"Contoso.ManagedHSM.azure.net.", "kv1.vault.azure.net.example.test", "localhost", None):
         look_up(host)
+"""
+OWN_FIXTURE = """
+import pytest
+
+@pytest.fixture
+def managed_hsm(): ...
+
+def test_azure(managed_hsm):
+    look_up("kv1.vault.azure.net")
+"""
+LATER_POOL_TEST = """
+import pytest
+
+@pytest.mark.skip
+def test_simulator(key_vault): ...
+"""
+ENDLESS_TEST = """
+import signal
+
+def test(key_vault, tmp_path):
+    (tmp_path / "running").touch()
+    signal.pause()
 """
 
 
@@ -113,3 +137,44 @@ def test_without_the_option_a_lookup_gives_a_warning(machine, project):
     (project / "test_app.py").write_text(LOOKUPS)
     hosts = re.findall(r"Requests to (\S+) go to the real Azure.* mhsm_proxy", machine.run(*PYTEST).stdout)
     assert hosts == ["kv1.vault.azure.net", "Contoso.ManagedHSM.azure.net."]
+
+
+@pytest.mark.parametrize(
+    ("option", "addition", "code"),
+    [
+        pytest.param("-Werror", OWN_FIXTURE, 0, id="unused"),
+        pytest.param("-Werror", LATER_POOL_TEST, 1, id="fixture"),
+        pytest.param("-ofilterwarnings=error:.*mhsm_proxy", "", 2, id="filter", marks=pytest.mark.full),
+    ],
+)
+def test_only_a_suite_that_uses_the_simulator_gets_the_warning(machine, project, option, addition, code):
+    (project / "pytest.ini").write_text("[pytest]")
+    (project / "test_app.py").write_text(LOOKUPS + addition)
+    output = machine.run(*PYTEST, option, code=code).stdout
+    assert ("go to the real Azure" in output) is bool(code)
+
+
+@pytest.mark.pool
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("moment", "number", "options"),
+    [
+        ("running", signal.SIGTERM, []),
+        ("pool.json", signal.SIGKILL, []),
+        ("running", signal.SIGKILL, ["--numprocesses=1"]),
+    ],
+    ids=["test", "start", "xdist-controller"],
+)
+def test_the_default_pool_is_removed_after_pytest_was_killed(machine, project, moment, number, options):
+    def processes():
+        return [
+            command for command in process_files("cmdline").values() if bytes(machine.temporary) in command
+        ]
+
+    (project / "test_app.py").write_text(ENDLESS_TEST)
+    with machine.started(*PYTEST, *options) as run:
+        until(lambda: list(machine.temporary.rglob(moment)), 150, moment)
+        assert processes()
+        run.send_signal(number)
+        until(lambda: not processes(), 60, "the end of the pool")
+    assert not list(machine.temporary.rglob("pool.json"))

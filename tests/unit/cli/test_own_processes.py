@@ -14,6 +14,8 @@ from pathlib import Path
 
 import pytest
 
+from hsm_pool.node.supervision.process_facts import suspended_process_id
+from hsm_pool.node.supervision.processes import state_of
 from tests.support.running_pool import until
 from tests.unit.tools.ceremony_runner.helpers import make_administrator
 
@@ -116,3 +118,16 @@ def test_status_says_that_the_pool_does_not_run_when_its_supervisor_was_killed(t
         assert completed.returncode == 5
         assert "mhsm: the pool is not running: its supervisor has exited\n" in completed.stderr
         assert f"next: mhsm up --data-dir {directory}\n" in completed.stderr
+
+
+@pytest.mark.parametrize("is_of_pool", [False, True])
+def test_only_a_suspended_process_of_the_pool_counts(tmp_path: Path, is_of_pool: bool) -> None:
+    """Otherwise any local user could prevent the reuse of a pool."""
+    with (
+        waiting_process(grandchild=is_of_pool) as process_id,
+        left_behind(tmp_path / "pool", process_id, supervised=True) as directory,
+    ):
+        assert suspended_process_id(directory) is None
+        os.kill(process_id, signal.SIGSTOP)
+        until(lambda: state_of(process_id) == "T", 60, "the suspension")
+        assert (suspended_process_id(directory) == process_id) is is_of_pool
