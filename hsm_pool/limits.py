@@ -435,7 +435,10 @@ STORE_FULL_SHARE of it, with room for the writes since the last compaction.
 """
 
 STORE_QUOTA_BYTES_MIN: Final = 16 * 1024 * 1024
-"""The smallest quota with which a pool is usable."""
+"""The smallest quota that a pool's settings may contain."""
+
+STORE_QUOTA_BYTES_NEEDED: Final = 2 * 1024 * 1024 * 1024
+"""The smallest quota that the stored responses and the log ring cannot fill. No purge frees them."""
 
 STORE_QUOTA_BYTES_MAX: Final = 8 * 1024 * 1024 * 1024
 """The maximum that etcd recommends."""
@@ -873,6 +876,12 @@ POLICY_INITIATIVE_MEMBERS_MAX: Final = 200
 POLICY_BODY_VALUES_MAX: Final = 10_000
 """Maximum number of fields and list items in a policy assignment or initiative."""
 
+START_SECONDS_DEFAULT: Final = 90
+"""How long ``mhsm up`` waits for a pool to become ready."""
+
+START_SECONDS_MAX: Final = 3600
+"""The longest such wait that a user may choose."""
+
 REUSE_IDLE_SECONDS: Final = 15 * 60
 """How long a reusable pool keeps running after its last run."""
 
@@ -890,6 +899,9 @@ REUSE_AUDIT_RECORDS_MAX: Final = 100_000
 
 SEED_DEPLOYMENTS_MAX: Final = 50
 """Maximum number of templates that a seed file deploys."""
+
+CLIENT_PROFILES_MAX: Final = 1_000
+"""The number of identities whose token files and az profiles are retained for ``mhsm run``."""
 
 DEPLOYMENT_HISTORY_MAX: Final = 800
 """The number of deployments that are retained for a resource group or the subscription (Azure's limit)."""

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from hsm_pool.cloud.environment import Environment
 
 _RETRY_SECONDS = 0.2
-_HOSTED_START_SECONDS = 90.0
 _HOSTED_POLL_SECONDS = 0.1
 
 
@@ -198,12 +197,12 @@ def refuse_hosted(directory: Path) -> None:
         fail(f"this pool starts and stops with the pool in {first}", "run the command with that --data-dir")
 
 
-def await_hosted_pools(directory: Path, first_pool_name: str) -> None:
+def await_hosted_pools(directory: Path, first_pool_name: str, timeout_seconds: int) -> None:
     """Wait for the additional Managed HSMs to start, and print a warning for each one that does not.
 
     These are the HSMs that programs have created through this pool's simulated Azure Resource Manager API.
     """
-    deadline, announced = time.monotonic() + _HOSTED_START_SECONDS, False
+    deadline, announced = time.monotonic() + timeout_seconds, False
     while True:
         hsms = routes.read(directory / routes.FILE).hsms
         others = {name: hsm.status for name, hsm in hsms.items() if name != first_pool_name.lower()}

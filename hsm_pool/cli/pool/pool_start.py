@@ -17,6 +17,7 @@ from hsm_pool.cli.pool import start_failures
 from hsm_pool.client.command_failures import STILL_STARTING
 from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.limits import START_SECONDS_DEFAULT
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision import partition_states
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
     from hsm_pool.client.connection import Connection
     from mhsm.enclave.v1.enclave_pb2 import PartitionState
 
-_UP_SECONDS = 90.0
 _POLL_SECONDS = 0.1
 _EARLY_POLL_SECONDS = 0.025
 _EARLY_SECONDS = 5.0
@@ -73,6 +73,7 @@ class PoolStart:
         attached: If true, the pool stops when this process exits. The pool must not be running yet.
         delay_controller: If true, the fabric controller does not start until :meth:`starting_controller` is
             called.
+        timeout_seconds: How long to wait for the pool to become ready.
     """
 
     def __init__(
@@ -82,9 +83,11 @@ class PoolStart:
         *,
         attached: bool = False,
         delay_controller: bool = False,
+        timeout_seconds: int = START_SECONDS_DEFAULT,
     ) -> None:
         self.attached = attached
         self._delay_controller = delay_controller
+        self._timeout_seconds = timeout_seconds
         self._directory = directory
         self.on_progress = on_progress
         self._process: subprocess.Popen[bytes] | None = None
@@ -177,7 +180,7 @@ class PoolStart:
 
         began = time.monotonic()
         with closing(Readiness()) as readiness:
-            while (elapsed := time.monotonic() - began) < _UP_SECONDS:
+            while (elapsed := time.monotonic() - began) < self._timeout_seconds:
                 self._check_not_attached()
                 waits_for = "the processes are being started"
                 if connection := self._connection():
@@ -190,7 +193,8 @@ class PoolStart:
                 self._check_processes(readiness)
                 time.sleep(_EARLY_POLL_SECONDS if elapsed < _EARLY_SECONDS else _POLL_SECONDS)
         raise NotStarted(
-            f"the pool is not ready after {_UP_SECONDS:.0f} s ({waits_for}), and is still starting",
+            f"the pool is not ready after {self._timeout_seconds} s ({waits_for}), and is still starting; "
+            "to wait longer, set MHSM_START_TIMEOUT to a number of seconds",
             f"mhsm status\nmhsm down\nlogs: {self._directory}/nodes/*/logs",
             permanent=False,
             reason=STILL_STARTING,
@@ -229,7 +233,7 @@ class PoolStart:
             if self._is_supervised():  # another command started the pool first, so the ports are its own
                 return
             # A killed process of this pool exits only when its pending disk I/O completes.
-            timeout = _UP_SECONDS if ports.is_left_of(self._directory, taken) else _PORT_SECONDS
+            timeout = self._timeout_seconds if ports.is_left_of(self._directory, taken) else _PORT_SECONDS
             if taken.data_directory or time.monotonic() - began > timeout:
                 why, next_steps = start_failures.explain_port_in_use(
                     taken, is_rest_port=taken.port == rest_port

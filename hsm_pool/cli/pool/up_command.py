@@ -74,6 +74,7 @@ def up(
     client_id: uuid.UUID | None,
     client_secret_file: Path | None,
     export_ca: Path | None,
+    start_timeout: int,
     foreground: bool,
     activate: bool,
     seed_file: Path | None,
@@ -112,9 +113,15 @@ def up(
         if activate and _is_one_machine_of_three(directory):
             fail("--activate is for a pool on one machine", "mhsm help machines")
         _check_admission_policy(directory)
-        start = pool_start.PoolStart(directory, attached=foreground, delay_controller=generated is not None)
+        start = pool_start.PoolStart(
+            directory,
+            attached=foreground,
+            delay_controller=generated is not None,
+            timeout_seconds=start_timeout,
+        )
         if not start.joined:
             prerequisites.check_stored_pool(directory)
+            pool_settings.raise_small_quota(directory)
         if foreground:
             stack.enter_context(_in_foreground(directory, start))
         with nullcontext() if start.joined else starting.marked(directory):
@@ -126,7 +133,7 @@ def up(
                     start.begin()
                     states = start.await_ready()
             if gateway := load_connection(directory).gateway:
-                cloud_options.await_hosted_pools(directory, gateway.hsm_name)
+                cloud_options.await_hosted_pools(directory, gateway.hsm_name, start_timeout)
             if seed:
                 apply_command.apply_at_start(load_connection(directory), seed, as_json=as_json)
             if export_ca:

@@ -25,13 +25,15 @@ from hsm_pool.limits import (
     KEYS_MAX,
     MANAGED_HSMS_DEFAULT,
     MANAGED_HSMS_MAX,
+    START_SECONDS_DEFAULT,
+    START_SECONDS_MAX,
     VERSIONS_PER_KEY_MAX,
 )
 from hsm_pool.node.provisioning import ports
 
 SECRET_VARIABLE: Final = "MHSM_CLIENT_SECRET"  # noqa: S105 - a name
-_WITHOUT_VARIABLE: Final = frozenset({"as_json", "data_dir", "ignore_env"})
-"""Options for which this module reads no variable. --data-dir reads MHSM_DATA_DIR itself."""
+_WITHOUT_VARIABLE: Final = frozenset({"as_json", "data_dir", "ignore_env", "start_timeout"})
+"""Options for which this module reads no variable. --data-dir and --start-timeout read their own."""
 _IGNORED: Final = f"{__name__}.ignored"
 _SERVICE_LINK: Final = "tcp://"
 """Values with this prefix are ignored, because Kubernetes sets them and the user does not.
@@ -379,6 +381,17 @@ options: Final = combine(
         "write its channel settings to mhsm-grpc.json.",
     ),
     click.option(
+        "--start-timeout",
+        type=click.IntRange(1, START_SECONDS_MAX),
+        default=START_SECONDS_DEFAULT,
+        show_default=True,
+        envvar="MHSM_START_TIMEOUT",
+        show_envvar=True,
+        metavar="SECONDS",
+        help="How long to wait for the pool to become ready. The variable also applies to the temporary "
+        "pools of other commands and of pytest.",
+    ),
+    click.option(
         "--foreground",
         is_flag=True,
         help="Keep running, print the pool's logs to standard error, and stop the pool on SIGTERM or Ctrl-C.",
@@ -402,7 +415,7 @@ options: Final = combine(
         is_eager=True,
         expose_value=False,
         callback=_read_variables,
-        help="Do not read options from MHSM_* variables, except MHSM_DATA_DIR.",
+        help="Do not read options from MHSM_* variables, except MHSM_DATA_DIR and MHSM_START_TIMEOUT.",
     ),
     collect("pool", PoolOptions),
     collect("cloud", CloudOptions),

@@ -15,6 +15,7 @@ from pathlib import Path
 import grpc
 import pytest
 
+from hsm_pool.cli.pool.pool_start import PoolStart
 from hsm_pool.cli.pool.status_command import _STORE_FULL
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, StoreFull
@@ -27,6 +28,13 @@ QUOTA_BYTES = 24 * 1024 * 1024
 FAT = {f"{number:02d}" + "\U0001f600" * 254: "\U0001f511" * 256 for number in range(14)}
 
 
+def start_with_stored_quota(pool: RunningPool) -> None:
+    """Start a pool without ``mhsm up``, which would raise its quota."""
+    start = PoolStart(pool.directory)
+    start.begin()
+    start.await_ready()
+
+
 def start_small_pool(make_pool: Callable[..., RunningPool], officers: list[TestOfficer]) -> RunningPool:
     """Start a pool whose store members have a small quota."""
     pool = make_pool(attended=False)
@@ -37,7 +45,7 @@ def start_small_pool(make_pool: Callable[..., RunningPool], officers: list[TestO
             document = json.loads(file.read_text())
             document[part]["quota_bytes"] = QUOTA_BYTES
             file.write_text(json.dumps(document))
-    pool.up()
+    start_with_stored_quota(pool)
     pool.activate(officers, 2)
     return pool
 
@@ -98,7 +106,7 @@ def test_a_restart_heals_a_pool_whose_store_hit_its_quota(small: RunningPool) ->
             stopped.enter_context(small.paused(index, "partition"))  # they would free space
         fill(small)
         small.down()
-    small.up()
+    start_with_stored_quota(small)
     await_free_space(small)
     with small.client() as client:
         assert client.get_key("keys/kept").name == created.name
@@ -160,7 +168,13 @@ def test_a_write_flood_is_rejected_without_stopping_the_pool(
             thread.join()
     assert (refused[0].code, refused[0].definite) == ("RESOURCE_EXHAUSTED", True)
     assert not others
+    assert "raise its quota to 2 GiB" in refused[0].message
     small.await_states(["SERVING"] * 3)
+    small.down()
+    small.up()  # raises the quota, because no purge frees the responses that the flood has cached
+    await_free_space(small)
+    with small.client() as client:
+        assert not _is_refused(client)
 
 
 def _is_refused(client: Pool) -> bool:

@@ -15,6 +15,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
 from hsm_pool.cli.pool import pool_settings, pool_start, up_command
 from hsm_pool.cli.pool.pool_start import NotStarted, PoolStart
@@ -89,6 +90,15 @@ def test_up_starts_a_pool_that_was_still_stopping(directory: Path, started: list
         with pytest.raises(NotStarted, match="the supervisor exited immediately"):
             start.await_ready()
     assert len(started) == 1
+
+
+def test_a_start_that_times_out_says_how_to_wait_longer(directory: Path) -> None:
+    (directory / "connection.json").unlink(missing_ok=True)
+    with supervised(directory):
+        result = CliRunner().invoke(up_command.up, ["--data-dir", str(directory), "--start-timeout=1"])
+    assert result.exit_code == 5
+    assert "not ready after 1 s" in result.stderr
+    assert "set MHSM_START_TIMEOUT" in result.stderr
 
 
 @pytest.mark.parametrize("listens", [False, True])

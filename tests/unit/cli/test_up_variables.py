@@ -43,11 +43,17 @@ def test_the_command_line_takes_precedence(monkeypatch: pytest.MonkeyPatch, flag
     assert given(monkeypatch, flag, "9000", MHSM_PORT="8443") == {"rest_port": 9000}
 
 
+def test_the_start_timeout_also_applies_to_temporary_pools(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert given(monkeypatch, "--ignore-env", MHSM_START_TIMEOUT="600") == {"start_timeout": 600}
+
+
 def test_variables_can_be_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     assert given(monkeypatch, "--ignore-env", MHSM_PORT="http") == {}
 
 
-@pytest.mark.parametrize(("name", "value"), [("MHSM_PORT", "80"), ("MHSM_ACTIVATE", "maybe")])
+@pytest.mark.parametrize(
+    ("name", "value"), [("MHSM_PORT", "80"), ("MHSM_ACTIVATE", "maybe"), ("MHSM_START_TIMEOUT", "0")]
+)
 def test_an_error_names_the_variable(monkeypatch: pytest.MonkeyPatch, name: str, value: str) -> None:
     with pytest.raises(click.BadParameter) as raised:
         given(monkeypatch, **{name: value})

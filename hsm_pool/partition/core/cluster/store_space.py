@@ -106,7 +106,9 @@ def check(room: StoreRoom | None, command: Command) -> None:
         StoreFull: The command could make the pool larger, and the store is nearly full.
     """
     if room is not None and room.full and isinstance(command, GROWING_COMMANDS):
+        advice = "delete and purge unused objects, or wait for a compaction"
+        if room.quota_bytes < limits.STORE_QUOTA_BYTES_NEEDED:
+            advice += f"; if it stays full, raise its quota to {limits.STORE_QUOTA_BYTES_NEEDED >> 30} GiB"
         raise StoreFull(
-            f"the store is nearly full ({room.in_use_bytes >> 20} of {room.quota_bytes >> 20} MiB): "
-            "delete and purge unused objects, or wait for a compaction"
+            f"the store is nearly full ({room.in_use_bytes >> 20} of {room.quota_bytes >> 20} MiB): {advice}"
         )

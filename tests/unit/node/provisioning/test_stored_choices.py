@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 from collections.abc import Iterator
 from dataclasses import fields, replace
@@ -10,6 +11,8 @@ from typing import Any
 
 import pytest
 
+from hsm_pool import limits
+from hsm_pool.cli.pool.pool_settings import raise_small_quota
 from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.common import settings
 from hsm_pool.common.settings import AttestationAuthority, NodeSettings, PartitionSettings, TraceSettings
@@ -177,3 +180,28 @@ def test_no_option_is_forgotten(originals: dict[str, Path]) -> None:
         except ImmutableOption:
             continue
         assert changed, name
+
+
+@pytest.mark.parametrize(
+    ("name", "stored", "expected"),
+    [
+        ("default", limits.STORE_QUOTA_BYTES_MIN, limits.STORE_QUOTA_BYTES_NEEDED),
+        ("default", limits.STORE_QUOTA_BYTES_MAX, limits.STORE_QUOTA_BYTES_MAX),
+        ("others", limits.STORE_QUOTA_BYTES_MIN, limits.STORE_QUOTA_BYTES_MIN),  # it has an external store
+    ],
+)
+def test_a_small_quota_of_the_pools_own_store_is_raised(
+    pools: dict[str, Path], capsys: pytest.CaptureFixture[str], name: str, stored: int, expected: int
+) -> None:
+    sections = {}
+    for file_name, section in (("node.json", "store_member"), ("partition.json", "store")):
+        for file in pools[name].glob(f"nodes/?/{file_name}"):
+            content = json.loads(file.read_text())
+            if content[section]:
+                content[section]["quota_bytes"] = stored
+                file.write_text(json.dumps(content))
+                sections[file] = section
+    raise_small_quota(pools[name])
+    quotas = {json.loads(file.read_text())[section]["quota_bytes"] for file, section in sections.items()}
+    assert quotas == {expected}
+    assert ("raised the store's quota" in capsys.readouterr().err) is (stored != expected)

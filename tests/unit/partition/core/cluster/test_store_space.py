@@ -271,16 +271,23 @@ def test_staged_records_are_limited_and_a_full_pool_fits(monkeypatch: pytest.Mon
 # -- the store -----------------------------------------------------------------------------
 
 
-def test_a_pool_at_all_its_bounds_does_not_fill_the_store() -> None:
+@pytest.mark.parametrize(
+    ("objects", "quota"),
+    [
+        (limits.KEYS_BYTES_MAX + limits.STAGED_BYTES_MAX, limits.STORE_QUOTA_BYTES),
+        (0, limits.STORE_QUOTA_BYTES_NEEDED),
+    ],
+    ids=["full", "purged"],
+)
+def test_a_pool_at_all_its_bounds_does_not_fill_the_store(objects: int, quota: int) -> None:
     """The values in limits.py are consistent with each other."""
     held = (
-        limits.KEYS_BYTES_MAX
-        + limits.STAGED_BYTES_MAX
+        objects
         + 4 * limits.REQUESTS_BYTES_MAX
         + limits.LOG_RING_ENTRIES * 16 * 1024  # an entry of about 72 changes and 24 audit records
     )
-    since_compaction = 2 * limits.STORE_COMPACT_SHARE * limits.STORE_QUOTA_BYTES
-    assert held + since_compaction <= limits.STORE_FULL_SHARE * limits.STORE_QUOTA_BYTES
+    since_compaction = 2 * limits.STORE_COMPACT_SHARE * quota
+    assert held + since_compaction <= limits.STORE_FULL_SHARE * quota
     assert limits.STORE_FULL_SHARE < limits.STORE_FILE_SHARE - limits.STORE_COMPACT_SHARE
     assert limits.STORE_QUOTA_BYTES <= limits.STORE_QUOTA_BYTES_MAX
 
