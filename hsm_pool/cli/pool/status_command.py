@@ -247,6 +247,9 @@ def _show(
     if warning := expiry_warning(Path(connection.client_ca_file)):
         echo(warning)
         print_next_steps(f"mhsm backup create --output DIRECTORY\n{start_failures.RECOVER}")
+    elif warning := server_expiry_warning(Path(connection.data_directory)):
+        echo(warning)
+        print_next_steps("mhsm down\nmhsm up")
     if lost := start_failures.explain_lost_pool(connection):
         echo(lost)
         print_next_steps(start_failures.RECOVER)
@@ -549,15 +552,33 @@ def expiry_warning(ca_file: Path) -> str:
     pool has been created. The warning matters mainly for pools created by older versions of mhsm, whose
     certificates last only 825 days.
     """
+    if ends := _near_expiry(ca_file):
+        return f"the pool's certificates expire on {ends} and cannot be renewed: it then stops serving"
+    return ""
+
+
+def server_expiry_warning(directory: Path) -> str:
+    """Return a warning if a partition's server certificate expires soon, and otherwise "".
+
+    The certificates for Azure's host names are issued at every start, so they never expire before these.
+    """
+    for file in sorted(directory.glob("nodes/?/pki/client.crt")):
+        if ends := _near_expiry(file):
+            return f"the pool's server certificates expire on {ends}: restart the pool to renew them"
+    return ""
+
+
+def _near_expiry(file: Path) -> str:
+    """Return a certificate's expiry date if that is near or past, and otherwise ""."""
     from cryptography import x509
 
     try:
-        ends = x509.load_pem_x509_certificate(ca_file.read_bytes()).not_valid_after_utc
+        ends = x509.load_pem_x509_certificate(file.read_bytes()).not_valid_after_utc
     except (OSError, ValueError):
         return ""
     if ends - datetime.now(UTC) > _EXPIRY_WARNING:
         return ""
-    return f"the pool's certificates expire on {ends:%Y-%m-%d} and cannot be renewed: it then stops serving"
+    return f"{ends:%Y-%m-%d}"
 
 
 def _controller_silent_seconds(connection: Connection) -> int | None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import stat
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +24,7 @@ from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 _FILE_BYTES_MAX: Final = 64 * 1024
 _GAIN_MIN: Final = timedelta(days=1)
-"""A certificate is renewed only if that extends its validity by at least this much."""
+"""A valid certificate is renewed only if that extends its validity by at least this much."""
 
 
 class NotRenewable(Exception):
@@ -80,7 +80,8 @@ def prepare(directory: Path, name: str) -> Renewal:
         raise NotRenewable(f"{file} cannot be renewed: {error}") from None
     if names.get_values_for_type(x509.UniformResourceIdentifier) != [uri]:
         raise NotRenewable(f"{file} is not the certificate of client/{name}")
-    if new.not_valid_after_utc - old.not_valid_after_utc < _GAIN_MIN:
+    has_started = old.not_valid_before_utc <= datetime.now(UTC)
+    if has_started and new.not_valid_after_utc - old.not_valid_after_utc < _GAIN_MIN:
         return Renewal(name, file, old.not_valid_after_utc, None)
     return Renewal(name, file, new.not_valid_after_utc, new.public_bytes(serialization.Encoding.PEM))
 

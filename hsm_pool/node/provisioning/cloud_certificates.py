@@ -7,7 +7,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import Encoding
 
 from hsm_pool.cloud.settings import (
     API_CERTIFICATE,
@@ -23,7 +27,7 @@ from hsm_pool.common import azure_hosts, cloud_identity
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.identity.issuer_files import SIGNING_KEY, load_or_create_key, tenant_id_of
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
+from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY, Authority
 
 
 def issue_for_first_pool(directory: Path, hsm_name: str) -> None:
@@ -61,6 +65,10 @@ def _authority(directory: Path, path: str, purpose: str, domains: Sequence[str])
         certificate.unlink(missing_ok=True)  # a crash must not leave a mismatched pair
         write_atomically(key, new.key_pem)
         write_atomically(certificate, new.certificate_pem, 0o644)
+    stored = x509.load_pem_x509_certificate(certificate.read_bytes())
+    if stored.not_valid_before_utc > datetime.now(UTC):  # the clock was ahead when the CA was created
+        renewed = Authority.read(certificate).renew(stored, POOL_VALIDITY)
+        write_atomically(certificate, renewed.public_bytes(Encoding.PEM), 0o644)
     return Authority.read(certificate)
 
 

@@ -24,7 +24,7 @@ this long without a restart.
 
 
 def renew(directory: Path, pool_id: str, nodes: Iterable[int], address: str = "") -> None:
-    """Reissue the partitions' server certificates that expire soon or do not cover all required names.
+    """Reissue the partitions' server certificates that are not valid yet, expire soon or lack a name.
 
     The required names are the vault host names and ``address``.
 
@@ -55,6 +55,9 @@ def renew(directory: Path, pool_id: str, nodes: Iterable[int], address: str = ""
 def _is_current(certificate_pem: bytes, address: str) -> bool:
     certificate = x509.load_pem_x509_certificate(certificate_pem)
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
-    lasts = certificate.not_valid_after_utc - datetime.now(UTC) > _REMAINING_MIN
+    now = datetime.now(UTC)
+    if certificate.not_valid_before_utc > now:  # the clock was ahead during an earlier start
+        return False
+    lasts = certificate.not_valid_after_utc - now > _REMAINING_MIN
     has_address = not address or address in map(str, names.value.get_values_for_type(x509.IPAddress))
     return lasts and has_address and VAULT_HOSTS in names.value.get_values_for_type(x509.DNSName)

@@ -131,3 +131,13 @@ def test_the_client_reads_the_same_expiry_as_the_x509_library(directory: Path, d
     pem = file.read_bytes()
     assert channels._expiry(pem) == load(file).not_valid_after_utc
     assert {channels._expiry(pem[:length]) for length in range(len(pem) - 40)} == {None}
+
+
+def test_a_certificate_that_is_not_valid_yet_is_renewed(
+    directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr("hsm_pool.node.provisioning.pki._BACKDATED", timedelta(days=-400))
+        file = issue(directory, "reports", timedelta(days=400 + 825))
+    assert renew(directory, "reports").stdout.startswith("renewed client/reports")
+    assert load(file).not_valid_before_utc < datetime.now(UTC)

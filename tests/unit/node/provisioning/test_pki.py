@@ -16,7 +16,8 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, ObjectIdentifier
 
-from hsm_pool.cli.pool.status_command import expiry_warning
+from hsm_pool.cli.pool.status_command import expiry_warning, server_expiry_warning
+from hsm_pool.node.provisioning import cloud_certificates, pki
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.pki import Authority
 from hsm_pool.node.provisioning.server_certificates import VAULT_HOSTS, renew
@@ -325,3 +326,35 @@ def test_an_older_pool_warns_before_its_certificates_expire(tmp_path: Path) -> N
     for days, warned in ((825, False), (150, True), (1, True)):
         file.write_bytes(Authority("client plane", timedelta(days=days)).certificate_pem)
         assert ("certificates expire on" in expiry_warning(file)) is warned
+
+
+def test_a_start_reissues_the_certificates_of_a_start_whose_clock_was_ahead(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def start() -> dict[Path, x509.Certificate]:
+        renew(pool, pool_id, range(3), "10.0.0.1")
+        cloud_certificates.issue_for_first_pool(pool, "hsm")
+        files = [file for file in pool.rglob("*") if file.suffix in {".crt", ".pem"}]
+        return {file: load(file.read_bytes()) for file in files if b"CERTIFICATE" in file.read_bytes()}
+
+    pool = tmp_path / "pool"
+    pool_id = provision(pool, NewPool(attended=True, recoverable_days=7, etcd_binary="etcd"))
+    with monkeypatch.context() as patch:
+        patch.setattr(pki, "_BACKDATED", timedelta(days=-400))
+        before = start()
+    early = {file for file in before if before[file].not_valid_before_utc > datetime.now(UTC)}
+    assert {pool / "nodes/2/pki/client.crt", pool / cloud_certificates.CA_CERTIFICATE} <= early
+    after = start()
+    assert [file for file in after if after[file].not_valid_before_utc > datetime.now(UTC)] == []
+    ca = pool / cloud_certificates.CA_CERTIFICATE
+    after[ca].verify_directly_issued_by(before[ca])  # the key is the same, so exported copies still work
+
+
+@pytest.mark.parametrize(("days", "warned"), [(500, False), (150, True)])
+def test_status_warns_before_a_server_certificate_expires(
+    tmp_path: Path, authority: Authority, days: int, warned: bool
+) -> None:
+    file = tmp_path / "nodes/1/pki/client.crt"
+    file.parent.mkdir(parents=True)
+    file.write_bytes(authority.issue(URI, server=True, validity=timedelta(days=days))[0])
+    assert ("restart the pool" in server_expiry_warning(tmp_path)) is warned
