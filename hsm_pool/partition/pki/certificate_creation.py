@@ -216,7 +216,8 @@ def issued(
     if name == SELF:
         return (x509.create_self_signed(policy, key, now_ms),)
     authority_key = vault_authority.key_of(keys, vault, name.lower())
-    authority = x509.create_ca(f"CN={vault.name} {name.lower()}", authority_key, vault.created_ms)
+    periods = x509.ca_periods(vault.created_ms, policy, now_ms)
+    authority = x509.create_ca(f"CN={vault.name} {name.lower()}", authority_key, vault.created_ms, periods)
     public = load_der_public_key(material.public_key_der)
     assert isinstance(public, x509.PublicKey)
     return x509.issue(policy, public, authority, authority_key, now_ms), authority

@@ -6,6 +6,7 @@ Source: RFC 5280, RFC 2986, and what Azure Key Vault issues.
 from __future__ import annotations
 
 import calendar
+import hashlib
 import ipaddress
 import os
 from collections.abc import Iterator
@@ -36,6 +37,10 @@ USER_PRINCIPAL_NAME: Final = x509.ObjectIdentifier("1.3.6.1.4.1.311.20.2.3")
 _BACKDATED: Final = timedelta(minutes=10)
 """How far notBefore is backdated, to allow for clock skew at verifiers."""
 _CA_VALIDITY_MONTHS: Final = 120
+_CA_REMAINING_MONTHS: Final = 60
+"""How much of an issued certificate's lifetime the CA must cover. If it had to cover all of it, a ten-year
+certificate would change the CA certificate of a new vault.
+"""
 _SERIAL_BYTES: Final = 16
 _COMMON_NAME_BYTES_MAX: Final = 64
 _NO_EXPIRY: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
@@ -103,10 +108,22 @@ def issue(
     return _certificate(policy, public_key, issuer, issuer_key, now_ms)
 
 
-def create_ca(name: str, key: PrivateKey, now_ms: int) -> bytes:
+def ca_periods(created_ms: int, policy: CertificatePolicy, now_ms: int) -> int:
+    """Return for how many ten-year periods a CA must be valid to issue the policy's certificate now."""
+    created = datetime.fromtimestamp(created_ms // 1000, UTC)
+    now = datetime.fromtimestamp(now_ms // 1000, UTC)
+    needed_until = _months_later(now, min(policy.x509_props.validity_months, _CA_REMAINING_MONTHS))
+    periods = 1
+    while _months_later(created, periods * _CA_VALIDITY_MONTHS) < needed_until:
+        periods += 1
+    return periods
+
+
+def create_ca(name: str, key: PrivateKey, now_ms: int, periods: int = 1) -> bytes:
     """Create a self-signed CA certificate (DER). ``name`` is its subject, such as ``CN=Our CA``.
 
     The same arguments always produce the same bytes, so clients need to trust the certificate only once.
+    It is valid for ``periods`` times ten years.
 
     Raises:
         InvalidField: The name is not a valid distinguished name.
@@ -115,12 +132,16 @@ def create_ca(name: str, key: PrivateKey, now_ms: int) -> bytes:
         "subject": name,
         "ekus": [],
         "key_usage": ["keyCertSign", "cRLSign"],
-        "validity_months": _CA_VALIDITY_MONTHS,
         "basic_constraints": {"ca": True},
     }
     policy = certificate_policy.parse_document({"x509_props": x509_props})
+    # Set after parsing, because it can exceed the limit for a user's policy.
+    props = replace(policy.x509_props, validity_months=periods * _CA_VALIDITY_MONTHS)
+    policy = replace(policy, x509_props=props)
     public = key.public_key()
     serial = x509.SubjectKeyIdentifier.from_public_key(public).digest[:_SERIAL_BYTES]
+    if periods > 1:  # an issuer must not use a serial number twice
+        serial = hashlib.sha256(b"%b%d" % (serial, periods)).digest()[:_SERIAL_BYTES]
     return _certificate(policy, public, _subject(policy), key, now_ms, serial)
 
 

@@ -128,6 +128,29 @@ def test_built_in_ca_certificate_is_deterministic() -> None:
         assert len({certificates.create_ca("CN=Our CA", key(kind), NOW_MS) for _ in range(3)}) == 1
 
 
+@pytest.mark.parametrize(
+    ("years", "months", "is_original"),
+    [(0, 360, True), (8, 12, True), (9, 24, False), (11, 12, False), (999, 12, False)],
+)
+def test_built_in_ca_is_extended_when_a_certificate_needs_it(
+    tmp_path: Path, years: int, months: int, is_original: bool
+) -> None:
+    now_ms = NOW_MS + years * 365 * 86_400_000
+    wanted = policy(validity_months=months)
+    original = certificates.create_ca("CN=ca", key("RSA"), NOW_MS)
+    authority = certificates.create_ca(
+        "CN=ca", key("RSA"), NOW_MS, certificates.ca_periods(NOW_MS, wanted, now_ms)
+    )
+    issued = certificates.issue(wanted, key().public_key(), authority, key("RSA"), now_ms)
+    for name, der in (("ca", authority), ("leaf", issued)):
+        (tmp_path / name).write_text(run("openssl", "x509", "-inform", "DER", stdin=der))
+    later = now_ms // 1000 + min(months, 60) * 30 * 86_400
+    run("openssl", "verify", "-attime", str(later), "-CAfile", tmp_path / "ca", tmp_path / "leaf")
+    first, current, leaf = map(x509.load_der_x509_certificate, (original, authority, issued))
+    leaf.verify_directly_issued_by(first)
+    assert (authority == original, current.serial_number == first.serial_number) == (is_original, is_original)
+
+
 def test_built_in_ca_issues_certificates_that_openssl_verifies(tmp_path: Path) -> None:
     authority = certificates.create_ca("CN=Our CA, O=Example", key("RSA"), NOW_MS)
     assert "X509v3 Basic Constraints: critical\nCA:TRUE" in openssl_text("x509", authority)
