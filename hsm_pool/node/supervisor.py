@@ -55,7 +55,13 @@ from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision import users as users_module
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
 from hsm_pool.node.supervision.local_cloud import LocalCloud
-from hsm_pool.node.supervision.processes import Child, RunAs, SignalPipe, next_wait_seconds
+from hsm_pool.node.supervision.processes import (
+    Child,
+    RunAs,
+    SignalPipe,
+    next_wait_seconds,
+    rotate_log_if_full,
+)
 from hsm_pool.node.supervision.sandbox import NoSandbox, wrap_in_sandbox
 from hsm_pool.node.supervision.shared_port import CHECK_SECONDS, SharedPort
 from hsm_pool.node.supervision.start_order import StartOrder
@@ -131,6 +137,7 @@ class Supervisor:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
+        self._directory_status = directory.stat()
         self._pool = pool_settings(directory)
         self._indexes = local_nodes(self._pool)
         if not self._indexes:
@@ -288,11 +295,16 @@ class Supervisor:
         controller.start_at = time.monotonic() + _CONTROLLER_DELAY_SECONDS_MAX
         signal.signal(signal.SIGUSR1, make_due)  # the signal also wakes the loop
 
-    def run(self) -> None:
-        """Start the controller and supervise all children until SIGTERM; then stop them."""
+    def run(self) -> int:
+        """Supervise all children until SIGTERM or the loss of the data directory. Return the exit code."""
         self._selector.register(self._signals.reader, selectors.EVENT_READ)
         changed = True
         while not self._signals.stopping:
+            if self._directory_is_gone():
+                _log.error("stopping: the data directory was moved or removed", path=str(self._directory))
+                self._stop()
+                return 1
+            rotate_log_if_full(self._directory, "supervisor")
             if self._cloud:
                 self._cloud.reconcile()
             children = self._children()
@@ -320,6 +332,14 @@ class Supervisor:
                 self._shared_port.poll([report.process_ids.get("partition") for report in self._reports])
             changed = changed and not self._write_connection()
         self._stop()
+        (self._directory / "connection.json").unlink(missing_ok=True)
+        return 0
+
+    def _directory_is_gone(self) -> bool:
+        try:
+            return not os.path.samestat(self._directory.stat(), self._directory_status)
+        except OSError as error:  # other errors, such as a failing disk's, may be temporary
+            return isinstance(error, FileNotFoundError | NotADirectoryError)
 
     def _children(self) -> list[Child]:
         controller = [self._controller] if self._controller else []
@@ -338,7 +358,6 @@ class Supervisor:
                 child.process.terminate()
         for child in children:
             child.stop(_STOP_SECONDS)
-        (self._directory / "connection.json").unlink(missing_ok=True)
 
     def _prepare(self, child: Child) -> None:
         """Prepare to restart a child, in case a directory was lost or replaced while the pool was running."""
@@ -461,8 +480,8 @@ class Supervisor:
 
         A write error is not raised, because a full disk must not stop the pool.
         """
-        content = json.dumps(self._connection(), indent=2) + "\n"
         try:
+            content = json.dumps(self._connection(), indent=2) + "\n"
             write_atomically(self._directory / "connection.json", content.encode())
         except OSError:
             return False
@@ -604,8 +623,7 @@ def main() -> int:
         sys.exit(f"supervisor: {error}")
     if arguments.delay_controller:
         supervisor.delay_controller()
-    supervisor.run()
-    return 0
+    return supervisor.run()
 
 
 if __name__ == "__main__":

@@ -215,38 +215,44 @@ class Child:
         """
         if self.log_directory is None:
             return None
-        logs = self._logs(self.log_directory)
+        logs = _logs(self.log_directory, self.name)
         _rotate(logs)
         # The child may own the directory, so do not follow links in it.
         return open_own_file(logs[0], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
 
-    def _logs(self, directory: Path) -> list[Path]:
-        """Return the paths of the current log and the rotated logs, newest first."""
-        older = (f"{self.name}.{number}.log" for number in range(1, _LOGS_RETAINED))
-        return [directory / name for name in (f"{self.name}.log", *older)]
-
     def rotate_log_if_full(self) -> None:
-        """Rotate the log if it has reached the size limit.
+        if self.log_directory and self.started_at:
+            rotate_log_if_full(self.log_directory, self.name)
 
-        The child holds the file open, so it is copied and truncated; lines written in between are lost.
-        """
-        if self.log_directory is None or not self.started_at:
+
+def _logs(directory: Path, name: str) -> list[Path]:
+    """Return the paths of a process's current log and rotated logs, newest first."""
+    older = (f"{name}.{number}.log" for number in range(1, _LOGS_RETAINED))
+    return [directory / file for file in (f"{name}.log", *older)]
+
+
+def rotate_log_if_full(directory: Path, name: str) -> None:
+    """Rotate a process's log if it exists and has reached the size limit.
+
+    The process holds the file open, so it is copied and truncated; lines written in between are lost.
+    """
+    try:
+        # The supervisor checks each child four times a second, and pathlib costs more than the check.
+        if os.lstat(f"{directory}/{name}.log").st_size < _LOG_BYTES_MAX:
             return
-        try:
-            # The supervisor checks each child four times a second, and pathlib costs more than the check.
-            if os.lstat(f"{self.log_directory}/{self.name}.log").st_size < _LOG_BYTES_MAX:
-                return
-            log, *older = self._logs(self.log_directory)
-            with os.fdopen(open_own_file(log, os.O_RDWR), "rb+") as written:
-                try:
-                    _rotate(older)
-                    copy = open_own_file(older[0], os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-                    with os.fdopen(copy, "wb") as stream:
-                        shutil.copyfileobj(written, stream)
-                finally:
-                    written.truncate(0)  # even if the copy failed: a full disk would stop the partition
-        except OSError as cause:
-            _log.warning("log rotation failed", name=self.name, reason=cause.strerror)
+        log, *older = _logs(directory, name)
+        with os.fdopen(open_own_file(log, os.O_RDWR), "rb+") as written:
+            try:
+                _rotate(older)
+                copy = open_own_file(older[0], os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+                with os.fdopen(copy, "wb") as stream:
+                    shutil.copyfileobj(written, stream)
+            finally:
+                written.truncate(0)  # even if the copy failed: a full disk would stop the partition
+    except FileNotFoundError:
+        pass
+    except OSError as cause:
+        _log.warning("log rotation failed", name=name, reason=cause.strerror)
 
 
 def _rotate(logs: Sequence[Path]) -> None:

@@ -6,6 +6,7 @@ import json
 import os
 import selectors
 import signal
+from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -85,6 +86,7 @@ def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_pat
         supervisor = Supervisor.__new__(Supervisor)
         supervisor.__dict__ |= {
             "_directory": tmp_path,
+            "_directory_status": tmp_path.stat(),
             "_agents": [],
             "_cloud_process": [],
             "_cloud": None,
@@ -119,3 +121,54 @@ def test_a_delayed_controller_is_due_after_the_signal_and_only_once() -> None:
     finally:
         signal.signal(signal.SIGUSR1, before)
         controller.kill()
+
+
+def run_once(directory: Path, change: Callable[[], object]) -> int:
+    """Run one round of a supervisor that has no children, after a change to its files."""
+    stopping = iter([False, True])
+    reader, writer = os.pipe()
+    os.write(writer, b"x")
+    signals = type("Signals", (), {"stopping": property(lambda _: next(stopping)), "drain": lambda _: None})()
+    signals.reader = reader
+    supervisor = Supervisor.__new__(Supervisor)
+    supervisor.__dict__ |= {
+        "_directory": directory,
+        "_directory_status": directory.stat(),
+        "_children": list,
+        "_cloud": None,
+        "_shared_port": None,
+        "_start_order": StartOrder(),
+        "_signals": signals,
+        "_selector": selectors.DefaultSelector(),
+        "_write_connection": lambda: True,
+    }
+    change()
+    try:
+        return supervisor.run()
+    finally:
+        os.close(reader)
+        os.close(writer)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_the_supervisor_stops_with_one_line_if_its_directory_is_moved(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], is_replaced: bool
+) -> None:
+    def move() -> None:
+        pool.rename(tmp_path / "moved")
+        if is_replaced:
+            pool.mkdir()
+            (pool / "connection.json").touch()
+
+    pool = tmp_path / "pool"
+    pool.mkdir()
+    assert run_once(pool, move) == 1
+    assert "moved or removed" in json.loads(capsys.readouterr().err)["event"]
+    assert (pool / "connection.json").exists() is is_replaced  # it belongs to another pool
+
+
+def test_the_supervisor_rotates_its_own_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("hsm_pool.node.supervision.processes._LOG_BYTES_MAX", 4)
+    assert run_once(tmp_path, lambda: (tmp_path / "supervisor.log").write_text("full")) == 0
+    logs = {file.name: file.read_text() for file in tmp_path.iterdir()}
+    assert logs == {"supervisor.log": "", "supervisor.1.log": "full"}
