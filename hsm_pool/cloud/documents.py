@@ -11,7 +11,7 @@ import json
 import os
 import sqlite3
 import threading
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
 from pathlib import Path
@@ -69,6 +69,8 @@ class DocumentStore:
         self._connection: sqlite3.Connection | None = None
         self._reads = 0
         self._table = "documents"
+        self.make_room: Callable[[], bool] = lambda: False
+        """Called in a transaction when the store is full. It returns whether it has deleted a document."""
 
     @contextmanager
     def transaction(self) -> Iterator[None]:
@@ -163,7 +165,7 @@ class DocumentStore:
         with self.transaction(), self._database() as database:
             database.execute("DELETE FROM documents WHERE key IN (?, ?)", (key, _TOMBSTONE + key))
             count = database.execute("SELECT count(*) FROM documents").fetchone()[0]
-            if count >= limits.CLOUD_DOCUMENTS_MAX and not self._evict_tombstone():
+            if count >= limits.CLOUD_DOCUMENTS_MAX and not (self.make_room() or self._evict_tombstone()):
                 message = f"At most {count} resources and directory objects can be stored. Delete some."
                 raise ApiError(409, "QuotaExceeded", message)
             database.execute("INSERT INTO documents VALUES (?, ?, ?)", (key, kind.lower(), body))

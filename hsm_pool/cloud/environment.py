@@ -6,14 +6,17 @@ It also writes the files that those variables refer to, such as CA bundles and t
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 import shutil
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
+from hsm_pool import limits
 from hsm_pool.client.azure_environment import write_authorities
 from hsm_pool.client.connection import Connection, GatewayConnection
 from hsm_pool.client.tokens import UnknownIdentity, identity_credentials, principal_credentials
@@ -196,7 +199,7 @@ def _sign_in(
 ) -> dict[str, str]:
     """Write a principal's files to the directory ``own``, and return the variables for a sign-in method."""
     client_id, secret = issued["client_id"], issued["client_secret"]
-    own.mkdir(mode=0o700, exist_ok=True)
+    _use_profile(own)
     # One per method: after "az login --identity", an az without IDENTITY_ENDPOINT would ask the real IMDS.
     az = own / f"az-{credential}-{gateway.subscription_id}"
     if "app" in issued:  # otherwise DefaultAzureCredential would fall back to az, and hide a mistake
@@ -229,3 +232,16 @@ def _sign_in(
     if credential == "workload-identity":
         variables |= {"ARM_USE_OIDC": "true", "ARM_OIDC_TOKEN_FILE_PATH": str(own / "federated-token")}
     return variables
+
+
+def _use_profile(own: Path) -> None:
+    """Mark an identity's directory as used. A new one replaces the least recently used one at the limit."""
+    if not own.exists():
+        with suppress(FileNotFoundError):  # a concurrent command is removing them
+            newest_first = sorted(
+                filter(Path.is_dir, own.parent.iterdir()), key=os.path.getmtime, reverse=True
+            )
+            for profile in newest_first[limits.CLIENT_PROFILES_MAX - 1 :]:
+                shutil.rmtree(profile, ignore_errors=True)
+    own.mkdir(mode=0o700, exist_ok=True)
+    os.utime(own)

@@ -416,6 +416,20 @@ def test_a_deployment_that_takes_too_long_is_stopped(cloud, monkeypatch):
     assert cloud.code("PUT", D, request(template())) == "DeploymentCanceled"
 
 
+def test_finished_deployments_make_room_in_a_full_store(cloud, monkeypatch):
+    history = f"{GROUP}/{DEPLOYMENTS}"
+    start_blocked(cloud)
+    for name in ("b", "a"):
+        cloud.documents.put(f"{history}/{name}".lower(), "Microsoft.Resources/deployments", {})
+    count = sum(len(cloud.documents.keys_by_age("", kind)) for kind in cloud.documents.kinds())
+    monkeypatch.setattr(limits, "CLOUD_DOCUMENTS_MAX", count)
+    assert cloud.call("PUT", f"{SITES}/one", {"location": "westeurope"}).result()
+    assert [cloud.documents.get(f"{history}/{name}".lower()) for name in ("b", "a")] == [None, {}]
+    assert cloud.call("PUT", f"{SITES}/two", {"location": "westeurope"}).result()
+    assert cloud.code("PUT", f"{SITES}/three", {"location": "westeurope"}) == "QuotaExceeded"
+    assert cloud.code("GET", D) == 200  # it is the oldest, but is still running
+
+
 def test_the_running_and_stored_deployments_are_limited(tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "DEPLOYMENTS_RUNNING_MAX", 1)
     monkeypatch.setattr(limits, "DEPLOYMENT_HISTORY_MAX", 2)

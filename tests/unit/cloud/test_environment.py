@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from dataclasses import fields
 from pathlib import Path
 from unittest.mock import Mock
@@ -110,3 +111,21 @@ def test_variables_that_prevent_the_sign_in_are_removed(name, value, has_az, is_
     inherited = {name: value, "PATH": str(tmp_path)}
     changes = environment.prepare(Mock(data_directory=str(tmp_path)), gateway, inherited, "alice")
     assert (name in changes.applied_to(inherited)) == is_kept
+
+
+def test_only_the_most_recently_used_profiles_are_retained(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    issued = {"client_id": "client", "client_secret": "secret", "federated_token": "token"}
+    monkeypatch.setattr(environment, "principal_credentials", lambda *_: issued)
+    monkeypatch.setattr(environment, "_proxy_and_trust", lambda *_: {})
+    monkeypatch.setattr("hsm_pool.limits.CLIENT_PROFILES_MAX", 2)
+    gateway = GatewayConnection(**dict.fromkeys((field.name for field in fields(GatewayConnection)), "pool"))
+    clients = tmp_path / "cloud-clients"
+    clients.mkdir()
+    (clients / "ca-bundle.crt").touch()
+    for name in ("alice", "bob", "alice", "carol"):
+        for path in clients.iterdir():
+            os.utime(path, (0, path.stat().st_mtime - 60))
+        environment.prepare(Mock(data_directory=str(tmp_path)), gateway, {}, name, "secret")
+    assert sorted(path.name for path in clients.iterdir()) == ["as-alice", "as-carol", "ca-bundle.crt"]

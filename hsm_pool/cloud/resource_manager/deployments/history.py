@@ -115,6 +115,7 @@ class History:
         self._documents = documents
         self._running: dict[str, Record] = {}
         """Guarded by the store's transactions, so that it always agrees with the stored entries."""
+        documents.make_room = self._delete_oldest
 
     def begin(self, record: Record) -> None:
         """Store a deployment that starts.
@@ -189,6 +190,14 @@ class History:
         if not all(run.finished.wait(deadline - time.monotonic()) for run in runs):
             message = "A deployment in the resource group is still stopping. Try again."
             raise ApiError(409, "DeploymentActive", message, {"Retry-After": "1"})
+
+    def _delete_oldest(self) -> bool:
+        """Delete the oldest finished deployment of any scope. Return whether there was one."""
+        for key in self._documents.keys_by_age("", TYPE):
+            if key not in self._running:
+                self._documents.delete(key)
+                return True
+        return False
 
     def _current(self, stored: Document) -> Document:
         if record := self.running(ResourceId.parse(stored["deployment"]["id"])):
