@@ -153,6 +153,12 @@ class DocumentStore:
         with self._database() as database:
             return [child for (child,) in database.execute(query, (kind.lower(), *_range(key)))]
 
+    def versions(self, key: str, kind: str) -> dict[str, bytes]:
+        """Return the keys of one kind below a key, in order, each with a value that every write changes."""
+        query = "SELECT key, substr(body, 1, ?) FROM documents WHERE kind = ? AND key > ? AND key < ?"
+        with self._database() as database:
+            return dict(database.execute(f"{query} ORDER BY key", (_NONCE_BYTES, kind.lower(), *_range(key))))
+
     def kinds(self) -> list[str]:
         """Return the kinds of the stored documents, in lowercase."""
         with self._database() as database:

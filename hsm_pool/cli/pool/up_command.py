@@ -134,6 +134,7 @@ def up(
                     states = start.await_ready()
             if gateway := load_connection(directory).gateway:
                 cloud_options.await_hosted_pools(directory, gateway.hsm_name, start_timeout)
+                apply_command.remove_leftover_exclusions(load_connection(directory))
             if seed:
                 apply_command.apply_at_start(load_connection(directory), seed, as_json=as_json)
             if export_ca:
