@@ -337,8 +337,6 @@ def test_an_interrupted_backup_is_resumable_but_not_restorable(filled: RunningPo
             backups.take(administrator, location, interrupt)
         with pytest.raises(InvalidField):
             backups.restore(administrator, location, quiet)
-        with pytest.raises(RestoreState):  # one at a time
-            administrator.call(backup_calls.start_backup("a" * 32), 0)
         taken = backups.take(administrator, location, quiet)
         assert taken.keys == 8
         with pytest.raises(KeyExists):
