@@ -1,4 +1,4 @@
-"""Finds the Azurite process of a pool that uses one storage account."""
+"""Finds the Azurite process of a pool."""
 
 from pathlib import Path
 

@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable
 from functools import partial
 from http import HTTPStatus
-from typing import Final, Literal
+from typing import Final
 from urllib.parse import quote
+from xml.etree import ElementTree as ET
 
-from hsm_pool.cloud.blobs.azurite import Emulator
 from hsm_pool.cloud.blobs.endpoints import BlobEndpoints
-from hsm_pool.cloud.messages import ApiError, Request
+from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import StorageAccounts
 from hsm_pool.common.resource_ids import ResourceId
 
-Outcome = Literal["pending", "durable", "lost"]
-Receipt = Callable[[], Outcome]
-"""Returns whether a write would survive a kill of Azurite by now, or may have been lost in one."""
-_DURABLE_SECONDS: Final = 15.0
-"""Three times the interval at which Azurite saves its index."""
+_RETAINED_BLOBS_MAX: Final = 48
+"""For each resource. An hour adds about 1,800 blocks at most to the index, which every write saves."""
+_HOURLY_BLOB: Final = re.compile(r"(.*/)y=\d{4}/m=\d\d/d=\d\d/h=\d\d/m=00/PT1H\.json")
 _BLOCK_BYTES_MAX: Final = 4 * 1024 * 1024
 _KEY_CHECK_SECONDS: Final = 30.0
 """Checking a customer-managed key is audited. If every write did so, logging that vault would never end."""
@@ -33,8 +32,8 @@ class Appender:
         self._endpoints, self._accounts = endpoints, accounts
         self._key_checked: dict[str, float] = {}
 
-    def append(self, account_id: str, container: str, blob: str, lines: list[str]) -> Receipt:
-        """Append ASCII lines. If this raises ApiError or OSError, some of them may have been written."""
+    def append(self, account_id: str, container: str, blob: str, lines: list[str]) -> None:
+        """Append ASCII lines durably. If this raises ApiError or OSError, some may have been written."""
         target = ResourceId.parse(account_id)
         account, stored = self._endpoints.find(target.name.lower()), self._accounts.account(target.name)
         if account is None or stored is None or account.scope != target.key:
@@ -52,14 +51,14 @@ class Appender:
             for start in range(0, len(lines), count):
                 body = "\n".join([*lines[start : start + count], ""]).encode()
                 block = Request("PUT", f"{path}?comp=appendblock", body=body)
-                if (status := send(block)) == HTTPStatus.NOT_FOUND:
+                if (status := send(block).status) == HTTPStatus.NOT_FOUND:
                     server.record_container(account, emulator, container, exists=True)
                     server.apply_containers(block, account, emulator)
                     send(Request("PUT", path, _NEW_BLOB))
-                    status = send(block)
+                    _delete_old_blobs(send, container, blob)
+                    status = send(block).status
                 if status != HTTPStatus.CREATED:
                     raise ApiError(500, "InternalError", f"Azurite returned {status} for the blob {blob}.")
-        return partial(_outcome, emulator, time.monotonic() + _DURABLE_SECONDS)
 
     def _check_key(self, name: str) -> None:
         oldest = time.monotonic() - _KEY_CHECK_SECONDS
@@ -70,8 +69,14 @@ class Appender:
             self._key_checked[name] = time.monotonic()
 
 
-def _outcome(emulator: Emulator, durable_at: float) -> Outcome:
-    exit_code = emulator.process.poll()
-    if exit_code is None:
-        return "durable" if time.monotonic() >= durable_at else "pending"
-    return "lost" if exit_code else "durable"
+def _delete_old_blobs(send: Callable[[Request], Response], container: str, newest: str) -> None:
+    """Delete the oldest hourly blobs of the resource. A blob with a lease or a snapshot is retained."""
+    match = _HOURLY_BLOB.fullmatch(newest)
+    assert match
+    prefix = quote(f"{match[1]}y=")
+    listing = send(Request("GET", f"/{container}?restype=container&comp=list&prefix={prefix}")).xml
+    names = [element.text or "" for element in ET.fromstring(listing).iter("Name")]  # noqa: S314 - Azurite's
+    # Later names exist if the clock was set back. They must not displace the blob that is being written.
+    older = sorted(name for name in names if _HOURLY_BLOB.fullmatch(name) and name <= newest)
+    for name in older[:-_RETAINED_BLOBS_MAX]:
+        send(Request("DELETE", quote(f"/{container}/{name}")))

@@ -1,34 +1,24 @@
-"""Finds, installs and runs Azurite, Microsoft's emulator of Azure Storage.
-
-Azurite reads its accounts and keys only when it starts, so each account gets its own process and directory.
-"""
+"""Finds, installs and runs Azurite, Microsoft's emulator of Azure Storage."""
 
 from __future__ import annotations
 
+import json
 import os
 import queue
-import re
 import shutil
 import subprocess
 import threading
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError
-from hsm_pool.cloud.settings import LOOPBACK
 
 VERSION: Final = "3.37.0"
 _PROGRAM: Final = "node_modules/azurite/dist/src/blob/main.js"
 _CHECKOUT: Final = Path(__file__).resolve().parents[3] / ".azurite"
-_LAUNCHER: Final = 'process.env.AZURITE_ACCOUNTS = fs.readFileSync(0, "utf8"); require(process.argv[1])'
-"""Passes the keys on standard input, so that they are not in the process's arguments or environment."""
-_OPTIONS: Final = ("--blobPort", "0", "--disableTelemetry", "--skipApiVersionCheck", "--silent")
-_LISTENING: Final = re.compile(rb"listens on https://127\.0\.0\.1:([0-9]{1,5})")
-_LOG: Final = "azurite.log"
+_HOST_SCRIPT: Final = Path(__file__).with_name("azurite_host.cjs")
 
 
 def user_directory() -> Path:
@@ -65,135 +55,76 @@ def install() -> Path:
     return directory / _PROGRAM
 
 
-@dataclass(slots=True)
-class Emulator:
-    process: subprocess.Popen[bytes]
-    accounts: str = field(repr=False)
-    port: int = 0
-    requests: int = 0
-    containers: set[str] = field(default_factory=set)
-    """The containers that the process is known to have. Guarded by ``containers_lock``."""
-    containers_lock: threading.Lock = field(default_factory=threading.Lock)
+class Process:
+    """A Node.js process that runs the commands of ``azurite_host.cjs``, one at a time. Thread-safe.
 
-    def stop(self) -> None:
-        self.process.terminate()  # Azurite then saves its index
-        with suppress(subprocess.TimeoutExpired):
-            self.process.wait(limits.AZURITE_STOP_SECONDS)
-        self.process.kill()
-        self.process.wait()
-
-
-class Emulators:
-    """The Azurite processes of one pool. Thread-safe.
-
-    Args:
-        directory: Holds one directory of blobs for each data id.
-        certificate: The file with the TLS certificate and key that Azurite presents.
-        live_ids: Returns the data ids of all existing accounts. Other data is deleted when a process starts.
+    Raises:
+        ApiError: Azurite is not installed or does not start.
     """
 
-    def __init__(self, directory: Path, certificate: Path, live_ids: Callable[[], Collection[str]]) -> None:
-        self._directory = directory
-        self._certificate = certificate
-        self._live_ids = live_ids
-        self._lock = threading.Lock()
-        self._running: dict[str, Emulator] = {}
-        """By data id, the least recently used first."""
-
-    @contextmanager
-    def use(self, data_id: str, name: str, keys: Collection[str]) -> Iterator[Emulator]:
-        """Yield an account's process, which is started if necessary.
-
-        Raises:
-            ApiError: Azurite is not installed or does not start, or too many accounts are in use.
-        """
-        accounts = ":".join((name, *keys))
-        with self._lock:
-            running = self._running.pop(data_id, None)
-            if running and (running.accounts != accounts or running.process.poll() is not None):
-                running.stop()
-                running = None
-            running = self._running[data_id] = running or self._start(data_id, accounts)
-            running.requests += 1
-        try:
-            yield running
-        finally:
-            with self._lock:
-                running.requests -= 1
-
-    def has_run(self, data_id: str) -> bool:
-        """Return whether Azurite can have any state for an account."""
-        return (self._directory / data_id / _LOG).exists()
-
-    def ports(self) -> list[int]:
-        """Return the ports of the processes, without waiting for one that is starting."""
-        return [running.port for running in self._running.copy().values()]
-
-    def close(self) -> None:
-        """Stop all processes."""
-        with self._lock:
-            while self._running:
-                self._running.popitem()[1].stop()
-
-    def _make_room(self) -> None:
-        live = self._live_ids()
-        for data_id in [key for key in self._running if key not in live]:
-            self._running.pop(data_id).stop()
-        for directory in self._directory.glob("*"):
-            if directory.name not in live:
-                shutil.rmtree(directory, ignore_errors=True)
-        if len(self._running) >= limits.AZURITE_PROCESSES_MAX:
-            idle = next((key for key, instance in self._running.items() if not instance.requests), None)
-            if idle is None:
-                message = f"At most {limits.AZURITE_PROCESSES_MAX} storage accounts can be in use at once."
-                raise ApiError(503, "ServerBusy", message)
-            self._running.pop(idle).stop()
-
-    def _start(self, data_id: str, accounts: str) -> Emulator:
-        program, node = find(), shutil.which("node")
+    def __init__(self, log: Path) -> None:
+        program = find()
+        node = shutil.which("node")
         if program is None or node is None:
             # Not a 5xx status, which clients would retry for a minute before they show the message.
             advice = "run mhsm setup --azurite" if node else "put node on the PATH of mhsm up"
             raise ApiError(400, "AzuriteNotInstalled", f"Blobs require Node.js and Azurite: {advice}.")
-        self._make_room()
-        directory = self._directory / data_id
-        self._directory.mkdir(mode=0o700, exist_ok=True)
-        directory.mkdir(exist_ok=True)
-        command = ["setpriv", "--pdeathsig", "KILL", "--", node, "-e", _LAUNCHER, "--", str(program)]
-        command += ["--blobHost", LOOPBACK, *_OPTIONS, "--location", str(directory)]
-        command += ["--cert", str(self._certificate), "--key", str(self._certificate)]
-        events: queue.SimpleQueue[Emulator | None] = queue.SimpleQueue()
-        threading.Thread(target=_run, args=(command, directory, accounts, events), daemon=True).start()
-        running = events.get()
-        with suppress(queue.Empty):
-            if running and events.get(timeout=limits.AZURITE_START_SECONDS):
-                return running
-        if running:
-            running.stop()
-        raise ApiError(500, "InternalError", f"Azurite did not start. See {directory / _LOG}.")
+        self._log = log
+        self._lock = threading.Lock()
+        self._child: subprocess.Popen[bytes] | None = None
+        self._responses: queue.SimpleQueue[bytes] = queue.SimpleQueue()
+        """The lines of standard output, and then an empty one."""
+        # The kernel sends no signal if this process is killed before setpriv has requested one. The script
+        # then exits at the end of its input.
+        command = ["setpriv", "--pdeathsig", "KILL", "--", node, str(_HOST_SCRIPT), str(program.parents[1])]
+        threading.Thread(target=self._run, args=(command,), name="azurite", daemon=True).start()
+        self._receive("start")
 
+    def is_running(self) -> bool:
+        return self._child is not None and self._child.poll() is None
 
-def _run(
-    command: list[str], directory: Path, accounts: str, events: queue.SimpleQueue[Emulator | None]
-) -> None:
-    """Run a process, and report when it has started, when it listens, and (with None) when it has ended.
+    def call(self, name: str, directory: Path, **arguments: object) -> dict[str, Any]:
+        """Run a command for the account in ``directory``. Return its response, or raise ApiError."""
+        line = json.dumps({"name": name, "directory": str(directory), **arguments})
+        with self._lock:
+            assert self._child
+            assert self._child.stdin
+            with suppress(OSError, ValueError):  # the process has ended, which _receive reports
+                self._child.stdin.write(f"{line}\n".encode())
+                self._child.stdin.flush()
+            return self._receive(f"{name} the account")
 
-    The kernel kills the process when this thread ends, so it cannot outlive the cloud process.
-    """
-    pipe = subprocess.PIPE
-    try:
-        with (
-            (directory / _LOG).open("wb") as log,
-            subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=log, cwd=directory) as process,
-        ):
-            assert process.stdin
-            assert process.stdout
-            events.put(running := Emulator(process, accounts))
-            with suppress(BrokenPipeError), process.stdin:
-                process.stdin.write(accounts.encode())
-            for line in process.stdout:
-                if not running.port and (match := _LISTENING.search(line)):
-                    running.port = int(match[1])
-                    events.put(running)
-    finally:
-        events.put(None)
+    def stop(self) -> None:
+        """Kill the process. Every acknowledged change has been saved."""
+        if self._child:
+            self._child.kill()
+            self._child.wait()
+
+    def _receive(self, action: str) -> dict[str, Any]:
+        error = ApiError(500, "InternalError", f"Azurite did not {action}. See {self._log}.")
+        try:
+            response: dict[str, Any] = json.loads(self._responses.get(timeout=limits.AZURITE_START_SECONDS))
+        except (queue.Empty, ValueError):
+            self.stop()  # a late response would be taken for that of the next command
+            self._responses.put(b"")  # later commands fail without waiting
+            raise error from None
+        if response.get("failed"):
+            raise error
+        return response
+
+    def _run(self, command: list[str]) -> None:
+        """The kernel kills the process when this thread ends, so it cannot outlive the cloud process."""
+        pipe = subprocess.PIPE
+        try:
+            with (
+                suppress(BrokenPipeError),  # from closing the input of a process that has ended
+                self._log.open("wb") as log,
+                subprocess.Popen(
+                    command, stdin=pipe, stdout=pipe, stderr=log, cwd=self._log.parent
+                ) as self._child,
+            ):
+                assert self._child.stdout
+                for line in self._child.stdout:
+                    self._responses.put(line)
+        finally:
+            self._responses.put(b"")

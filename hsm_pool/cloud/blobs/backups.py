@@ -29,11 +29,11 @@ from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import AccessToken, Principals
 from hsm_pool.cloud.resource_manager.compat import Compatibility
-from hsm_pool.cloud.resource_manager.encrypted import folded
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import Account, StorageAccounts
 from hsm_pool.cloud.resource_manager.state import Store
 from hsm_pool.cloud.settings import BLOB_DOMAIN, LOOPBACK
 from hsm_pool.common import azure_hosts, compat_rules
+from hsm_pool.common.arm_json import folded
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.isolated_addresses import is_isolated
 from hsm_pool.common.json_fields import JsonFields

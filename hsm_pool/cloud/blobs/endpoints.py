@@ -14,11 +14,11 @@ from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.cloud.resets import Resets
 from hsm_pool.cloud.resource_manager.compat import Compatibility
-from hsm_pool.cloud.resource_manager.encrypted import folded
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.providers import blob_containers
 from hsm_pool.cloud.resource_manager.providers.storage_accounts import TYPE, StorageAccounts
 from hsm_pool.common import azure_hosts
+from hsm_pool.common.arm_json import folded
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, ResourceId
 
@@ -64,7 +64,7 @@ class BlobEndpoints:
             return self._server
 
     def ports(self) -> list[int]:
-        """Return the ports of the server and of its Azurite processes."""
+        """Return the ports of this server and of Azurite."""
         return [self._server.port, *self._server.emulators.ports()] if self._server else []
 
     def close(self) -> None:

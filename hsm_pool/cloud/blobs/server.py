@@ -1,4 +1,7 @@
-"""Terminates TLS for the blob endpoints, and streams each admitted request to the account's Azurite."""
+"""Terminates TLS for the blob endpoints, and streams each admitted request to the account's Azurite.
+
+Azurite acknowledges a change while it is only in memory, so its index is saved before the response is used.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +24,8 @@ from hsm_pool import limits
 from hsm_pool.cloud import internal_errors
 from hsm_pool.cloud.blobs import operations, probes
 from hsm_pool.cloud.blobs.access import Access, Account, has_key_signature, shared_key
-from hsm_pool.cloud.blobs.azurite import Emulator, Emulators
-from hsm_pool.cloud.messages import ApiError, Request
+from hsm_pool.cloud.blobs.emulators import Emulator, Emulators
+from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.settings import (
     BLOB_CA_CERTIFICATE,
     BLOB_CERTIFICATE,
@@ -133,30 +136,37 @@ class BlobServer(ThreadingTCPServer):
             emulator.containers.discard(name)
             self.access.accounts.record_container(account, name, exists=exists)
 
-    def send(self, request: Request, account: Account, emulator: Emulator) -> int:
-        """Sign a request of the pool itself with the account's key, and return Azurite's status."""
+    def send(self, request: Request, account: Account, emulator: Emulator) -> Response:
+        """Sign a request of the pool itself with the account's key, and return Azurite's response."""
         request = replace(request, headers={**request.headers, "content-length": str(len(request.body))})
         with self.start_request(request, account, emulator) as azurite:
             for header in {**request.headers, "authorization": shared_key(request, account)}.items():
                 azurite.putheader(*header)
             azurite.endheaders(request.body)
             with azurite.getresponse() as response:
-                return response.status
+                _save_changes(request, emulator)
+                return Response(response.status, xml=response.read().decode())
 
     def _change_container(self, method: str, name: str, account: Account, emulator: Emulator) -> None:
         send = partial(self.send, account=account, emulator=emulator)
         target = f"/{name}?restype=container"
         if method == "DELETE":  # Resource Manager has already acknowledged the deletion
             send(Request("PUT", f"{target}&comp=lease", _BREAK_LEASE))
-        if (status := send(Request(method, target))) not in _APPLIED[method]:
+        if (status := send(Request(method, target)).status) not in _APPLIED[method]:
             raise ApiError(500, "InternalError", f"Azurite returned {status} for {method} {target}.")
 
     def close(self) -> None:
-        """Stop listening, and stop the Azurite processes."""
+        """Stop listening, and stop Azurite."""
         self.socket.shutdown(socket.SHUT_RDWR)  # wakes the listening thread
         self.shutdown()
         self.server_close()
         self.emulators.close()
+
+
+def _save_changes(request: Request, emulator: Emulator) -> None:
+    """Save whatever the status is: a 404 or 409 can confirm another request's unsaved change."""
+    if request.method not in {"GET", "HEAD", "OPTIONS"}:
+        emulator.save()
 
 
 def _accept_tunnel(connection: socket.socket) -> None:
@@ -259,6 +269,7 @@ class _Handler(RequestHandler):
                 with suppress(OSError):  # Azurite may have sent an error without reading the body
                     azurite.send(data)
             with azurite.getresponse() as response:
+                _save_changes(request, emulator)
                 container = operations.changed_container(request)
                 if container and response.status in {HTTPStatus.CREATED, HTTPStatus.ACCEPTED}:
                     self.server.record_container(account, emulator, container, exists=request.method == "PUT")

@@ -1,8 +1,7 @@
 """Appends the audit records of each diagnostic setting to its storage account, at least once.
 
-The audit logs are the queue, so a setting only needs its position in each of them. Azurite acknowledges a
-write before it is durable. A position is therefore saved only after the writes before it are, and delivery
-returns to the saved position if Azurite or this process is killed.
+The audit logs are the queue, so a setting only needs its position in each of them. A position is saved
+after the records before it have been written, so a kill between the two steps repeats them.
 
 One thread serves all settings. It runs only while there is one, and no request waits for it.
 """
@@ -11,7 +10,6 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from datetime import UTC, datetime
@@ -21,7 +19,6 @@ from typing import Final
 import structlog
 
 from hsm_pool.cloud.blobs import azurite
-from hsm_pool.cloud.blobs.appends import Receipt
 from hsm_pool.cloud.diagnostics import records
 from hsm_pool.cloud.diagnostics.feed import Feed
 from hsm_pool.cloud.documents import Document, DocumentStore
@@ -59,10 +56,9 @@ class _Stream:
     source: Document
     """The private fields of the setting."""
     reset_id: str
-    saved: _Progress = field(default_factory=_Progress)
+    progress: _Progress = field(default_factory=_Progress)
     until: str = ""
     """When the setting was deleted or changed its destination. Earlier records are still delivered."""
-    unsaved: deque[tuple[_Progress, Receipt | None]] = field(default_factory=deque)
     seen: records.SeenWrites = field(default_factory=records.SeenWrites)
     error: str = ""
     retry_at: float = 0.0
@@ -71,10 +67,6 @@ class _Stream:
     @property
     def key(self) -> str:
         return f"{_STREAMS}/{self.source['instance']}"
-
-    @property
-    def progress(self) -> _Progress:
-        return self.unsaved[-1][0] if self.unsaved else self.saved
 
 
 class LogDelivery:
@@ -85,7 +77,7 @@ class LogDelivery:
         file: Where the positions are saved.
         encryption_key: Encrypts that file.
         feed: Reads the audit logs.
-        append: Appends lines to a blob, given the account's id, the container and the blob's name.
+        append: Appends lines to a blob durably, given the account's id, the container and the blob's name.
         catch_up: Applies the pool's latest reset to ``documents``. Returns False if the pool cannot be asked.
     """
 
@@ -96,7 +88,7 @@ class LogDelivery:
         encryption_key: bytes,
         *,
         feed: Feed,
-        append: Callable[[str, str, str, list[str]], Receipt],
+        append: Callable[[str, str, str, list[str]], None],
         catch_up: Callable[[], bool],
     ) -> None:
         self._documents, self._file, self._store = documents, file, DocumentStore(file, encryption_key)
@@ -135,7 +127,7 @@ class LogDelivery:
         return {"delivered": progress.delivered, **lost, "error": stream.error}
 
     def close(self) -> None:
-        """Save the positions. Call this after Azurite has stopped, which makes its writes durable."""
+        """Stop the delivery, and save the positions."""
         self._closed.set()
         with self._lock:
             for stream in self._streams.values():
@@ -154,17 +146,21 @@ class LogDelivery:
         for stream in streams:
             if self._closed.is_set() or time.monotonic() < stream.retry_at:
                 continue
-            began, more = datetime.now(UTC), False
+            began = datetime.now(UTC)
+            more = False
             try:
                 more, problem = self._deliver(stream, ends)
             except Exception as error:  # noqa: BLE001 - the other settings must be served
                 problem = _reason(error)
-                stream.seen, stream.retry_at = records.SeenWrites(), time.monotonic() + _RETRY_SECONDS
+                stream.seen = records.SeenWrites()
+                stream.retry_at = time.monotonic() + _RETRY_SECONDS
             if problem and problem != stream.error:
                 _log.warning("diagnostic logs are delayed", setting=stream.source["id"], reason=problem)
-            stream.error, has_backlog = problem, has_backlog or more
+            stream.error = problem
+            has_backlog = has_backlog or more
             if stream.until and not more:
                 self._retire(stream, (began - datetime.fromisoformat(stream.until)).total_seconds())
+        self._feed.disconnect()
         return has_backlog
 
     def _run(self) -> None:
@@ -185,7 +181,13 @@ class LogDelivery:
         """Start and end streams. Requests call this too, so it writes nothing."""
         if not self._is_loaded:
             for stored in self._store.below(_STREAMS):
-                stream = _Stream(**stored | {"saved": _Progress(**stored["saved"])}, is_stored=True)
+                stream = _Stream(
+                    source=stored["source"],
+                    reset_id=stored["reset_id"],
+                    progress=_Progress(**stored["saved"]),
+                    until=stored["until"],
+                    is_stored=True,
+                )
                 self._streams[stream.source["instance"]] = stream
             self._is_loaded = True
         with self._documents.transaction():
@@ -221,7 +223,8 @@ class LogDelivery:
                     end = ends[partition] = error
                 else:
                     pages[str(index)] = page
-                    ends.update({} if page["more"] else {partition: page["cursor"]})
+                    if not page["more"]:
+                        ends[partition] = page["cursor"]
             if isinstance(end, ApiError):
                 problems.append(f"The log of partition {index} cannot be read ({end.code}).")
         self._write(stream, resource, pages)
@@ -229,7 +232,7 @@ class LogDelivery:
 
     def _write(self, stream: _Stream, resource: records.Resource, pages: Mapping[str, Document]) -> None:
         timed = [entry for page in pages.values() for entry in _lines(stream, resource, page)]
-        lines, receipt = [line for _, line in sorted(timed, key=lambda entry: entry[0])], None
+        lines = [line for _, line in sorted(timed, key=lambda entry: entry[0])]
         if lines:
             # Asking for the latest reset wakes the pool, so a step without records does not.
             if not self._catch_up():
@@ -237,7 +240,7 @@ class LogDelivery:
             if stream.reset_id != self._documents.reset_id():
                 return
             blob = records.blob_name(resource, datetime.now(UTC))
-            receipt = self._append(stream.source["account"], records.CONTAINER, blob, lines)
+            self._append(stream.source["account"], records.CONTAINER, blob, lines)
         lost, replaced = (sum(page[name] for page in pages.values()) for name in ("lost", "replaced"))
         if lost or replaced:
             _log.warning(
@@ -256,31 +259,21 @@ class LogDelivery:
                 before.lost_logs + replaced,
             )
             if after != before:
-                stream.unsaved.append((after, receipt))
+                stream.progress = after
+                stream.is_stored = False  # the next step saves it
 
     def _save(self, stream: _Stream) -> None:
-        """Save the latest position whose records are durable, and return to it if later ones were lost."""
-        while stream.unsaved:
-            progress, receipt = stream.unsaved[0]
-            outcome = receipt() if receipt else "durable"
-            if outcome == "pending":
-                break
-            if outcome == "lost":
-                stream.unsaved, stream.seen = deque(), records.SeenWrites()
-            else:
-                stream.saved, stream.is_stored = progress, False
-                stream.unsaved.popleft()
         if not stream.is_stored:
             stored = {"source": stream.source, "reset_id": stream.reset_id, "until": stream.until}
-            self._store.put(stream.key, "stream", stored | {"saved": asdict(stream.saved)})
+            self._store.put(stream.key, "stream", stored | {"saved": asdict(stream.progress)})
             stream.is_stored = True
 
     def _retire(self, stream: _Stream, seconds_since_end: float) -> None:
-        """Forget a deleted setting once its records are durable, or cannot be delivered."""
+        """Forget a deleted setting once its records have been delivered, or cannot be."""
         with self._lock:
             is_due = seconds_since_end >= (_DRAIN_SECONDS if stream.error else _POLL_SECONDS)
             is_current = self._streams.get(stream.source["instance"]) is stream
-            if is_due and is_current and not any(receipt for _, receipt in stream.unsaved):
+            if is_due and is_current:
                 if stream.error:
                     _log.warning(
                         "diagnostic logs were abandoned", setting=stream.source["id"], reason=stream.error

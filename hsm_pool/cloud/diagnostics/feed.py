@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 from urllib.parse import urlencode
 
@@ -30,6 +31,7 @@ class Feed:
     def __init__(self, read_routes: Callable[[], Routes], ca_file: str, token: Callable[[], str]) -> None:
         self._read_routes, self._ca_file, self._issue_token = read_routes, ca_file, token
         self._token, self._renew_at = "", 0.0
+        self._connections = first_pool.Connections()
 
     def partitions(self, resource: Resource) -> Sequence[tuple[str, int]]:
         """Return the host name and port of each partition that serves a resource.
@@ -52,5 +54,9 @@ class Feed:
         request = Request(
             "GET", f"{diagnostic_feed.PATH}?{query}", {"authorization": f"Bearer {self._token}"}
         )
-        connection = first_pool.LoopbackConnection(*partition, self._ca_file, _TIMEOUT_SECONDS)
-        return first_pool.send(request, connection).result()
+        connect = partial(first_pool.LoopbackConnection, *partition, self._ca_file, _TIMEOUT_SECONDS)
+        return first_pool.send(request, self._connections.get(partition, connect), keep_open=True).result()
+
+    def disconnect(self) -> None:
+        """Close the connections, which :meth:`read` keeps open for the next setting."""
+        self._connections.close()

@@ -23,13 +23,13 @@ from azure.core.credentials import AccessToken
 from azure.core.exceptions import HttpResponseError
 from azure.storage.blob import BlobServiceClient, CorsRule, generate_container_sas
 
-from hsm_pool import limits
 from hsm_pool.cloud import routes
-from hsm_pool.cloud.blobs import azurite, lookup, operations
+from hsm_pool.cloud.blobs import appends, azurite, emulators, lookup, operations
 from hsm_pool.cloud.blobs.access import Access, Account
 from hsm_pool.cloud.blobs.endpoints import BlobEndpoints
 from hsm_pool.cloud.blobs.probes import QueueProperties
 from hsm_pool.cloud.blobs.server import BlobServer
+from hsm_pool.cloud.diagnostics import records
 from hsm_pool.cloud.gateway import Gateway
 from hsm_pool.cloud.isolation.destinations import Destinations
 from hsm_pool.cloud.messages import ApiError, Request
@@ -43,6 +43,7 @@ from hsm_pool.cloud.settings import (
     PROBE_DOMAINS,
 )
 from hsm_pool.common.http_requests import RequestHandler
+from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 from hsm_pool.partition.api.rest.resource_role_definitions import permission_fields
 from hsm_pool.partition.core.access.azure_roles import BUILT_IN
@@ -170,8 +171,22 @@ def failure(call, *arguments, **options):
     return raised.value.status_code, raised.value.error_code
 
 
-def processes(storage):
-    return {key: one.process for key, one in storage.server.emulators._running.items()}
+def open_accounts(storage):
+    return storage.server.emulators._open
+
+
+def child(storage):
+    return storage.server.emulators._process._child
+
+
+def kill_azurite(storage):
+    child(storage).send_signal(signal.SIGKILL)
+    child(storage).wait(30)
+
+
+def add_account(storage, name):
+    storage.accounts[name] = Account(name, SCOPE.replace("shop", name), name, (new_key(),))
+    return storage.client(name=name)
 
 
 def test_service_properties_are_served_without_azurite(served):
@@ -186,7 +201,7 @@ def test_service_properties_are_served_without_azurite(served):
     assert failure(stranger.get_service_properties) == (403, "AuthenticationFailed")
     for client in (queues, served.client(service="file")):
         assert failure(client.create_container, "jobs") == (400, "FeatureNotSupported")
-    assert not processes(served)
+    assert not open_accounts(served)
 
 
 @pytest.mark.parametrize("body", [b"", b"\xff", b"<a/>", b"<!DOCTYPE a><StorageServiceProperties/>"])
@@ -383,33 +398,37 @@ def test_keys_tokens_and_signatures_reach_the_same_blobs(served):
 @pytest.mark.needs("azurite")
 def test_azurite_has_no_default_account_and_does_not_expose_its_keys(served):
     served.client().create_container("files")
-    (running,) = served.server.emulators._running.values()
+    add_account(served, "other").create_container("files")
+    running = open_accounts(served)["first"]
     context = ssl.create_default_context(cafile=served.directory / BLOB_CA_CERTIFICATE)
     context.check_hostname = False
     with closing(http.client.HTTPSConnection("127.0.0.1", running.port, context=context)) as direct:
-        for account, status in ((EMULATOR_ACCOUNT, 404), ("shop", 403)):
+        for account, status in ((EMULATOR_ACCOUNT, 404), ("other", 404), ("shop", 403)):
             direct.request(
                 "GET", f"/{account}?comp=list", headers={"Authorization": f"SharedKey {account}:x"}
             )
             response = direct.getresponse()
             assert (response.status, bool(response.read())) == (status, True)
     exposed = b"".join(
-        Path(f"/proc/{running.process.pid}/{name}").read_bytes() for name in ("cmdline", "environ")
+        Path(f"/proc/{child(served).pid}/{name}").read_bytes() for name in ("cmdline", "environ")
     )
-    assert b"--disableTelemetry" in exposed
     assert served.accounts["shop"].keys[0].encode() not in exposed
 
 
 @pytest.mark.full
 @pytest.mark.needs("azurite")
 def test_blobs_last_as_long_as_their_account(served, monkeypatch):
-    monkeypatch.setattr(limits, "AZURITE_PROCESSES_MAX", 1)
-    monkeypatch.setattr(limits, "AZURITE_STOP_SECONDS", 60)
+    monkeypatch.setattr(emulators, "_OPEN_ACCOUNTS_MAX", 1)
     old = served.client().create_container("files").upload_blob("b", b"kept")
-    served.accounts["other"] = Account("other", f"{SCOPE}2", "other", (new_key(),))
-    until(lambda: not served.server.emulators._running["first"].requests, 30, "the end of the request")
-    assert not list(served.client(name="other").list_containers())
-    assert set(processes(served)) == {"other"}
+    other = add_account(served, "other")
+    with served.server.emulators.use("first", "shop", served.accounts["shop"].keys):
+        assert failure(other.create_container, "files") == (503, "ServerBusy")
+    until(lambda: not open_accounts(served)["first"].requests, 30, "the end of the request")
+    assert not list(other.list_containers())
+    assert set(open_accounts(served)) == {"other"}
+    assert not any(
+        "/first/" in str(file.resolve()) for file in Path(f"/proc/{child(served).pid}/fd").iterdir()
+    )
     del served.accounts["other"]
 
     assert old.download_blob().readall() == b"kept"
@@ -420,10 +439,76 @@ def test_blobs_last_as_long_as_their_account(served, monkeypatch):
     served.change(data_id="second")
     assert not list(served.client().list_containers())
     assert [one.name for one in (served.directory / "issuer/blobs").iterdir()] == ["second"]
-    process = processes(served)["second"]
-    process.send_signal(signal.SIGKILL)
-    process.wait(30)
+
+
+@pytest.mark.needs("azurite")
+def test_acknowledged_changes_survive_a_kill(served):
+    """G1: backups reach a simulated account as such writes."""
+    files = served.client().create_container("files")
+    files.upload_blob("deleted", b"")
+    files.delete_blob("deleted")
+    blob = files.upload_blob("manifest.json", b"saved")
+    kill_azurite(served)
+    assert list(files.list_blob_names()) == ["manifest.json"]
+    assert blob.download_blob().readall() == b"saved"
+
+
+@pytest.mark.full
+@pytest.mark.needs("azurite")
+def test_a_change_that_cannot_be_saved_fails(served):
+    files = served.client().create_container("files")
+    (served.directory / "issuer/blobs/first" / f"{emulators._INDEX}~").mkdir()
+    assert failure(files.upload_blob, "b", b"") == (500, "InternalError")
+
+
+@pytest.mark.full
+@pytest.mark.needs("azurite")
+def test_accounts_share_a_process_and_do_not_disturb_each_other(served):
+    blob = served.client().create_container("files").upload_blob("b", b"kept")
+    process = child(served)
+    for number in range(6):
+        add_account(served, f"logs{number}").create_container("files")
+    damaged = add_account(served, "damaged")
+    (served.directory / "issuer/blobs/damaged").mkdir()
+    (served.directory / "issuer/blobs/damaged" / emulators._INDEX).write_text("{")
+    assert failure(damaged.create_container, "files") == (500, "InternalError")
+    with served.server.emulators._change_lock:  # as while another account opens
+        blob.upload_blob(b"changed", overwrite=True)
+    assert (child(served), len(open_accounts(served))) == (process, 7)
+    assert served.accounts["damaged"].keys[0] not in (served.directory / "issuer/azurite.log").read_text()
+
+
+@pytest.mark.full
+@pytest.mark.needs("azurite")
+def test_azurite_exits_without_a_signal_when_its_parent_is_gone(served):
     served.client().create_container("files")
+    child(served).stdin.close()
+    assert child(served).wait(30) == 0
+
+
+@pytest.mark.full
+@pytest.mark.needs("azurite")
+def test_logs_are_durable_and_only_the_newest_hours_are_retained(served, monkeypatch):
+    monkeypatch.setattr(appends, "_RETAINED_BLOBS_MAX", 2)
+    account_id = f"{GROUP}/providers/Microsoft.Storage/storageAccounts/shop"
+    served.change(scope=ResourceId.parse(account_id).key)
+    endpoints = SimpleNamespace(find=served.find, key_error=served.key_error, server=lambda: served.server)
+    stored = SimpleNamespace(admits=lambda trusted_service: trusted_service)
+    appender = appends.Appender(endpoints, SimpleNamespace(account=lambda _: stored))
+
+    def name(vault, hour):
+        return records.blob_name(
+            records.Resource(f"/vaults/{vault}", ""), datetime(2030, 1, 1, hour, tzinfo=UTC)
+        )
+
+    logs = served.client().create_container("logs")
+    own = name("kv1", 1).replace("PT1H", "notes")
+    logs.upload_blob(own, b"")
+    for vault, hour in (("kv12", 1), ("kv1", 1), ("kv1", 2), ("kv1", 3), ("kv1", 0)):
+        appender.append(account_id, "logs", name(vault, hour), ["line"])
+    kill_azurite(served)
+    assert set(logs.list_blob_names()) == {own, name("kv12", 1), *(name("kv1", hour) for hour in (0, 2, 3))}
+    assert logs.download_blob(name("kv1", 0)).readall() == b"line\n"
 
 
 @pytest.mark.full
@@ -463,6 +548,10 @@ def test_resource_manager_and_the_endpoint_share_containers(served, tmp_path):
     manage("files", "DELETE", "PUT")
     files.upload_blob("new", b"")
     assert list(files.list_blob_names()) == ["new"]
+    manage("files", "DELETE", "PUT")
+    assert not list(files.list_blob_names())
+    kill_azurite(served)
+    assert not list(files.list_blob_names())
 
     files.delete_container()
     client.create_container("own")

@@ -1,4 +1,4 @@
-"""Resource Manager with three real audit logs, and a destination whose durability the test controls."""
+"""Resource Manager with three real audit logs, and a destination that the test can make fail."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Site:
     def __init__(self, directory):
         self.directory, self.group = directory, "shop"
         self.logs = [self.new_log(str(index)) for index in range(3)]
-        self.down, self.reads, self.lines, self.error, self.outcome = set(), 0, [], None, "durable"
+        self.down, self.reads, self.lines, self.error = set(), 0, [], None
         self.start()
         self.cloud.call("PUT", GROUP, {"location": "x"}).result()
         self.cloud.call("PUT", ACCOUNT, STANDARD).result()
@@ -58,11 +58,13 @@ class Site:
         assert log.wait_synced(log.size, 30)
         return read_page(log, *arguments, {}) | {"vault": {"group": self.group, "rbac": True}}
 
+    def disconnect(self):
+        pass
+
     def append(self, _account, _container, _blob, lines):
         if self.error:
             raise self.error
         self.lines += lines
-        return lambda: self.outcome
 
     def put(self, name="audit", caller="development", **properties):
         next_millisecond()

@@ -39,23 +39,22 @@ def test_a_stopped_partition_delays_only_its_own_reads(site):
     assert site.status() == {"delivered": 2, "lostRecords": 0, "lostLogs": 0, "error": ""}
 
 
-def test_a_write_that_fails_or_is_lost_is_retried(site):
+def test_a_write_that_fails_is_retried(site):
     site.put()
     site.record("write", 0, 1, 2)
     site.error = ApiError(400, "AzuriteNotInstalled", "Install Azurite.")
     assert (site.deliver(), site.status()["error"]) == ([], "Install Azurite.")
-    site.error, site.outcome = None, "pending"
+    site.error = None
     assert (site.deliver(), site.deliver()) == (["write"], [])
-    site.outcome = "lost"
-    assert site.deliver() == ["write"]
 
 
-@pytest.mark.parametrize(("outcome", "repeated"), [("durable", []), ("pending", ["first"])])
-def test_a_restart_continues_after_the_last_durable_write(site, outcome, repeated):
+@pytest.mark.parametrize(("is_killed", "repeated"), [(False, []), (True, ["first"])])
+def test_a_restart_continues_after_the_saved_position(site, monkeypatch, is_killed, repeated):
     site.put()
     site.record("first")
-    site.outcome = outcome
     site.deliver()
+    if is_killed:
+        monkeypatch.setattr(site.cloud.logs, "_save", lambda _stream: None)
     site.stop()
     site.record("second")
     site.start()
