@@ -24,6 +24,7 @@ from hsm_pool.cloud.deploying import QUERY, Deployment
 from hsm_pool.cloud.template_files import TemplateFile
 from hsm_pool.cloud.templates import values
 from hsm_pool.common import azure_hosts
+from hsm_pool.common.compat_rules import AZD_VARIABLE
 from security_domain.errors import UnreadableFile
 
 _TOKEN: Final = re.compile(r"\$\$|\$\{(?:(\w+)(:?=|:-|(?=\})))?|\}|[^$}]+|\$", re.ASCII)
@@ -31,11 +32,17 @@ _VARIABLE: Final = re.compile(r"\$\{(\w+)", re.ASCII)
 _PASSWORD: Final = re.compile(r"\$\(\s*secretOrRandomPassword\b([\w\s-]*)\)", re.ASCII)
 _SECRET_URL: Final = re.compile(r"akvs://[\w-]+/([\w-]+)/([\w-]+)", re.ASCII)
 _SYNTAX: Final = "a variable must have the form ${NAME}, ${NAME=DEFAULT} or ${NAME:-DEFAULT}"
-_BOOLEANS: Final = {"1": "true", "t": "true", "0": "false", "f": "false"}
+_BOOLEANS: Final = {
+    **dict.fromkeys(("1", "t", "T", "true", "True", "TRUE"), "true"),
+    **dict.fromkeys(("0", "f", "F", "false", "False", "FALSE"), "false"),
+}
+_INTEGER: Final = re.compile(r"[-+]?[0-9]{1,19}")
+_JSON_TYPES: Final = ("array", "object", "secureobject")
 _CHARACTERS_PER_CLASS: Final = 5
 
 ReadSecret = Callable[[str, str], str]
 """Returns a secret, given its vault and name, or "" if it does not exist."""
+Warn = Callable[[str], None]
 
 
 def warning(file: TemplateFile, option: str) -> str:
@@ -52,7 +59,7 @@ def inherited_variables(file: TemplateFile) -> dict[str, str]:
     return {name: os.environ[name] for name in names if name in os.environ}
 
 
-def prepare(deployment: Deployment, connection: Connection, principal: str) -> Deployment:
+def prepare(deployment: Deployment, connection: Connection, principal: str, warn: Warn) -> Deployment:
     """Return the deployment with its placeholders substituted, if that was requested.
 
     azd saves a deployment's outputs as variables. That is how a second run finds the vault that has the
@@ -65,27 +72,47 @@ def prepare(deployment: Deployment, connection: Connection, principal: str) -> D
     if not deployment.file.is_azd:
         return deployment
     client = CloudClient.of_principal(connection, principal)
-    variables = {
-        "AZURE_ENV_NAME": deployment.name,
-        **_previous_outputs(client, deployment),
+    shell = inherited_variables(deployment.file)
+    context = {
         "AZURE_LOCATION": deployment.location,
         "AZURE_SUBSCRIPTION_ID": client.gateway.subscription_id,
         "AZURE_TENANT_ID": client.gateway.tenant_id,
+    }
+    if deployment.group:
+        context["AZURE_RESOURCE_GROUP"] = deployment.group
+    saved = {
+        name: text for name, text in _previous_outputs(client, deployment).items() if name not in context
+    }
+    caller = {
         "AZURE_PRINCIPAL_ID": tokens.development_token(connection, principal)["oid"],
         "AZURE_PRINCIPAL_TYPE": "ServicePrincipal",
-        **({"AZURE_RESOURCE_GROUP": deployment.group} if deployment.group else {}),
-        **inherited_variables(deployment.file),
     }
+    variables = {"AZURE_ENV_NAME": deployment.name} | context | shell | saved | caller
+    for name, text in shell.items():
+        if variables[name] != text:
+            source = "the caller's value" if name in caller else "the previous deployment's output"
+            warn(f"the variable {name} is ignored, because azd uses {source}")
     vaults = CloudClient.of_principal(connection, principal, azure_hosts.VAULT_DOMAIN)
-    return replace(deployment, file=substitute(deployment.file, variables, partial(_read_secret, vaults)))
+    read_secret = partial(_read_secret, vaults)
+    file = substitute(deployment.file, variables, read_secret, warn, partial(_is_strict, connection))
+    return replace(deployment, file=file)
 
 
-def substitute(file: TemplateFile, variables: Mapping[str, str], read_secret: ReadSecret) -> TemplateFile:
+def substitute(
+    file: TemplateFile,
+    variables: Mapping[str, str],
+    read_secret: ReadSecret,
+    warn: Warn,
+    is_strict: Callable[[], bool],
+) -> TemplateFile:
     """Return a copy of ``file`` with the values that azd would send, or raise UnreadableFile."""
     given = {name: item for name, item in file.parameters.items() if name not in file.from_json}
     result = TemplateFile(file.template, given)
     for name in sorted(file.from_json):
-        expansion, kind = _Expansion(variables, read_secret), file.parameter_type(name)
+        kind = file.parameter_type(name)
+        # azd parses the text of an array or object only once, after the substitution.
+        is_text = isinstance(values.field(file.parameters[name], "value"), str)
+        expansion = _Expansion(variables, read_secret, decodes=not (is_text and kind in _JSON_TYPES))
         try:
             item = expansion.apply(file.parameters[name])
             value = values.field(item, "value")
@@ -95,12 +122,26 @@ def substitute(file: TemplateFile, variables: Mapping[str, str], read_secret: Re
                     raise ValueError("its akvs:// secret does not exist")
         except ValueError as error:
             raise UnreadableFile(f"the parameter {name}: {error}") from None
+        if expansion.unescaped:
+            message = (
+                f"the parameter {name}: azd would fail, because {expansion.unescaped} is not escaped for JSON"
+            )
+            if is_strict():
+                raise UnreadableFile(
+                    f"{message} (strict mode, rule {AZD_VARIABLE.name})", AZD_VARIABLE.remedy
+                )
+            warn(message)
         if value == "" and (expansion.has_unset or kind in {"bool", "int"}):
             continue  # the template's default applies
-        if isinstance(value, str):
-            result.add_text(name, _BOOLEANS.get(value.lower(), value) if kind == "bool" else value)
-        elif value is not None or values.field(item, "reference"):
-            result.parameters[name] = item
+        if not isinstance(value, str):
+            if value is not None or values.field(item, "reference"):
+                result.parameters[name] = item
+        elif kind == "bool" and value in _BOOLEANS:
+            result.add_text(name, _BOOLEANS[value])
+        elif kind == "bool" or (kind == "int" and not _INTEGER.fullmatch(value)):
+            warn(f"the parameter {name} is not a valid {kind}, so azd uses the template's default")
+        else:
+            result.add_text(name, value)
     return result
 
 
@@ -110,6 +151,10 @@ class _Expansion:
 
     variables: Mapping[str, str]
     read_secret: ReadSecret
+    decodes: bool
+    """Whether azd inserts the values into a JSON string, which decodes their escapes."""
+    unescaped: str = ""
+    """Names a variable or secret that is not valid in a JSON string, and was inserted literally."""
     has_unset: bool = False
     length: int = 0
 
@@ -132,7 +177,7 @@ class _Expansion:
                 name, start = unclosed.pop()
                 self.has_unset |= name not in self.variables
                 if value := self.variables.get(name):
-                    parts[start:] = [self._count(value)]
+                    parts[start:] = [self._inserted(value, f"the variable {name}")]
             else:
                 parts.append("$" if token[0] == "$$" else token[0])
         if unclosed:
@@ -142,15 +187,28 @@ class _Expansion:
     def _password(self, command: re.Match[str]) -> str:
         match command[1].split():
             case [vault, name] if (secret := self.read_secret(vault, name)).strip():
-                return self._count(secret)
+                return self._inserted(secret, f"the secret {name}")
         classes = (string.ascii_lowercase, string.ascii_uppercase, string.digits) * _CHARACTERS_PER_CLASS
         return "".join(map(secrets.choice, secrets.SystemRandom().sample(classes, len(classes))))
 
-    def _count(self, value: str) -> str:
+    def _inserted(self, value: str, label: str) -> str:
         self.length += len(value)
         if self.length > limits.TEMPLATE_VALUE_CHARACTERS_MAX:
             raise ValueError(f"it must have at most {limits.TEMPLATE_VALUE_CHARACTERS_MAX} characters")
-        return value
+        if not self.decodes:
+            return value
+        try:
+            return str(json.loads(f'"{value}"'))
+        except ValueError:
+            self.unescaped = label
+            return value
+
+
+def _is_strict(connection: Connection) -> bool:
+    from hsm_pool.client.pool import Pool  # slow to import, and rarely needed
+
+    with Pool(connection, "administrator") as pool:
+        return AZD_VARIABLE.name in pool.compat_report().strict_rules
 
 
 def _texts(file: TemplateFile) -> dict[str, str]:

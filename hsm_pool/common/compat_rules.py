@@ -405,13 +405,22 @@ APP_SETTINGS: Final = CompatRule(
     "pulumi-azure-native. Azure's response to an undefined secret has not been checked.",
     service=RESOURCE_MANAGER,
 )
+AZD_VARIABLE: Final = CompatRule(
+    "azd-variable",
+    "The Azure Developer CLI substitutes variables into JSON text, so it fails on an unescaped quote, "
+    "backslash or line break. Outside strict mode, mhsm deploy --azd uses the value literally and warns.",
+    "Escape the value as in a JSON string.",
+    "The Bicep provider of Azure/azure-dev, and its issue 5507. azd was not run.",
+    detectable=False,
+    service="Azure Developer CLI",
+)
 PLACEHOLDER: Final = CompatRule(
     "placeholder",
     "Azure would have a real value, such as a key or an address, where this secret or grant has a "
     "placeholder from a resource that is only recorded.",
     "If your test depends on the value, pass it as a parameter or variable.",
     "The simulator's own placeholders; see mhsm help templates.",
-    service=RESOURCE_MANAGER,
+    service="Access control",
     notice=True,
 )
 POLICY_ASSIGNMENT: Final = CompatRule(

@@ -111,7 +111,9 @@ class SeededDeployments:
             if state and may_skip and self._is_current(deployment, state):
                 action = "unchanged"
             else:
-                prepared = azd.prepare(deployment, self._connection, development_client.NAME)
+                prepared = azd.prepare(
+                    deployment, self._connection, development_client.NAME, self.warnings.append
+                )
                 state = deploying.deploy(client or self._client, prepared)
                 self.warnings += deploying.warnings(state)
         except UnreadableFile as error:

@@ -97,7 +97,7 @@ def deploy(
     for given in parameters:
         _add_parameters(template, given)
     if warning := azd.warning(template, "--azd"):
-        echo(f"warning: {warning}", err=True)
+        _warn(warning)
     group = "" if template.targets_subscription else group or deploying.DEFAULT_GROUP
     deployment = deploying.Deployment(template, name or deploying.default_name(file), group, location)
     connection, _ = cloud_options.running_gateway(data_dir)
@@ -106,7 +106,7 @@ def deploy(
         target = f"the resource group {group}" if group else "the subscription"
         echo(f"deploying {file} to {target}", err=True)
     try:
-        deployment = azd.prepare(deployment, connection, principal)
+        deployment = azd.prepare(deployment, connection, principal, _warn)
         client = CloudClient.of_principal(connection, principal)
         state = deploying.deploy(client, deployment, None if as_json else _show_progress, timeout)
     except KeyboardInterrupt:
@@ -115,6 +115,10 @@ def deploy(
     if lines := run_report.summarize_findings(connection, began_ms):
         echo(f"mhsm: {lines[0]}", *lines[1:], err=True)
     _report(state, as_json=as_json)
+
+
+def _warn(message: str) -> None:
+    echo(f"warning: {message}", err=True)
 
 
 def _is_file(given: str) -> bool:

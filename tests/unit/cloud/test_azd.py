@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import json
 import re
+from types import SimpleNamespace
 
 import pytest
 
 from hsm_pool.cloud import azd
+from hsm_pool.cloud.deploying import Deployment
 from hsm_pool.cloud.template_files import TemplateFile
 from security_domain.errors import UnreadableFile
 
 VARIABLES = {"WORD": 'a"b\\${VAULT}', "EMPTY": "", "VAULT": "kv1", "LIST": '["a"]', "LONG": "x" * 100_000}
+VARIABLES |= {"ESCAPED": r"[\"a\\b\"]\n${VAULT}", "QUOTED": r'["a\"b"]'}
+SECRETS = {("kv1", "db"): "stored", ("kv1", "quoted"): 'hunter"2'}
 OMITTED = object()
 
 
@@ -27,15 +31,17 @@ def load(tmp_path):
     return load
 
 
-def substitute(file):
-    result = azd.substitute(file, VARIABLES, lambda *secret: "stored" if secret == ("kv1", "db") else "")
+def substitute(file, warn=pytest.fail, is_strict=False):
+    result = azd.substitute(file, VARIABLES, lambda *name: SECRETS.get(name, ""), warn, lambda: is_strict)
     return result.parameters.get("word", {"value": OMITTED})["value"]
 
 
 @pytest.mark.parametrize(
     ("value", "kind", "expected"),
     [
-        ("${WORD=harbour}", "string", VARIABLES["WORD"]),
+        ("${ESCAPED=harbour}", "string", '["a\\b"]\n${VAULT}'),
+        (["${ESCAPED}"], "array", ['["a\\b"]\n${VAULT}']),
+        ("${QUOTED}", "array", ['a"b']),
         ("${UNSET=harbour}", "string", "harbour"),
         ("${EMPTY:-a}${UNSET:=${VAULT}-b}", "string", "akv1-b"),
         ("$${VAULT} $VAULT {} $(date)", "string", "${VAULT} $VAULT {} $(date)"),
@@ -70,6 +76,53 @@ def test_a_password_is_generated_if_there_is_no_secret(load, arguments):
 def test_an_error_names_the_parameter_but_not_its_value(load, value):
     with pytest.raises(UnreadableFile, match=r"^the parameter word: (?!.*hunter2)"):
         substitute(load(value, "securestring"))
+
+
+@pytest.mark.parametrize(
+    ("value", "expected", "source"),
+    [
+        ("${WORD}", VARIABLES["WORD"], "the variable WORD"),
+        ("$(secretOrRandomPassword kv1 quoted)", 'hunter"2', "the secret quoted"),
+    ],
+)
+def test_an_unescaped_value_is_literal_except_in_strict_mode(load, value, expected, source):
+    warnings = []
+    assert substitute(load(value), warnings.append) == expected
+    assert warnings == [f"the parameter word: azd would fail, because {source} is not escaped for JSON"]
+    with pytest.raises(UnreadableFile, match="rule azd-variable"):
+        substitute(load(value), is_strict=True)
+
+
+@pytest.mark.parametrize(("value", "kind"), [("yes", "bool"), ("${VAULT}", "int"), ("1.5", "int")])
+def test_an_invalid_boolean_or_integer_gets_the_default(load, value, kind):
+    warnings = []
+    assert substitute(load(value, kind), warnings.append) is OMITTED
+    assert warnings == [f"the parameter word is not a valid {kind}, so azd uses the template's default"]
+
+
+def test_the_caller_and_saved_outputs_take_precedence_over_the_shell(load, monkeypatch):
+    names = ["AZURE_PRINCIPAL_ID", "AZURE_PRINCIPAL_TYPE", "SAVED", "AZURE_LOCATION", "OTHER"]
+    for name in names:
+        monkeypatch.setenv(name, "shell")
+    outputs = {name: {"value": "saved"} for name in names[:4]}
+    client = SimpleNamespace(
+        gateway=SimpleNamespace(subscription_id="s", tenant_id="t"),
+        subscription="/subscriptions/s",
+        call=lambda *_: {"properties": {"outputs": outputs}},
+    )
+    monkeypatch.setattr(azd.CloudClient, "of_principal", lambda *_: client)
+    monkeypatch.setattr(azd.tokens, "development_token", lambda *_: {"oid": "caller"})
+    deployment = Deployment(load([f"${{{name}}}" for name in names], "array"), "main", "group", "westeurope")
+    warnings = []
+    prepared = azd.prepare(deployment, None, "development", warnings.append)
+    assert prepared.file.parameters["word"]["value"] == [
+        "caller",
+        "ServicePrincipal",
+        "saved",
+        "shell",
+        "shell",
+    ]
+    assert [warning.split()[2] for warning in warnings] == names[:3]
 
 
 def test_an_overriding_value_is_literal(load):
