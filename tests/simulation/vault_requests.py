@@ -151,7 +151,7 @@ class VaultServices:
     def _value(self, name: str, version_id: str = "") -> bytes:
         call = self._call("get-secret")
         return (
-            Secrets(self._partition)
+            Secrets(self._partition, compatibility=None)
             .get(call, call.select_object(name, version_id, kind=ObjectKind.SECRET))[1]
             .reveal()
         )
@@ -173,7 +173,7 @@ class VaultServices:
         if operation == ("get",):
             return [self._value("secret").decode()]
         call, value = self._call("set-secret"), operation[1]
-        version_id = Secrets(self._partition).set(
+        version_id = Secrets(self._partition, compatibility=None).set(
             call,
             NewSecret(call.select_object("secret", kind=ObjectKind.SECRET)),
             value.encode(),

@@ -21,6 +21,7 @@ from hsm_pool.cloud.graph.lookups import not_found
 from hsm_pool.cloud.graph.objects import bad_request
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.errors import InvalidField
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{2,119}")
@@ -57,6 +58,18 @@ def application_credentials(
     else:
         raise _method_not_allowed("DELETE, GET, PATCH")
     return Response(204)
+
+
+def placeholder_message(request: Request, response: Response) -> str:
+    """Describe a request that has stored a placeholder in a credential. Otherwise return ""."""
+    is_write = request.method in {"POST", "PATCH"} and response.is_success
+    if not is_write or "federatedidentitycredentials" not in map(str.lower, request.parts):
+        return ""
+    body = request.json()
+    for name in ("issuer", "subject", "audiences"):
+        if contains_placeholder(str(body.get(name))):
+            return f"used a placeholder in {name} of a federated credential of {request.parts[2]}"
+    return ""
 
 
 def issuers(directory: Directory, request: Request, method: str) -> Response:

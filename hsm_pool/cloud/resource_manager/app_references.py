@@ -17,7 +17,6 @@ from hsm_pool.cloud import app_settings
 from hsm_pool.cloud.directory import Principal
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
-from hsm_pool.cloud.placeholder_text import contains_placeholder
 from hsm_pool.cloud.principals import Principals
 from hsm_pool.cloud.resource_manager import app_rules, apps
 from hsm_pool.cloud.resource_manager.apps import App, Reference
@@ -27,6 +26,7 @@ from hsm_pool.cloud.resource_manager.providers import identities
 from hsm_pool.cloud.templates.values import is_secure
 from hsm_pool.common import azure_hosts, compat_rules
 from hsm_pool.common.arm_json import field_at
+from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.common.resource_ids import ResourceId
 
 _Send = Callable[[Request], Response]

@@ -14,12 +14,12 @@ from typing import Any, Final
 from hsm_pool.cloud import app_settings
 from hsm_pool.cloud.directory import Directory, Principal
 from hsm_pool.cloud.documents import Document, DocumentStore
-from hsm_pool.cloud.placeholder_text import contains_placeholder
 from hsm_pool.cloud.resource_manager import app_rules, marks
 from hsm_pool.cloud.resource_manager.app_rules import CONTAINER_TYPES, containers, items
 from hsm_pool.cloud.resource_manager.providers import web_apps
 from hsm_pool.cloud.templates import values
 from hsm_pool.common.arm_json import field_at
+from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 
@@ -141,7 +141,8 @@ class App:
                 result.warnings.append(f"{name} is not resolved: App Configuration is not simulated")
         if names := [name for name, value in result.values.items() if contains_placeholder(value)]:
             result.warnings.append(f"these settings contain placeholders: {', '.join(names)}")
-        result.warnings += [f"Azure would reject this app: {problem.text}" for problem in self._problems()]
+        for problem in self._problems():
+            result.warnings.append(f"Azure would reject this app: {problem.text}")
         if self._documents.has_below(self.id.key, _LINKER_TYPE):
             result.warnings.append("the settings that Service Connector would add are missing")
         return result

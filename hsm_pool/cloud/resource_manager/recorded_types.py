@@ -10,9 +10,9 @@ from pathlib import Path
 from string import Template
 from typing import Any, Final
 
-from hsm_pool.cloud import placeholder_text
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
+from hsm_pool.common import placeholder_text
 from hsm_pool.common.arm_json import field_at, spelling
 from hsm_pool.common.resource_ids import ResourceId, contains
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -9,11 +10,13 @@ from typing import Final
 
 from hsm_pool.cloud.directory import APPLICATION, GROUP, Directory, is_generated
 from hsm_pool.cloud.messages import ApiError
+from hsm_pool.cloud.resource_manager.deployments import access
 from hsm_pool.cloud.resource_manager.provider import ArmCall
 from hsm_pool.common import action_patterns, compat_rules
 from hsm_pool.common.arm_json import folded, lowercase
 from hsm_pool.common.compat_rules import CompatRule
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.errors import InvalidField
 
 _Violation = tuple[CompatRule, str, ApiError | None]
@@ -68,9 +71,20 @@ def _in_body(call: ArmCall, directory: Directory) -> Iterator[_Violation]:
             if mistake := _mistaken_id(principal_id, directory):
                 name = (call.id.root or call.id).name
                 yield compat_rules.OBJECT_ID, f"granted access to {name} to {mistake}", None
+    yield from _placeholders(call, properties)
     version = _DATE.match(call.request.query["api-version"])
     if kind in {_VAULTS, _HSMS} and version and version[0] < _FIRST_SUPPORTED_VERSION:
         yield compat_rules.RETIRING_API_VERSION, f"used api-version {version[0]} for {call.id.type}", None
+
+
+def _placeholders(call: ArmCall, properties: JsonFields) -> Iterator[_Violation]:
+    """Deployments omit such grants, but other clients store them."""
+    if call.id.key.endswith("/accesspolicies/remove"):
+        return
+    for name in access.controlling_properties(call.id.type.lower()):
+        if contains_placeholder(json.dumps(properties.value.get(name.lower()))):
+            resource = str(call.id).rpartition("/providers/")[2]
+            yield compat_rules.PLACEHOLDER, f"used a placeholder in {name} of {resource}", None
 
 
 def _tag_names(call: ArmCall, body: JsonFields) -> Iterator[_Violation]:

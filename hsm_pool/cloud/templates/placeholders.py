@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any, Final
 
-from hsm_pool.cloud import placeholder_text
 from hsm_pool.cloud.templates.values import (
     OpenArray,
     OpenObject,
@@ -21,6 +20,7 @@ from hsm_pool.cloud.templates.values import (
     mark,
     redact,
 )
+from hsm_pool.common import placeholder_text
 
 Origins = tuple[str, ...]
 _ORIGINS_MAX: Final = 3

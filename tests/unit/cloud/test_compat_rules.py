@@ -8,6 +8,7 @@ import pytest
 
 from hsm_pool.cloud import directory
 from hsm_pool.cloud.messages import ApiError
+from hsm_pool.common import placeholder_text
 from hsm_pool.common.compat_rules import RULES
 from tests.unit.cloud.resource_manager import APPLICATION, GROUP, VAULT_ID, Cloud
 
@@ -184,3 +185,22 @@ def test_the_secrets_of_a_container_app(cloud, kind):
         path = f"{GROUP}/providers/Microsoft.App/{kind}/worker"
         check(cloud, path, LOCATION | {"properties": properties}, "app-settings" if code else "", *code)
         assert "hunter2" not in str(cloud.findings)
+
+
+@pytest.mark.parametrize(
+    ("path", "properties"),
+    [
+        (ASSIGNMENT, {"PrincipalId": placeholder_text.guid("app")}),
+        (f"{VAULT_ID}/accessPolicies/add", {"accessPolicies": [{"objectId": placeholder_text.guid("app")}]}),
+        (VAULT_ID, {"networkAcls": {"ipRules": [{"value": placeholder_text.address("app")}]}}),
+        (
+            f"{IDENTITY}/federatedIdentityCredentials/job",
+            {"issuer": f"https://aks/{placeholder_text.guid('aks')}/", "subject": "s", "audiences": ["a"]},
+        ),
+    ],
+)
+def test_a_placeholder_in_a_grant_is_a_notice(cloud, path, properties):
+    cloud.call("PUT", IDENTITY, LOCATION | {"tags": {"key": placeholder_text.KEY}})
+    check(cloud, path, {"properties": properties})
+    (message,) = [message for rule, message in cloud.findings.notices if rule == "placeholder"]
+    assert message.lower().startswith(f"used a placeholder in {next(iter(properties)).lower()} of ")

@@ -69,6 +69,11 @@ Change = tuple[str, Origins]
 """A sentence that says what was changed, and the placeholders that caused it."""
 
 
+def controlling_properties(kind: str) -> tuple[str, ...]:
+    """Return the properties that decide who has access, for a lowercase resource type."""
+    return (*_GRANTS.get(kind, ()), *_RESTRICTIVE.get(kind, ()))
+
+
 def blocking_origins(resource: Resource, body: Document) -> Origins:
     """Return the placeholders because of which a grant must not be deployed at all."""
     return _deciding_origins(resource, body, _GRANTS)

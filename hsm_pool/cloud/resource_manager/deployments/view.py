@@ -6,7 +6,6 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
 
-from hsm_pool.cloud import placeholder_text
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager import marks
@@ -18,6 +17,7 @@ from hsm_pool.cloud.templates import placeholders
 from hsm_pool.cloud.templates.plan import without_nulls
 from hsm_pool.cloud.templates.resources import Resource
 from hsm_pool.cloud.templates.values import REDACTED, OpenObject, is_secure, mark
+from hsm_pool.common import placeholder_text
 from hsm_pool.common.resource_ids import ResourceId
 
 _COMPLETE_NAMESPACES: Final = (

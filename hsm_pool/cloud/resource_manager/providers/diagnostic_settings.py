@@ -17,7 +17,6 @@ from typing import Final, Protocol
 from hsm_pool import limits
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
-from hsm_pool.cloud.placeholder_text import contains_placeholder
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE, public_fields
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION, location_name
 from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType, not_found
@@ -28,6 +27,7 @@ from hsm_pool.cloud.templates.values import REDACTED
 from hsm_pool.common import compat_rules, timestamps
 from hsm_pool.common.arm_json import field_at
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.errors import InvalidField
 

@@ -16,7 +16,6 @@ from functools import partial
 from typing import Final
 from urllib.parse import urlencode
 
-from hsm_pool.cloud import placeholder_text
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_of
@@ -24,6 +23,7 @@ from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType
 from hsm_pool.cloud.resource_manager.providers import vaults
 from hsm_pool.cloud.resource_manager.stored import StoredResources
+from hsm_pool.common import placeholder_text
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import ResourceId
 

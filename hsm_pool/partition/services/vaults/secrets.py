@@ -10,6 +10,8 @@ from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from hsm_pool import limits
+from hsm_pool.common.compat_rules import PLACEHOLDER
+from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.secret_properties import SecretProperties
 from hsm_pool.errors import InvalidField, SecretDisabled
@@ -28,6 +30,7 @@ from hsm_pool.partition.core.state import View
 from hsm_pool.partition.pki import certificate_files
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.compat.compatibility import Compatibility
 from hsm_pool.partition.services.objects import versions
 from hsm_pool.partition.services.pipeline import mutations, named_objects
 from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
@@ -46,8 +49,9 @@ class NewSecret:
 
 
 class Secrets:
-    def __init__(self, partition: Partition) -> None:
+    def __init__(self, partition: Partition, compatibility: Compatibility) -> None:
         self._partition = partition
+        self._compatibility = compatibility
 
     def set(self, call: Call, new: NewSecret, value: bytes, request: Request[A]) -> A:
         """Create a secret, or a new version of an existing secret.
@@ -58,7 +62,9 @@ class Secrets:
         _check_value(value)
         content = SecretPayload(new.properties), SecretBytes(value)
         serving = self._partition.serving()
-        return versions.create(serving, call, new.secret, new.attributes, lambda: content, request)
+        response = versions.create(serving, call, new.secret, new.attributes, lambda: content, request)
+        self._report_placeholder(call, new.secret, value)
+        return response
 
     def update(
         self,
@@ -109,7 +115,15 @@ class Secrets:
             request = mutations.without_response(replies.append)
             mutations.transact(serving, call, call.access_to_object(secret), read, prepare, request)
         assert isinstance(replies[-1], VersionReply)
+        self._report_placeholder(call, secret, value)
         return replies[-1]
+
+    def _report_placeholder(self, call: Call, secret: ObjectReference, value: bytes) -> None:
+        if contains_placeholder(value.decode()):
+            message = f"stored a placeholder in {secret.object_id.label}"
+            self._compatibility.record(
+                PLACEHOLDER, secret.object_id.vault, message, call.record.http.user_agent
+            )
 
     def get(
         self, call: Call, secret: ObjectReference, check: Callable[[View], None] | None = None

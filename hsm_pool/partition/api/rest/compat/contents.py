@@ -10,7 +10,8 @@ from typing import Final
 
 from hsm_pool.common import compat_rules
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.errors import InvalidField
+from hsm_pool.common.placeholder_text import contains_placeholder
+from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.api.rest import key_documents
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.api.rest.compat.api_versions import check_feature
@@ -165,6 +166,14 @@ def _imported_certificate(request: RestCall, compatibility: Compatibility) -> It
         yield Violation(compat_rules.PEM_PKCS8, f"imported {label} with a PKCS #1 or SEC 1 private key")
 
 
+def _role_assignment(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
+    if contains_placeholder(request.fields().nested("properties").string("principalId")):
+        # For any violation, the guard denies a caller whose role is limited to one key. A notice must not.
+        with suppress(PermissionDenied):
+            compatibility.authorize(request.call)
+            yield Violation(compat_rules.PLACEHOLDER, "assigned a Managed HSM's role to a placeholder", 0)
+
+
 CHECKS: Final[Mapping[str, Check]] = {
     "CreateKey": _new_key,
     "ImportKey": _new_key,
@@ -175,6 +184,7 @@ CHECKS: Final[Mapping[str, Check]] = {
     "UpdateCertificatePolicy": _certificate,
     "MergeCertificate": _certificate,
     "ImportCertificate": _imported_certificate,
+    "CreateRoleAssignment": _role_assignment,
 }
 """The compatibility check for each data plane operation, by operation name. Other operations have no check.
 """
