@@ -13,8 +13,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
+
+from hsm_pool.common.audit_record import AuditRecord
 
 PATH: Final = "/_mhsm/diagnostics"
 READER: Final = "diagnostic logs"
@@ -22,40 +23,18 @@ READER: Final = "diagnostic logs"
 
 The space makes it an invalid name in every request for credentials, so only the cloud process can act as it.
 """
-_KEY_OPERATIONS: Final = frozenset(
-    {"GetKeyAttestation", "GetRandomBytes", "EncryptWithIv", "DecryptWithIv", "SecureWrapKey"}
-    | {"SecureUnwrapKey", "ListKeyResources", "GetKeyResource", "PutKeyResource"}
-)
-_SECRET_OPERATIONS: Final = frozenset(
-    {"ListSecretResources", "GetSecretResource", "PutSecretResource", "PatchSecretResource"}
-    | {"GetDeploymentSecret"}
-)
-_HSM_OPERATIONS: Final = frozenset(
-    {"CreateRoleDefinition", "GetRoleDefinition", "ListRoleDefinitions", "DeleteRoleDefinition"}
-    | {"CreateRoleAssignment", "GetRoleAssignment", "ListRoleAssignments", "DeleteRoleAssignment"}
-    | {"BeginBackup", "BackupCreate", "ReadBackupPart", "FinishBackup", "GetBackupJob"}
-    | {"BeginRestore", "CheckRestore", "StartRestore", "StageRestorePart", "CommitRestore", "CancelRestore"}
-    | {"GetRestore", "GetRestoreJob", "RestoreKeyFromPart"}
-)
 _OUTSIDE_HSM: Final = ("subscriptions/", "vaults/", "_mhsm/")
 """The scopes and paths of Azure RBAC and of vault management, which the first pool also serves."""
 
 
-def source_of(record: Mapping[str, Any]) -> str | None:
-    """Return the vault whose diagnostic log has an audit record, "" for the Managed HSM, or None for neither.
-
-    Only key, secret, certificate, local role and backup operations are in a diagnostic log.
-    """
-    name, properties = record["operationName"], record["properties"]
-    first, slash, _ = properties.get("keyName", "").partition("/")
-    vault: str = first if slash else properties.get("vault", "")
-    is_key = name.startswith("Key") or name in _KEY_OPERATIONS
-    if vault:
-        is_object = is_key or name.startswith(("Secret", "Certificate")) or name in _SECRET_OPERATIONS
-        return vault if is_object else None
-    path = properties.get("requestUri", "").removeprefix("https://").partition("/")[2]
-    scopes = (properties.get("scope", ""), *properties.get("checkedScopes", ()), path)
-    is_outside = "managementAction" in properties or any(
-        scope.lstrip("/").lower().startswith(_OUTSIDE_HSM) for scope in scopes
-    )
-    return "" if (is_key or name in _HSM_OPERATIONS) and not is_outside else None
+def source_of(record: AuditRecord) -> str | None:
+    """Return the vault whose diagnostic log has a record, "" for the Managed HSM, or None for neither."""
+    if record.vault:
+        return record.vault if record.traits.in_vault_log else None
+    if not record.traits.in_hsm_log or record.management_action:
+        return None
+    path = record.uri.removeprefix("https://").partition("/")[2]
+    for scope in (record.role_scope, *record.checked_scopes, path):
+        if scope.lstrip("/").lower().startswith(_OUTSIDE_HSM):
+            return None
+    return ""

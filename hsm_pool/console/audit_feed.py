@@ -10,16 +10,16 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.cli.audit.audit_commands import read_records
+from hsm_pool.cli.audit.audit_commands import Entry, read_entries
 from hsm_pool.cli.common.exit_codes import Failure
 from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.console import processes
 from hsm_pool.console.own_reads import OwnReads
 from hsm_pool.errors import InvalidField, MHSMError, PermissionDenied
 from mhsm.audit.v1 import audit_pb2
 
-Record = dict[str, Any]
 RECORDS_SHOWN: Final = 50
 WINDOWS: Final = (100, 2_000, 20_000)
 """The numbers of a partition's newest records to search, in order.
@@ -28,14 +28,6 @@ If too few records in one window match the filter, the next larger window is sea
 """
 _VIEWS_MAX: Final = 8
 _VERIFY_SECONDS: Final = 1800.0
-_POLLS: Final = frozenset(
-    {"QueryRecords", "ExportRecords", "NoteCheckpoint", "SecurityDomainBackupStatusGet"}
-)
-"""Operations that the console's own polling and the log's checkpoints cause constantly.
-
-Their successful records, like those of the console's other reads, are hidden unless the filter names an
-operation.
-"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,19 +55,23 @@ class Filter:
             result_type="Failed" if self.result == "Denied" else self.result,
         )
 
-    def admits(self, record: Record, own_reads: OwnReads) -> bool:
-        """Return whether a fetched audit record meets the filter conditions that partitions cannot check."""
+    def admits(self, record: AuditRecord, own_reads: OwnReads) -> bool:
+        """Return whether a fetched audit record meets the filter conditions that partitions cannot check.
+
+        Successful routine operations and the console's own reads are hidden unless the filter names an
+        operation.
+        """
         if self.result == "Denied":
-            return bool(record["resultSignature"] == "PERMISSION_DENIED")
-        if self.operation or record["resultType"] != "Success":
+            return record.code == "PERMISSION_DENIED"
+        if self.operation or not record.succeeded:
             return True
-        return record["operationName"] not in _POLLS and not own_reads.includes(record)
+        return not record.traits.routine and not own_reads.includes(record)
 
 
 @dataclass(slots=True)
 class _Cursor:
     next_index: int = 0
-    records: deque[Record] = field(default_factory=lambda: deque(maxlen=RECORDS_SHOWN))
+    records: deque[Entry] = field(default_factory=lambda: deque(maxlen=RECORDS_SHOWN))
 
 
 class AuditFeed:
@@ -86,7 +82,7 @@ class AuditFeed:
         self._lock = threading.Lock()
         self._views: dict[tuple[Pool, Filter], dict[int, _Cursor]] = {}
 
-    def newest(self, pool: Pool, wanted: Filter) -> tuple[list[Record], dict[int, str]]:
+    def newest(self, pool: Pool, wanted: Filter) -> tuple[list[Entry], dict[int, str]]:
         """Return the most recent audit records that match the filter, together with any read errors.
 
         The records are sorted newest first. The errors are a dict from the index of each partition that could
@@ -100,23 +96,23 @@ class AuditFeed:
             if len(self._views) > _VIEWS_MAX:
                 del self._views[next(iter(self._views))]
             errors: dict[int, MHSMError] = {}
-            for entry in pool.connection.partitions:
-                cursor = cursors.setdefault(entry.index, _Cursor())
+            for partition in pool.connection.partitions:
+                cursor = cursors.setdefault(partition.index, _Cursor())
                 try:
-                    _advance(pool, entry.index, wanted, cursor, self._own_reads)
+                    _advance(pool, partition.index, wanted, cursor, self._own_reads)
                 except (InvalidField, PermissionDenied):
                     raise
                 except MHSMError as error:
-                    errors[entry.index] = error
+                    errors[partition.index] = error
             if len(errors) == len(cursors):
                 raise errors[0]
             # A change is in all three logs. Prefer the copy of the partition that served it.
-            records = sorted(
-                (record for cursor in cursors.values() for record in cursor.records),
-                key=lambda record: record["partition"] == record.get("properties", {}).get("partition"),
+            entries = sorted(
+                (entry for cursor in cursors.values() for entry in cursor.records),
+                key=lambda entry: entry.partition == entry.record.partition,
             )
-        unique = {record["correlationId"]: record for record in records}
-        ordered = sorted(unique.values(), key=lambda record: (record["time"], record["index"]), reverse=True)
+        unique = {entry.record.correlation_id: entry for entry in entries}
+        ordered = sorted(unique.values(), key=lambda entry: (entry.record.time, entry.position), reverse=True)
         return ordered[:RECORDS_SHOWN], {index: error.message for index, error in errors.items()}
 
 
@@ -130,11 +126,13 @@ def _advance(pool: Pool, index: int, wanted: Filter, cursor: _Cursor, own_reads:
     for window in WINDOWS:
         start = max(cursor.next_index, size - window)
         request = wanted.request(start)
-        records = read_records(pool, index, request)
-        admitted = deque((record for record in records if wanted.admits(record, own_reads)), RECORDS_SHOWN)
+        entries = read_entries(pool, index, request)
+        admitted = deque(
+            (entry for entry in entries if wanted.admits(entry.record, own_reads)), RECORDS_SHOWN
+        )
         if len(admitted) == RECORDS_SHOWN or start == cursor.next_index:
             break
-    cursor.records.extend({**record, "partition": index} for record in admitted)
+    cursor.records.extend(admitted)
     cursor.next_index = request.start_index
 
 

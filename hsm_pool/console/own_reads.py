@@ -10,15 +10,15 @@ import math
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from datetime import datetime
 from typing import Any, Final, TypeVar
 
-from hsm_pool.cli.audit.audit_commands import short_identity
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS
 
 T = TypeVar("T")
@@ -51,13 +51,13 @@ class OwnReads:
         finally:
             span[1] = self._clock()
 
-    def includes(self, record: Mapping[str, Any]) -> bool:
+    def includes(self, record: AuditRecord) -> bool:
         """Return whether an audit record has the caller, operation and time of one of the console's reads."""
         with self._lock:
-            spans = self._spans.get((short_identity(record.get("identity", "")), record["operationName"]))
+            spans = self._spans.get((record.caller, record.operation))
             if not spans:
                 return False
-            at = datetime.fromisoformat(record["time"]).timestamp()
+            at = datetime.fromisoformat(record.time).timestamp()
             return any(start <= at <= end for start, end in spans)
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.partition.core.access.roles import (
     BUILT_IN_ROLES,
     WHOLE_POOL,
@@ -85,36 +86,35 @@ def for_error(metadata: Mapping[str, str], principal: str, vault: str) -> list[G
     return _grants(principal, action, metadata.get("scope", widest))
 
 
-def for_record(record: Mapping[str, Any], principal: str) -> list[Grant]:
+def for_record(record: AuditRecord, principal: str) -> list[Grant]:
     """Return the role assignments that would have allowed the denied request in an audit record."""
-    if record.get("resultSignature") != "PERMISSION_DENIED":
+    if not record.is_denial:
         return []
     return [grant for need in needs_of(record) for grant in _grants(principal, need.action, need.scope)]
 
 
-def needs_of(record: Mapping[str, Any]) -> list[Need]:
+def needs_of(record: AuditRecord) -> list[Need]:
     """Return what the request in an audit record needed.
 
     If the caller lacks the data action at every scope, the request is denied before it is parsed. Its audit
     record then does not name the object, and for gRPC it does not name the vault either. A key operation
     could therefore have been meant for the Managed HSM or for a vault, so one need is returned for each case.
     """
-    rule = _RULES.get(record.get("operationName", ""))
+    rule = _RULES.get(record.operation)
     if rule is None:
         return []
     action = rule.actions[0]
     in_vault = operations.in_vault(rule.method, action)
-    properties = record.get("properties", {})
-    name = properties.get("keyName", "")
+    name = record.object_id
     if "/" in name:
         return [Need(in_vault, f"/vaults/{name}")]
     if name and rule.scoped:
         return [Need(action, f"/keys/{name}")]
-    if properties.get("vault") and isinstance(in_vault, VaultAction):
-        return [Need(in_vault, f"/vaults/{properties['vault']}")]
-    if properties.get("vault") and rule.audit_name in _MANAGEMENT_ACTIONS:
-        return [Need(action, WHOLE_POOL, _MANAGEMENT_ACTIONS[rule.audit_name], properties["vault"])]
-    scope = properties.get("scope", WHOLE_POOL)
+    if record.vault and isinstance(in_vault, VaultAction):
+        return [Need(in_vault, f"/vaults/{record.vault}")]
+    if record.vault and rule.audit_name in _MANAGEMENT_ACTIONS:
+        return [Need(action, WHOLE_POOL, _MANAGEMENT_ACTIONS[rule.audit_name], record.vault)]
+    scope = record.role_scope or WHOLE_POOL
     return [Need(each, scope) for each in dict.fromkeys((action, in_vault))]
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import re
 import time
 from collections.abc import Iterator, Mapping
@@ -13,10 +12,14 @@ from typing import Any, Final
 from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import timestamps
+from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audited_operations import TRAITS
 from hsm_pool.errors import AvailabilityError
 from mhsm.audit.v1 import audit_pb2
 
 _WORD: Final = re.compile("[A-Z][a-z]*|[a-z]+")
+_OMITTED_PRINCIPALS: Final = ("", "client/administrator")
+"""The pool itself, and the client that the fixtures use."""
 _PAGE_RECORDS: Final = 1_000
 _RESTART_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.1
@@ -63,22 +66,16 @@ class Calls:
 
         Raises:
             AvailabilityError: A partition is paused, or has not restarted within a minute.
-            ValueError: ``operation`` is spelled differently than in the audit log, such as GetSecret for
-                SecretGet. Returning an empty list would wrongly suggest that there was no such call.
+            ValueError: ``operation`` is not a name of the audit log, such as GetSecret for SecretGet.
+                Returning an empty list would wrongly suggest that there was no such call.
         """
+        _check_operation(operation)
         records = {}
         for partition in self._starts:
             for index, record in self._read(partition):
-                # A change is in the logs of all partitions, and any other call in only one.
-                is_change = "sequence" in record["properties"]
-                records[record["correlationId"] if is_change else (partition, index)] = record
-        ordered = sorted(records.values(), key=lambda record: (record["time"], record["correlationId"]))
-        calls = list(filter(None, map(_audited_call, ordered)))
-        for audited in {call.operation for call in calls} - {operation}:
-            if operation and _words(audited) == _words(operation):
-                raise ValueError(
-                    f"operation must be spelled as in the audit log: use {audited}, not {operation}"
-                )
+                records[record.correlation_id if record.is_replicated else (partition, index)] = record
+        ordered = sorted(records.values(), key=lambda record: (record.time, record.correlation_id))
+        calls = [_audited_call(record) for record in ordered if record.principal not in _OMITTED_PRINCIPALS]
         return [
             call
             for call in calls
@@ -89,7 +86,7 @@ class Calls:
         """Return the operation name, such as SecretGet, of each audited call, in order."""
         return [call.operation for call in self.find()]
 
-    def _read(self, partition: int) -> Iterator[tuple[int, dict[str, Any]]]:
+    def _read(self, partition: int) -> Iterator[tuple[int, AuditRecord]]:
         request = audit_pb2.QueryRecordsRequest(
             start_index=self._starts[partition], from_time=self._since, page_size=_PAGE_RECORDS
         )
@@ -102,10 +99,19 @@ class Calls:
                     raise
                 time.sleep(_POLL_SECONDS)
                 continue
-            yield from ((record.index, json.loads(record.json)) for record in page.records)
+            yield from ((record.index, AuditRecord.parse(record.json)) for record in page.records)
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token
+
+
+def _check_operation(operation: str) -> None:
+    if not operation or operation in TRAITS:
+        return
+    for audited in TRAITS:
+        if _words(audited) == _words(operation):
+            raise ValueError(f"operation must be spelled as in the audit log: use {audited}, not {operation}")
+    raise ValueError(f"operation must be a name of the audit log, such as SecretGet, got {operation!r}")
 
 
 def _words(operation: str) -> frozenset[str]:
@@ -117,19 +123,12 @@ def _words(operation: str) -> frozenset[str]:
     return frozenset(map(str.lower, _WORD.findall(operation))) - {"key"}
 
 
-def _audited_call(record: Mapping[str, Any]) -> AuditedCall | None:
-    """Convert an audit record to an AuditedCall.
-
-    Return None if the request came from the pool itself or from its administrator client, rather than from
-    the program under test.
-    """
-    identity = record["identity"]
-    if identity.startswith("token/"):
-        caller = identity.removeprefix("token/")
-    else:
-        caller = identity.split("/", 3)[-1]  # spiffe://POOL/client/NAME
-        if not caller.startswith("client/") or caller == "client/administrator":
-            return None
-    *parents, name = record["properties"].get("keyName", "").split("/")
-    vault = parents[0] if parents else record["properties"].get("vault", "")
-    return AuditedCall(record["operationName"], vault, name, record["httpStatusCode"], caller, record)
+def _audited_call(record: AuditRecord) -> AuditedCall:
+    return AuditedCall(
+        operation=record.operation,
+        vault=record.vault,
+        name=record.object_id.rpartition("/")[2],
+        status=record.status,
+        caller=record.principal,
+        record=record.document,
+    )

@@ -10,9 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from heapq import merge
-from itertools import repeat
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 from rich.console import Console
@@ -36,6 +35,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.audit_record import TOKEN_PREFIX, AuditRecord
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Note
@@ -46,9 +46,15 @@ from mhsm.audit.v1 import audit_pb2
 _POLL_SECONDS = 0.5
 _PAGE_RECORDS = 1000
 _PARTITIONS = range(PARTITIONS)
-_TOKEN_PREFIX = "token/"  # noqa: S105
-"""The prefix that audit records give a caller with a bearer token. No pool id is part of such an identity."""
 _partition = partition_option(help="Read only this partition's log.")
+
+
+class Entry(NamedTuple):
+    """An audit record, with the partition whose log has it and its index in that log."""
+
+    partition: int
+    position: int
+    record: AuditRecord
 
 
 @click.group("audit")
@@ -79,15 +85,15 @@ def tail(lines: int, follow: bool, partition: int | None, common: CommonOptions)
     """Show the newest audit records of all partitions. With --json, print one object per line."""
     with common.connect() as pool:
         next_indexes: dict[int, int] = {}
-        entries: list[tuple[int, dict[str, Any]]] = []
+        entries: list[Entry] = []
         for index in _partitions(pool, partition):
             size = pool.call(audit_calls.get_checkpoint(), index).size
             request = audit_pb2.QueryRecordsRequest(start_index=max(0, size - lines))
-            records, next_indexes[index] = _read_all(pool, index, request)
-            entries.extend((index, record) for record in records)
-        entries.sort(key=lambda entry: entry[1]["time"])
-        for index, record in entries[len(entries) - min(lines, len(entries)) :]:
-            _show(index, record, as_json=common.as_json)
+            entries += read_entries(pool, index, request)
+            next_indexes[index] = request.start_index
+        entries.sort(key=lambda entry: entry.record.time)
+        for entry in entries[len(entries) - min(lines, len(entries)) :]:
+            echo(_line(entry, as_json=common.as_json))
         while follow:
             time.sleep(_POLL_SECONDS)
             for index in next_indexes:
@@ -97,15 +103,16 @@ def tail(lines: int, follow: bool, partition: int | None, common: CommonOptions)
 def _follow(pool: Pool, index: int, next_indexes: dict[int, int], *, as_json: bool) -> None:
     try:
         request = audit_pb2.QueryRecordsRequest(start_index=next_indexes[index])
-        records, next_indexes[index] = _read_all(pool, index, request)
+        entries = list(read_entries(pool, index, request))
     except MHSMError as error:
         # The partition is restarting; its log will continue at the same index.
         echo(f"partition {index}: {error.message}", err=True)
         return
-    for record in records:
+    next_indexes[index] = request.start_index
+    for entry in entries:
         # Skip the records caused by our own polling, which would never end.
-        if record["operationName"] != "QueryRecords":
-            _show(index, record, as_json=as_json)
+        if entry.record.operation != "QueryRecords":
+            echo(_line(entry, as_json=as_json))
 
 
 @audit_group.command("query")
@@ -174,15 +181,12 @@ def query(
             key_name=key_name,
             result_type=result_type or "",
         )
-        logs = [
-            zip(repeat(index), read_records(pool, index, new_request()))
-            for index in _partitions(pool, partition)
-        ]
-        entries = merge(*logs, key=lambda entry: entry[1]["time"])
+        logs = [read_entries(pool, index, new_request()) for index in _partitions(pool, partition)]
+        entries = merge(*logs, key=lambda entry: entry.record.time)
         if schema == "azure":
-            lines = azure_lines(pool.connection, (record for _, record in entries))
+            lines = azure_lines(pool.connection, (entry.record for entry in entries))
         else:
-            lines = (_line(index, record, as_json=common.as_json) for index, record in entries)
+            lines = (_line(entry, as_json=common.as_json) for entry in entries)
         for line in lines:
             if not remaining:
                 echo("mhsm: more records match; narrow the filters or raise --limit", err=True)
@@ -411,7 +415,7 @@ def _partitions(pool: Pool, partition: int | None) -> list[int]:
     return [entry.index for entry in pool.connection.partitions if partition in {None, entry.index}]
 
 
-def read_records(pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest) -> Iterator[dict[str, Any]]:
+def read_entries(pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest) -> Iterator[Entry]:
     """Yield the audit records of partition ``index`` that match the request.
 
     After the last record, ``request.start_index`` is set to the end of the log, so that the caller can
@@ -422,50 +426,27 @@ def read_records(pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest)
     while True:
         page = pool.call(audit_calls.query_records(request), index)
         for record in page.records:
-            yield {**json.loads(record.json), "index": record.index}
+            yield Entry(partition=index, position=record.index, record=AuditRecord.parse(record.json))
         request.page_token = page.next_page_token
         if not request.page_token:
             request.start_index = page.next_index
             return
 
 
-def _read_all(
-    pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest
-) -> tuple[list[dict[str, Any]], int]:
-    records = list(read_records(pool, index, request))
-    return records, request.start_index
-
-
-def _show(index: int, record: dict[str, Any], *, as_json: bool) -> None:
-    echo(_line(index, record, as_json=as_json))
-
-
-def _line(index: int, record: dict[str, Any], *, as_json: bool) -> str:
+def _line(entry: Entry, *, as_json: bool) -> str:
+    record = entry.record
     if as_json:
-        return json.dumps({"partition": index, **record})
-    properties = record.get("properties", {})
-    key = properties.get("keyName", "")
-    caller = short_identity(record.get("identity", ""))
-    outcome = (
-        record["resultType"] if record["resultType"] == "Success" else record.get("resultDescription", "")
-    )
-    details = " ".join(str(part) for part in (key, properties.get("algorithm", "")) if part)
-    where = f"{record['time']}  {index} {record['index']:>7}"
-    return f"{where}  {record['operationName']:<24} {caller:<22} {outcome} {details}".rstrip()
+        return json.dumps({"partition": entry.partition, **record.document, "index": entry.position})
+    outcome = "Success" if record.succeeded else record.reason
+    details = f"{record.object_id} {record.algorithm}".strip()
+    where = f"{record.time}  {entry.partition} {entry.position:>7}"
+    return f"{where}  {record.operation:<24} {record.caller:<22} {outcome} {details}".rstrip()
 
 
 def full_identity(caller: str, pool_id: str) -> str:
     """Expand a caller's short name, such as client/NAME, to the identity that appears in audit records."""
-    is_short = caller and not caller.startswith((_TOKEN_PREFIX, "spiffe://"))
+    is_short = caller and not caller.startswith((TOKEN_PREFIX, "spiffe://"))
     return f"spiffe://{pool_id}/{caller}" if is_short else caller
-
-
-def short_identity(identity: str) -> str:
-    """Shorten a caller's identity from an audit record for display.
-
-    The result is client/NAME for a caller with a client certificate, or token/ID for one with a bearer token.
-    """
-    return identity.partition("//")[2].partition("/")[2] or identity
 
 
 @contextmanager

@@ -9,11 +9,13 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.client import CloudClient, CloudError
-from hsm_pool.cloud.diagnostics.records import Record, Resource, SeenWrites, to_line
+from hsm_pool.cloud.diagnostics.records import Resource, SeenWrites, to_line
+from hsm_pool.cloud.documents import Document
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.common.diagnostic_feed import source_of
 
 
-def azure_lines(connection: Connection, records: Iterable[Record]) -> Iterator[str]:
+def azure_lines(connection: Connection, records: Iterable[AuditRecord]) -> Iterator[str]:
     """Convert the records that belong in a diagnostic log, and skip the others."""
     try:
         resources = _resources(connection)
@@ -40,7 +42,7 @@ def _resources(connection: Connection) -> dict[str, Resource]:
     cloud = CloudClient.of_principal(connection, "administrator")
     tenant_id, hsm_name = cloud.gateway.tenant_id, hosted_name or cloud.gateway.hsm_name.lower()
 
-    def listed(kind: str) -> Iterator[Record]:
+    def listed(kind: str) -> Iterator[Document]:
         return cloud.items(f"{cloud.subscription}/providers/Microsoft.KeyVault/{kind}?api-version=2026-02-01")
 
     documents = [hsm for hsm in listed("managedHSMs") if hsm["name"].lower() == hsm_name]

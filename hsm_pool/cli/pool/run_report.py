@@ -32,8 +32,8 @@ from hsm_pool.client.compat_summary import (
 )
 from hsm_pool.client.connection import Connection, NoClient
 from hsm_pool.cloud.settings import hosted_directory
-from hsm_pool.common import issuer_server, run_tags, timestamps
-from hsm_pool.errors import MHSMError, PermissionDenied, VaultNotFound
+from hsm_pool.common import issuer_server, timestamps
+from hsm_pool.errors import MHSMError, VaultNotFound
 
 if TYPE_CHECKING:
     from hsm_pool.client.pool import Pool
@@ -131,6 +131,7 @@ def explain_denials(
 def _denials(pool: Pool, since_ms: int, run_id: str) -> dict[str, tuple[str, str]]:
     """Return the vaults that denied a bearer token, each with one such caller's object ID and address."""
     from hsm_pool.client import audit_calls
+    from hsm_pool.common.audit_record import AuditRecord
     from mhsm.audit.v1 import audit_pb2
 
     since = timestamps.from_unix(since_ms / 1000, "milliseconds")
@@ -139,17 +140,10 @@ def _denials(pool: Pool, since_ms: int, run_id: str) -> dict[str, tuple[str, str
     for partition in pool.connection.partitions:
         with suppress(MHSMError):
             for entry in pool.call(audit_calls.query_records(request), partition.index).records:
-                record = json.loads(entry.json)
-                properties = record["properties"]
-                if not run_tags.may_belong(properties.get("runs", ""), run_id):
-                    continue
-                parents = properties.get("keyName", "").split("/")[:-1]
-                vault = parents[0] if parents else properties.get("vault")
-                is_denial = record.get("resultDescription") == PermissionDenied.reason
-                is_management = record["operationName"].startswith("Vault")
-                if vault and is_denial and not is_management and record["identity"].startswith("token/"):
-                    caller = record["identity"].removeprefix("token/")
-                    denials[vault] = caller, record.get("callerIpAddress", "")
+                record = AuditRecord.parse(entry.json)
+                is_own = record.has_token and record.may_belong_to(run_id)
+                if is_own and record.is_denial and record.vault and record.traits.data_plane:
+                    denials[record.vault] = record.principal, record.address
     return denials
 
 

@@ -26,6 +26,7 @@ from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE
 from hsm_pool.cloud.resource_manager.providers.diagnostic_settings import ALIAS
 from hsm_pool.common import logs, timestamps
+from hsm_pool.common.audit_record import AuditRecord
 
 FILE: Final = "diagnostics.db"
 """The positions, in the cloud process's directory. It is created with the first setting that delivers."""
@@ -289,9 +290,9 @@ def _lines(stream: _Stream, resource: records.Resource, page: Document) -> list[
             return []  # the vault was purged without Resource Manager, and another one has its name
         resource = replace(resource, rbac=vault["rbac"])
     return [
-        (record["time"], records.to_line(record, resource))
-        for record in page["records"]
-        if not (stream.until and record["time"] > stream.until) and not stream.seen.is_copy(record)
+        (record.time, records.to_line(record, resource))
+        for record in map(AuditRecord, page["records"])
+        if not (stream.until and record.time > stream.until) and not stream.seen.is_copy(record)
     ]
 
 

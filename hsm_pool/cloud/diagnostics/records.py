@@ -17,23 +17,9 @@ from urllib.parse import parse_qsl
 
 from hsm_pool import limits
 from hsm_pool.common import azure_hosts
+from hsm_pool.common.audit_record import TOKEN_PREFIX, AuditRecord
 
-Record = Mapping[str, Any]
 CONTAINER: Final = "insights-logs-auditevent"
-_NAMES: Final = {
-    "EncryptWithIv": "KeyEncrypt",
-    "DecryptWithIv": "KeyDecrypt",
-    "GetDeploymentSecret": "SecretGet",
-    "BeginBackup": "BackupCreate",
-    "BackupCreate": "StartBackup",  # the first step of the job that BeginBackup starts
-}
-_SUCCESS_STATUS: Final = {
-    **dict.fromkeys(("CertificatePendingMerge", "CreateRoleAssignment", "CreateRoleDefinition"), 201),
-    **dict.fromkeys(("CertificateCreate", "BeginBackup", "BeginRestore"), 202),
-    **dict.fromkeys(("KeyPurge", "SecretPurge", "CertificatePurge"), 204),
-}
-"""The REST status of the operations that do not return 200. The audit log has 200 for every success."""
-_ON_DELETED: Final = ("Purge", "GetDeleted", "Recover")
 _COLLECTIONS: Final = ("keys", "secrets", "certificates")
 _NOT_NAMES: Final = ("restore", "contacts", "issuers")
 
@@ -48,7 +34,7 @@ class Resource:
     sku: str = "Standard_B1"
 
     @classmethod
-    def from_document(cls, document: Record, tenant_id: str) -> Resource:
+    def from_document(cls, document: Mapping[str, Any], tenant_id: str) -> Resource:
         """Convert a response of Resource Manager."""
         rbac = document.get("properties", {}).get("enableRbacAuthorization") is not False
         return cls(document["id"], tenant_id, rbac, document.get("sku", {}).get("name") or "Standard_B1")
@@ -73,11 +59,11 @@ class SeenWrites:
     def __init__(self) -> None:
         self._seen: OrderedDict[int, None] = OrderedDict()
 
-    def is_copy(self, record: Record) -> bool:
+    def is_copy(self, record: AuditRecord) -> bool:
         """Return whether an equal record was recently passed to this method."""
-        if "sequence" not in record["properties"]:
+        if not record.is_replicated:
             return False
-        key = hash((record["correlationId"], repr(record["properties"])))
+        key = hash((record.correlation_id, repr(record.properties)))
         if key in self._seen:
             return True
         self._seen[key] = None
@@ -90,67 +76,65 @@ def blob_name(resource: Resource, received: datetime) -> str:
     return f"resourceId={resource.id.upper()}/{received:y=%Y/m=%m/d=%d/h=%H}/m=00/PT1H.json"
 
 
-def to_line(record: Record, resource: Resource) -> str:
+def to_line(record: AuditRecord, resource: Resource) -> str:
     """Return a record in the resource's schema, as one line of ASCII JSON without a newline."""
-    name, status = record["operationName"], record["httpStatusCode"]
+    status = record.status
     if status == http.client.OK:
-        status = _SUCCESS_STATUS.get(name, status)
-    query = record["properties"].get("requestUri", "").partition("?")[2]
+        status = record.traits.success_status
+    query = record.uri.partition("?")[2]
     common = {
-        "time": record["time"],
+        "time": record.time,
         "category": "AuditEvent",
-        "operationName": _NAMES.get(name, name),
+        "operationName": record.traits.diagnostic_name or record.operation,
         "operationVersion": dict(parse_qsl(query)).get("api-version", ""),
         "resourceId": resource.id.upper(),
-        "correlationId": str(uuid.UUID(record["correlationId"])),
-        "callerIpAddress": record.get("callerIpAddress", ""),
+        "correlationId": str(uuid.UUID(record.correlation_id)),
+        "callerIpAddress": record.address,
     }
-    if "resultDescription" in record:
-        common["resultDescription"] = record["resultDescription"]
+    if record.reason:
+        common["resultDescription"] = record.reason
     own_fields = _vault_fields if resource.vault else _hsm_fields
     return json.dumps(common | own_fields(record, resource, status))
 
 
-def _vault_fields(record: Record, resource: Resource, status: int) -> dict[str, Any]:
-    given = record["properties"]
+def _vault_fields(record: AuditRecord, resource: Resource, status: int) -> dict[str, Any]:
     decision = "isRbacAuthorized" if resource.rbac else "isAccessPolicyMatch"
     properties = {
-        "clientInfo": given.get("clientInfo", ""),
+        "clientInfo": record.user_agent,
         "httpStatusCode": status,
-        "requestUri": given.get("requestUri", ""),
-        decision: record["resultSignature"] != "PERMISSION_DENIED",
+        "requestUri": record.uri,
+        decision: not record.is_denial,
     }
     if path := _object_path(record):
         properties["id"] = f"https://{resource.vault}.{azure_hosts.VAULT_DOMAIN}/{path}"
     return {
-        "time": record["time"].replace("Z", "0000Z"),
+        "time": record.time.replace("Z", "0000Z"),
         # Azure reports a request that it rejects with a 4xx status as a success.
         "resultType": "Success" if status < http.client.INTERNAL_SERVER_ERROR else "Failed",
         "resultSignature": http.client.responses.get(status, ""),
-        "durationMs": str(record["durationMs"]),
-        "identity": {"claim": {"oid": _principal(record), "appid": given.get("appid", "")}},
+        "durationMs": str(record.duration_ms),
+        "identity": {"claim": {"oid": _principal(record), "appid": record.application_id}},
         "properties": properties,
     }
 
 
-def _hsm_fields(record: Record, resource: Resource, status: int) -> dict[str, Any]:
-    given = record["properties"]
+def _hsm_fields(record: AuditRecord, resource: Resource, status: int) -> dict[str, Any]:
     claim = {
-        "appid": given.get("appid", ""),
+        "appid": record.application_id,
         "http_schemas_microsoft_com_identity": {"claims": {"objectidentifier": _principal(record)}},
     }
     family = resource.sku.rpartition("_")[2][:1]
     return {
         "TenantId": resource.tenant_id,
-        "resultType": record["resultType"],
+        "resultType": "Success" if record.succeeded else "Failed",
         "properties": {"PoolType": "M-HSM", "sku_Family": family, "sku_Name": resource.sku},
-        "durationMs": record["durationMs"],
+        "durationMs": record.duration_ms,
         "identity": json.dumps({"claim": claim}, separators=(",", ":")),
-        "clientInfo": given.get("clientInfo", ""),
+        "clientInfo": record.user_agent,
         "subnetId": "(unknown)",
         "httpStatusCode": status,
         "PoolName": resource.name,
-        "requestUri": given.get("requestUri", "").partition("?")[0],
+        "requestUri": record.uri.partition("?")[0],
         "resourceGroup": resource.group,
         "resourceProvider": "MICROSOFT.KEYVAULT",
         "resource": resource.name,
@@ -158,19 +142,21 @@ def _hsm_fields(record: Record, resource: Resource, status: int) -> dict[str, An
     }
 
 
-def _principal(record: Record) -> str:
+def _principal(record: AuditRecord) -> str:
     """Return the object id of a caller with a token, or the URI in its client certificate."""
-    return str(record["identity"]).removeprefix("token/")
+    return record.identity.removeprefix(TOKEN_PREFIX)
 
 
-def _object_path(record: Record) -> str:
+def _object_path(record: AuditRecord) -> str:
     """Return the path of the object that a request addressed, or "" if there is none."""
-    name, properties = record["operationName"], record["properties"]
-    if "keyName" not in properties:  # it may have been denied before it was parsed
-        segments = properties.get("requestUri", "").partition("?")[0].rstrip("/").split("/")[3:5]
+    if not record.object_id:  # it may have been denied before it was parsed
+        segments = record.uri.partition("?")[0].rstrip("/").split("/")[3:5]
         has_object = len(segments) == 2 and segments[0].removeprefix("deleted") in _COLLECTIONS
         return "/".join(segments) if has_object and segments[1] not in _NOT_NAMES else ""
-    prefix = "deleted" if name.endswith(_ON_DELETED) else ""
-    path, version = properties["keyName"].partition("/")[2], properties.get("keyVersion", "")
-    is_shown = name == "SecretGet" or version in properties.get("requestUri", version)
-    return f"{prefix}{path}/{version if is_shown else ''}".rstrip("/")
+    path = record.object_id.partition("/")[2]
+    if record.traits.on_deleted:
+        path = f"deleted{path}"
+    # Azure names the version if the URI does, and always for the value of a secret.
+    if record.operation == "SecretGet" or not record.uri or record.version in record.uri:
+        path = f"{path}/{record.version}"
+    return path.rstrip("/")

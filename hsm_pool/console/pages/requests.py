@@ -9,12 +9,13 @@ from typing import Final
 
 from starlette.responses import Response
 
-from hsm_pool.cli.audit.audit_commands import full_identity, short_identity
+from hsm_pool.cli.audit.audit_commands import Entry, full_identity
 from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.console import permissions
 from hsm_pool.console.assignments import Assignments, Finding
-from hsm_pool.console.audit_feed import WINDOWS, Filter, Record
+from hsm_pool.console.audit_feed import WINDOWS, Filter
 from hsm_pool.console.clients import ADMINISTRATOR
 from hsm_pool.console.forms import Action, Done, Form, Values
 from hsm_pool.console.principals import TOKEN_PREFIX
@@ -33,16 +34,24 @@ _OPERATIONS: Final = sorted({rule.audit_name for rule in OPERATIONS.values() if 
 
 @dataclass(frozen=True, slots=True)
 class _Row:
-    record: Record
+    record: AuditRecord
+    partition: int
+    index: int
     caller: str
     target: str
     grants: list[permissions.Grant]
 
 
-def _row(record: Record) -> _Row:
-    caller, properties = short_identity(record.get("identity", "")), record.get("properties", {})
-    target = properties.get("keyName") or properties.get("vault") or properties.get("scope") or ""
-    return _Row(record, caller, target, permissions.for_record(record, caller.removeprefix(TOKEN_PREFIX)))
+def _row(entry: Entry) -> _Row:
+    record = entry.record
+    return _Row(
+        record=record,
+        partition=entry.partition,
+        index=entry.position,
+        caller=record.caller,
+        target=record.object_id or record.vault or record.role_scope,
+        grants=permissions.for_record(record, record.caller.removeprefix(TOKEN_PREFIX)),
+    )
 
 
 def _list(visit: Visit) -> Response:
@@ -56,9 +65,9 @@ def _list(visit: Visit) -> Response:
     try:
         if wanted.result not in {"", *_RESULTS}:
             raise InvalidField(f"result must be one of {', '.join(_RESULTS)}", field="result")
-        records, errors = visit.console.feed.newest(pool, wanted)
+        entries, errors = visit.console.feed.newest(pool, wanted)
     except InvalidField as error:  # the page keeps the filters, so that the user can correct them
-        records, errors, rejected = [], {}, visit.problem(error)
+        entries, errors, rejected = [], {}, visit.problem(error)
     logs = {}
     for index in range(PARTITIONS):
         if index not in errors:
@@ -71,7 +80,7 @@ def _list(visit: Visit) -> Response:
         "requests.html",
         rejected.status if rejected else 200,
         rejected=rejected,
-        rows=[_row(record) for record in records],
+        rows=[_row(entry) for entry in entries],
         errors=errors,
         logs=logs,
         given=given,
@@ -91,8 +100,8 @@ def _show(visit: Visit) -> Response:
     records = pool.call(audit_calls.query_records(request), partition).records
     if not records or records[0].index != index:
         raise AuditRecordNotFound(f"partition {partition} has no audit record {index}")
-    row = _row(json.loads(records[0].json))
-    visit.title = row.record["operationName"]
+    row = _row(Entry(partition=partition, position=index, record=AuditRecord.parse(records[0].json)))
+    visit.title = row.record.operation
     policy: list[str] = []
     if row.grants and (grant := row.grants[0]).vault:
         with suppress(MHSMError):
@@ -104,7 +113,7 @@ def _show(visit: Visit) -> Response:
                     if entry.principal_id == grant.principal
                     for permission in entry.permissions
                 ]
-                missing = permission_for(grant.action, listing="List" in visit.title)
+                missing = permission_for(grant.action, listing=row.record.traits.lists)
                 policy = ["mhsm", "vault", "set-policy", vault.name, "--assignee", grant.principal]
                 policy += [
                     word for each in dict.fromkeys([*held, missing]) for word in ("--permission", each)
@@ -115,7 +124,7 @@ def _show(visit: Visit) -> Response:
         row=row,
         partition=partition,
         index=index,
-        document=json.dumps(row.record, indent=2, ensure_ascii=False),
+        document=json.dumps(row.record.document, indent=2, ensure_ascii=False),
         policy=policy,
         findings=findings,
         scopes=scopes,
@@ -125,7 +134,7 @@ def _show(visit: Visit) -> Response:
 def _explain(visit: Visit, pool: Pool, row: _Row) -> tuple[list[Finding], list[str]]:
     """Return the caller's assignments that matter for a request, and the scopes at which it lacks a role."""
     needs = permissions.needs_of(row.record)
-    if not needs or not (row.grants or row.record["resultType"] == "Success"):
+    if not needs or not (row.grants or row.record.succeeded):
         return [], []
     with suppress(MHSMError):
         vault = vault_of_scope(needs[0].scope)

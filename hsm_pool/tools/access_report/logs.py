@@ -9,18 +9,16 @@ from contextlib import contextmanager, suppress
 from datetime import datetime, timedelta
 from typing import Any, Final, TypeVar
 
-import orjson
-
 from hsm_pool import limits
 from hsm_pool.client import audit_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import timestamps
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.errors import AccessError, MHSMError, NotFresh, Overloaded
 from mhsm.audit.v1 import audit_pb2
 
 T = TypeVar("T")
-Record = dict[str, Any]
 _ATTEMPTS_MAX: Final = 4
 _RETRY_SECONDS: Final = 0.25
 _CLOCK_SKEW: Final = timedelta(seconds=limits.CLOCK_SKEW_SECONDS_MAX)
@@ -69,7 +67,7 @@ class Logs:
                     window = range(max(indexes.start, end - limits.AUDIT_SCAN_RECORDS_MAX), end)
                     pages = self._pages(partition, window, operation_name="Reset", until_time=until)
                     resets = (record for page in pages for record in page)
-                    if committed := [reset["time"] for reset in resets if "sequence" in reset["properties"]]:
+                    if committed := [reset.time for reset in resets if reset.is_replicated]:
                         times.append(_shift(max(committed), timedelta(milliseconds=1)))
                         break
         return max(times, default="")
@@ -88,10 +86,10 @@ class Logs:
                 self._indexes[partition] = range(low, indexes.stop)
         return sum(map(len, self._indexes.values()))
 
-    def read(self, advance: Callable[[int], None]) -> Iterator[Record]:
+    def read(self, advance: Callable[[int], None]) -> Iterator[AuditRecord]:
         """Yield each request's record once. ``advance`` is called with the size of each page."""
         streams = [self._read_partition(partition, advance) for partition in self._indexes]
-        yield from heapq.merge(*streams, key=lambda record: record["time"])
+        yield from heapq.merge(*streams, key=lambda record: record.time)
 
     def _check_beginnings(self) -> None:
         """Report each log that begins too late, because of retention or because its disk was replaced."""
@@ -100,16 +98,16 @@ class Logs:
         for partition, indexes in self._indexes.items():
             with self._reading(partition):
                 for offset, record in enumerate(next(self._pages(partition, indexes), [])):
-                    begins.setdefault(partition, record["time"])
+                    begins.setdefault(partition, record.time)
                     for peer, times in active.items():
                         if _implies_running(peer, indexes.start + offset, record):
-                            times.append(record["time"])
+                            times.append(record.time)
         for partition, begin in begins.items():
             is_replaced = min(active[partition], default=begin) < _shift(begin, -_CLOCK_SKEW)
             if (self._indexes[partition].start or is_replaced) and begin >= self._since:
                 self._report_gap(f"the log of partition {partition} has no records before {begin}")
 
-    def _read_partition(self, partition: int, advance: Callable[[int], None]) -> Iterator[Record]:
+    def _read_partition(self, partition: int, advance: Callable[[int], None]) -> Iterator[AuditRecord]:
         # Every log has a copy of each write. Use that of the partition that served it, if possible.
         origins = {partition}
         if partition == min(self._indexes):
@@ -118,24 +116,24 @@ class Logs:
         with self._reading(partition):
             for page in self._pages(partition, self._indexes[partition]):
                 for record in page:
-                    if record["time"] < self._since or record["properties"]["partition"] not in origins:
+                    if record.time < self._since or record.partition not in origins:
                         continue
-                    if record["properties"].get("lostRecords"):
-                        self._report_gap(f"partition {partition} lost records before {record['time']}")
-                    if not self._until or record["time"] < self._until:
+                    if record.lost_records:
+                        self._report_gap(f"partition {partition} lost records before {record.time}")
+                    if not self._until or record.time < self._until:
                         yield record
                 remaining -= len(page)
                 advance(len(page))
             if remaining:
                 self._report_gap(f"{remaining} records are missing from the log of partition {partition}")
 
-    def _pages(self, partition: int, indexes: range, **filters: Any) -> Iterator[list[Record]]:
+    def _pages(self, partition: int, indexes: range, **filters: Any) -> Iterator[list[AuditRecord]]:
         request = audit_pb2.QueryRecordsRequest(
             start_index=indexes.start, page_size=limits.AUDIT_PAGE_RECORDS_MAX, **filters
         )
         while request.start_index < indexes.stop:
             page = self._call(audit_calls.query_records(request), partition)
-            yield [orjson.loads(entry.json) for entry in page.records if entry.index < indexes.stop]
+            yield [AuditRecord.parse(entry.json) for entry in page.records if entry.index < indexes.stop]
             if page.next_index <= request.start_index:
                 return
             request.start_index = page.next_index
@@ -143,7 +141,7 @@ class Logs:
     def _time_at(self, partition: int, index: int) -> str:
         request = audit_pb2.QueryRecordsRequest(start_index=index, page_size=1)
         records = self._call(audit_calls.query_records(request), partition).records
-        return orjson.loads(records[0].json)["time"] if records else ""
+        return AuditRecord.parse(records[0].json).time if records else ""
 
     def _call(self, call: Call[T], partition: int) -> T:
         """Call one partition. The client retries only the calls that any partition can serve."""
@@ -166,7 +164,7 @@ class Logs:
         self._report_gap(f"the log of partition {partition} could not be read ({reason})")
 
 
-def _implies_running(partition: int, index: int, record: Record) -> bool:
+def _implies_running(partition: int, index: int, record: AuditRecord) -> bool:
     """Return whether a record of any log shows that ``partition`` had already started.
 
     A new pool serves before all of its partitions have started. Each then activates the pool or asks a peer
@@ -174,8 +172,8 @@ def _implies_running(partition: int, index: int, record: Record) -> bool:
     """
     return (
         index >= limits.AUDIT_PAGE_RECORDS_MAX - 1
-        or record["properties"]["partition"] == partition
-        or record["identity"].endswith(f"/partition/{partition}")
+        or record.partition == partition
+        or record.caller == f"partition/{partition}"
     )
 
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict, deque
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from hsm_pool import limits
-from hsm_pool.common import run_tags
-from hsm_pool.errors import PermissionDenied, RestoreState
+from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.errors import RestoreState
 from hsm_pool.partition.core.access import vault_access
 from hsm_pool.partition.core.access.roles import WHOLE_POOL, DataAction, vault_of_scope
 from hsm_pool.partition.services.compat import budgets
@@ -24,13 +24,6 @@ SCOPES_MAX: Final = 50_000
 ANY_OBJECT: Final = "*"
 """Stands for the scopes beyond SCOPES_MAX."""
 
-_DATA_PLANE: Final = frozenset(
-    {"keys", "crypto", "secrets", "certificates", "batch"}
-    | {"roles", "backup", "security_domain", "settings", "external_keys"}
-)
-_RULES: Final = {
-    rule.audit_name: rule for method, rule in OPERATIONS.items() if method.split(".")[1] in _DATA_PLANE
-}
 _POLLING: Final = {
     "BeginBackup": DataAction.BACKUP_STATUS,
     "BeginRestore": DataAction.RESTORE_STATUS,
@@ -102,44 +95,36 @@ class Usage:
         self._principals, self._run_id = principals, run_id
         self._resources = self._scopes = 0
 
-    def add(self, hsm: str, record: Mapping[str, Any]) -> None:
+    def add(self, hsm: str, record: AuditRecord) -> None:
         """Count a record from the logs of the pool whose Managed HSM is named ``hsm``."""
-        rule, properties = _RULES.get(record["operationName"]), record["properties"]
-        if rule is None or "managementAction" in properties or not (principal := self._principal(record)):
+        if not record.traits.data_plane or record.management_action:
             return
-        code, reason = record["resultSignature"], record.get("resultDescription")
-        actions, scopes = properties.get("checkedActions"), properties.get("checkedScopes")
-        if not actions:
-            if code in {"OK", "NOT_FOUND"} or reason == PermissionDenied.reason:
+        principal = record.principal
+        if not self._is_selected(principal) or not record.may_belong_to(self._run_id):
+            return
+        code = record.code
+        if not record.checked_actions:
+            if code in {"OK", "NOT_FOUND"} or record.is_denial:
                 self.gaps.add(f"{hsm}: some requests were served by a version that does not record actions")
             return
-        resource, action = _target(hsm, properties)
-        if reason == PermissionDenied.reason:
+        resource, action = _target(hsm, record)
+        if record.is_denial:
             self._activity(principal, resource).denied[action] += 1
-        elif resource.type != UNKNOWN and code not in _UNDECIDED and reason != RestoreState.reason:
-            activity, calls = self._activity(principal, resource), properties.get("items", 1)
+        elif resource.type != UNKNOWN and code not in _UNDECIDED and record.reason != RestoreState.reason:
+            activity = self._activity(principal, resource)
+            calls = record.items
+            scopes = record.checked_scopes
             if resource.type == VAULT:
-                units = calls * properties.get("throttlingUnits", 1)
-                activity.peaks[_BUDGETS[rule.method]].add(record["time"], units)
+                activity.peaks[_BUDGETS[record.operation]].add(record.time, calls * record.throttling_units)
             if scopes or code == "OK":  # a ceremony in a locked pool has no scope
-                self._use(activity, Need(action, "/List" in rule.method), scopes or [WHOLE_POOL], calls)
-            if code == "OK" and (polling := _POLLING.get(rule.audit_name)):
+                self._use(activity, Need(action, record.traits.lists), scopes or [WHOLE_POOL], calls)
+            if code == "OK" and (polling := _POLLING.get(record.operation)):
                 self._use(activity, Need(polling.full_name), [WHOLE_POOL], 1)
 
-    def _principal(self, record: Mapping[str, Any]) -> str:
-        """Return the caller's principal id, or "" if the record is not selected."""
-        identity: str = record["identity"]
-        if identity.startswith("token/"):
-            principal = identity.removeprefix("token/")
-        elif not (principal := identity.split("/", 3)[-1]).startswith("client/"):
-            return ""
-        if self._run_id:
-            run_ids = run_tags.parse(record["properties"].get("clientInfo", ""))
-            if not run_tags.may_belong(run_ids, self._run_id):
-                return ""
+    def _is_selected(self, principal: str) -> bool:
         if self._principals:
-            return principal if principal in self._principals else ""
-        return "" if principal == "client/administrator" else principal
+            return principal in self._principals
+        return principal not in {"", "client/administrator"}
 
     def _activity(self, principal: str, resource: Resource) -> Activity:
         activity = self.activities.get(principal, {}).get(resource)
@@ -152,7 +137,7 @@ class Usage:
                 self.gaps.add(f"only the first {RESOURCES_MAX} pairs of principal and resource are included")
         return activity
 
-    def _use(self, activity: Activity, need: Need, scopes: list[str], calls: int) -> None:
+    def _use(self, activity: Activity, need: Need, scopes: Sequence[str], calls: int) -> None:
         activity.used[need.action] += calls
         known = activity.scopes[need]
         for scope in scopes:
@@ -161,23 +146,23 @@ class Usage:
                 known.add(scope if self._scopes <= SCOPES_MAX else ANY_OBJECT)
 
 
-def _target(hsm: str, properties: Mapping[str, Any]) -> tuple[Resource, str]:
+def _target(hsm: str, record: AuditRecord) -> tuple[Resource, str]:
     """Return a request's resource and action. Alternative actions are joined with "or"."""
-    actions = properties["checkedActions"]
+    actions = record.checked_actions
     if not actions[0].startswith(vault_access.PREFIX):
-        if len(actions) == 1 or "requestUri" in properties:  # over REST, the host name selects the resource
+        if len(actions) == 1 or record.uri:  # over REST, the host name selects the resource
             return Resource(MANAGED_HSM, hsm), actions[0]
-    elif scopes := properties.get("checkedScopes"):
+    elif scopes := record.checked_scopes:
         return Resource(VAULT, vault_of_scope(scopes[0])), actions[0]
-    elif vault := properties.get("vault") or properties.get("keyName", "").partition("/")[0]:
-        return Resource(VAULT, vault), actions[0]
+    elif record.vault:
+        return Resource(VAULT, record.vault), actions[0]
     return Resource(UNKNOWN, ""), " or ".join(actions)
 
 
 def _budget(rule: Rule) -> budgets.Budget:
     service, _, operation = rule.method.rpartition("/")
     is_key_service = service.endswith((".KeyService", ".CryptoService"))
-    return budgets.of(operation, uses_key=is_key_service and rule.scoped and "Deleted" not in operation)
+    return budgets.of(operation, uses_key=is_key_service and rule.scoped and not rule.traits.on_deleted)
 
 
-_BUDGETS: Final = {rule.method: _budget(rule) for rule in _RULES.values()}
+_BUDGETS: Final = {rule.audit_name: _budget(rule) for rule in OPERATIONS.values() if rule.traits.data_plane}

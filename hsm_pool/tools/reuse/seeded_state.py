@@ -24,24 +24,14 @@ from hsm_pool.client.connection import Connection, NoConnection, load_running
 from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.client import CloudClient
 from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.audited_operations import Effect
 from hsm_pool.errors import MHSMError
 from hsm_pool.node.readiness import read_metrics
 from hsm_pool.tools.reuse.slots import Slot, process_files
 from mhsm.audit.v1 import audit_pb2
 from mhsm.enclave.v1 import enclave_pb2
 
-_UNDONE_OPERATIONS: Final = (
-    # Reads and cryptography.
-    *("Get*", "List*", "*Get", "Read*", "QueryRecords", "ExportRecords", "ServerReflectionInfo"),
-    *("*WithIv", "Secure*Key", "Stream*"),
-    # Vaults, objects, roles and settings.
-    *("Key*", "Secret*", "Certificate*", "*Vault*", "*Resource", "BatchWrite"),
-    *("*RoleAssignment", "*RoleDefinition", "ManagedHsmSettingsUpdate", "SetAzurePolicy"),
-    # Test controls.
-    *("AdvanceClock", "AddFault", "ClearFaults", "SetRoleDelay", "ClearFindings", "Reset"),
-    # Commands that the pool issues itself.
-    *("DrawFault", "NoteCheckpoint"),
-)
 _CHANGING_FILES: Final = (
     # Logs and status.
     *("*.log", "*.log.*", "*.lock", "nodes/?/logs", "nodes/?/audit", "fabric/*status.json*"),
@@ -96,12 +86,9 @@ def prepare(slot: Slot, action: str) -> tuple[str, list[dict[str, Any]]]:
         return str(reason), []
     except (MHSMError, NoConnection, tokens.NoIssuer, HTTPException, OSError, ValueError) as error:
         return f"the reset failed ({error})", []
+    except Exception as error:  # noqa: BLE001 - otherwise the pool is not retired, and every later run fails too
+        return f"the reset failed ({type(error).__name__})", []
     return "", snapshot.findings
-
-
-def is_undone(operation: str) -> bool:
-    """Return whether an audited operation leaves no effect after a reset."""
-    return any(fnmatchcase(operation, pattern) for pattern in _UNDONE_OPERATIONS)
 
 
 def _save(slot: Slot, pool: Pool) -> _Snapshot:
@@ -225,12 +212,11 @@ def _check_logs(pool: Pool, positions_file: Path) -> None:
             page = pool.call(audit_calls.query_records(request), index)
             if not page.records:
                 raise _NotReusable("the audit log is incomplete")
-            records = (json.loads(entry.json) for entry in page.records)
-            # A request that was rejected has changed nothing, but one that failed may have.
-            accepted = (record for record in records if record["httpStatusCode"] not in {401, 403, 404})
-            for operation in sorted({record["operationName"] for record in accepted}):
-                if not is_undone(operation):
-                    raise _NotReusable(f"a reset does not undo the operation {operation}")
+            for entry in page.records:
+                record = AuditRecord.parse(entry.json)
+                # A request that was rejected has changed nothing, but one that failed may have.
+                if record.traits.effect is Effect.LASTING and record.status not in {401, 403, 404}:
+                    raise _NotReusable(f"a reset does not undo the operation {record.operation}")
             request.start_index = page.next_index
     positions_file.write_text(json.dumps(ends))
 

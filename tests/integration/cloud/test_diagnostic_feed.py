@@ -11,6 +11,7 @@ import pytest
 from hsm_pool.client import tokens
 from hsm_pool.cloud.diagnostics.records import Resource, to_line
 from hsm_pool.common import diagnostic_feed, timestamps
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS
 from tests.support.azure_rbac import ASSIGNMENTS, READER, Principal, new_group
 from tests.support.running_pool import until
@@ -42,7 +43,7 @@ def read(pool):
 
         def complete():
             page = body_of(reader("GET", f"{diagnostic_feed.PATH}?since={since}&vault={resource.vault}"))
-            records = [json.loads(to_line(record, resource)) for record in page["records"]]
+            records = [json.loads(to_line(AuditRecord(record), resource)) for record in page["records"]]
             return records if last_operation in names(records) else None
 
         return until(complete, 30, last_operation)
@@ -68,7 +69,10 @@ def test_the_filter_admits_exactly_the_object_role_and_backup_operations():
     for method, rule in OPERATIONS.items():
         is_logged = method.split(".")[1] in {"keys", "crypto", "secrets", "certificates", "roles", "backup"}
         is_logged |= bool(re.search("(Key|Secret)Resource|DeploymentSecret", method))
-        records = ({"operationName": rule.audit_name, "properties": {"vault": name}} for name in ("", "kv"))
+        records = (
+            AuditRecord({"operationName": rule.audit_name, "time": "", "properties": {"vault": name}})
+            for name in ("", "kv")
+        )
         sources = set(map(diagnostic_feed.source_of, records))
         assert (sources != {None}) == (is_logged and "/Stream" not in method), method
 
@@ -100,6 +104,14 @@ def test_each_resource_gets_its_own_records_in_its_own_schema(pool, admin, read)
     assert (last["httpStatusCode"], last["clientInfo"], last["resourceGroup"]) == (404, 'a "client"', "Bank")
     assert last["correlationId"] == str(uuid.UUID(missing.headers["x-ms-request-id"]))
     assert last["requestUri"].endswith("/keys/missing") and admin.id in last["identity"]
+
+
+def test_a_disabled_secret_is_not_blamed_on_roles(admin, read):
+    vault = admin.new_vault(new_group())
+    body_of(admin.data(vault)("PUT", "/secrets/off", {"value": "x", "attributes": {"enabled": False}}))
+    assert admin.data(vault)("GET", "/secrets/off").status == 403
+    properties = read(vault, "SecretGet")[-1]["properties"]
+    assert (properties["httpStatusCode"], properties["isRbacAuthorized"]) == (403, True)
 
 
 def test_records_from_before_a_reset_are_omitted(pool, admin, read):

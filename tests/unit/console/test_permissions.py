@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.console.permissions import for_record
 
 
@@ -19,6 +20,14 @@ from hsm_pool.console.permissions import for_record
     ],
 )
 def test_the_suggested_role_and_scope(operation, properties, expected):
-    record = {"operationName": operation, "resultSignature": "PERMISSION_DENIED", "properties": properties}
-    assert [(grant.role, grant.scope) for grant in for_record(record, "client/c")] == expected
-    assert for_record({**record, "resultSignature": "NOT_FOUND"}, "client/c") == []
+    def grants(reason):
+        fields = {
+            "operationName": operation,
+            "time": "",
+            "resultDescription": reason,
+            "properties": properties,
+        }
+        return [(grant.role, grant.scope) for grant in for_record(AuditRecord(fields), "client/c")]
+
+    assert grants("PERMISSION_DENIED") == expected
+    assert grants("SECRET_DISABLED") == grants("DISALLOWED_BY_POLICY") == []

@@ -8,6 +8,7 @@ import pytest
 import yaml
 
 from hsm_pool import seed
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.partition.audit import files, query
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import CheckedAccess, HttpFields, Operation, timestamp
@@ -34,7 +35,7 @@ def call(name="SecretGet", action=GET, scope="/vaults/kv1/secrets/db", **fields)
 def build(*calls, run_id="", **inventory):
     counted = usage.Usage(run_id=run_id)
     for operation in calls:
-        counted.add("hsm", json.loads(operation.record()))
+        counted.add("hsm", AuditRecord.parse(operation.record()))
     return report.build(counted, report.Inventory(**{"names": {APP: "app"}, **inventory}), "hsm")
 
 
@@ -196,7 +197,7 @@ class StoredLogs:
     def read(self, first_second):
         logs = Logs(self, self.gaps.append)
         examined = logs.select(timestamp(LATER_MS + 1000 * first_second), timestamp(LATER_MS + 2_900_000))
-        return examined, [record["time"] for record in logs.read(lambda _: None)]
+        return examined, [record.time for record in logs.read(lambda _: None)]
 
 
 @pytest.fixture

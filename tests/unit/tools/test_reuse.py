@@ -9,6 +9,7 @@ import sys
 import tempfile
 import time
 from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 from cryptography import x509
@@ -18,10 +19,11 @@ from cryptography.hazmat.primitives.serialization import NoEncryption, pkcs12
 
 from hsm_pool import limits, seed
 from hsm_pool.common.file_locks import try_lock
-from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load
+from hsm_pool.partition.audit.record import own_record
 from hsm_pool.seed import schema
 from hsm_pool.tools.reuse import fingerprint, leases, reaper, seeded_state
 from hsm_pool.tools.reuse.slots import Slot, all_slots
+from mhsm.audit.v1 import audit_pb2
 
 FILES = {
     "seed.yaml": "vaults: {kv1: {secrets: {a: old, b: {file: secret.txt}}}}\n"
@@ -127,15 +129,28 @@ def test_the_fingerprint_of_a_pfx_file_changes_only_with_the_file(tmp_path):
         assert len(found) == count
 
 
-def test_the_allowlist_covers_objects_and_roles_but_no_lasting_write():
-    restored = {"keys", "crypto", "secrets", "certificates", "vaults", "roles", "batch", "settings"}
-    restored |= {"resources", "events", "compat", "testing"}
-    for method, rule in OPERATIONS.items():
-        is_restored = method.split(".")[1] in restored and rule.audit_name != "SetBaseline"
-        is_read = rule.load is not Load.MUTATION and any(
-            word in method.rpartition("/")[2] for word in ("Get", "List", "Read", "Records", "Info")
-        )
-        assert rule.polled or seeded_state.is_undone(rule.audit_name) == (is_restored or is_read), method
+def test_a_record_of_the_partition_itself_prevents_reuse(tmp_path):
+    line = own_record("AuditLogResume", "spiffe://pool/partition/0", 0, lostRecords=0)
+    responses = {
+        "GetCheckpoint": audit_pb2.GetCheckpointResponse(size=1),
+        "QueryRecords": audit_pb2.QueryRecordsResponse(records=[{"json": line}], next_index=1),
+    }
+    pool = SimpleNamespace(call=lambda call, _: responses[call.method])
+    (tmp_path / "positions").write_text("[0, 0, 0]")
+    with pytest.raises(seeded_state._NotReusable, match="does not undo the operation AuditLogResume"):
+        seeded_state._check_logs(pool, tmp_path / "positions")
+
+
+def test_a_pool_that_cannot_be_checked_is_replaced(monkeypatch):
+    def fail(_):
+        raise KeyError("field")
+
+    monkeypatch.setattr(seeded_state, "load_running", fail)
+    monkeypatch.setattr(reaper, "ensure_running", lambda _: None)
+    slot, started = idle_slot(fingerprint.compute([], []), 0), []
+    with leases.lease([], [], started.append, allow_threads=True) as lease:
+        assert started == [lease.directory] != [slot.pool]
+    assert not slot.last_used()
 
 
 def test_the_reaper_leaves_a_pool_that_a_run_has_locked():

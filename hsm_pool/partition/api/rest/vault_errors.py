@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from hsm_pool.common.audited_operations import TRAITS
 from hsm_pool.common.key_kinds import KeyOperation
 from hsm_pool.errors import (
     CertificateInProgress,
@@ -117,7 +118,7 @@ def _denied(error: MHSMError, record: Operation | None, resource: str) -> tuple[
         return "Forbidden", "ForbiddenByFirewall", message
     overage = group_overage.EXPLANATION if error.metadata.get("groups") == "overage" else ""
     if isinstance(error, DeniedByAccessPolicy):
-        listing = record is not None and "List" in record.name
+        listing = record is not None and TRAITS[record.name].lists
         permission = vault_access.permission_for(error.metadata["action"], listing=listing).replace("/", " ")
         message = (
             f"The user, group or application '{caller}' does not have {permission} permission on key vault "

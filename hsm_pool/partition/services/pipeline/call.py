@@ -104,14 +104,13 @@ class Call:
         action = operations.in_vault(self.rule.method, action)
         scope = vault_scope(self.vault) if scope == WHOLE_POOL else scope
         self._audit_check(action, scope)
-        listing = "/List" in self.rule.method
         address, private = self._address, self.identity.private_network
         return Access(
             principals,
             action,
             scope,
             address,
-            listing,
+            self.rule.traits.lists,
             time_ms=time_ms,
             private_network=private,
             trusted_service=self.identity.trusted_service,

@@ -13,6 +13,7 @@ from enum import StrEnum
 from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.common.audited_operations import TRAITS, Traits
 from hsm_pool.partition.core.access.host_access import HostAction
 from hsm_pool.partition.core.access.roles import ACTION_OF_OPERATION, Action, DataAction
 from hsm_pool.partition.core.access.vault_access import VaultAction
@@ -67,6 +68,10 @@ class Rule:
     """
     testing: bool = False
     """Whether this is a test control, which only a pool created with ``--testing`` offers."""
+
+    @property
+    def traits(self) -> Traits:
+        return TRAITS[self.audit_name]
 
 
 def _read(method: str, action: Action, audit_name: str = "", *, scoped: bool = False) -> Rule:

@@ -10,6 +10,7 @@ import orjson
 
 from hsm_pool import limits
 from hsm_pool.common import cloud_identity, diagnostic_feed
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.audit import files, query
 from hsm_pool.partition.audit.log import AuditLog
@@ -69,9 +70,9 @@ def read_page(log: AuditLog, vault: str, since: str, cursor: str, offsets: query
             break
         lost, position = lost + index - position, index + 1
         if vault.encode() in line:
-            record = orjson.loads(line)
-            if record["time"] >= since and diagnostic_feed.source_of(record) == vault:
-                records.append(record)
+            record = AuditRecord.parse(line)
+            if record.time >= since and diagnostic_feed.source_of(record) == vault:
+                records.append(record.document)
     return {
         "records": records,
         "cursor": f"{log.log_id}-{position}",
@@ -88,7 +89,7 @@ def _start_index(directory: Path, since: str) -> int:
         if timestamp(path.stat().st_mtime_ns // 1_000_000 + _FILE_TIME_SLACK_MS) >= since:
             break
     oldest = next(files.read_lines(paths[0], skip_header=True), None)
-    return files.read_header(path).first if oldest and orjson.loads(oldest)["time"] < since else 0
+    return files.read_header(path).first if oldest and AuditRecord.parse(oldest).time < since else 0
 
 
 def _latest_reset_time(directory: Path) -> str:
@@ -96,7 +97,7 @@ def _latest_reset_time(directory: Path) -> str:
         lines = files.read_lines(path, skip_header=True)
         resets = [line for line in lines if b'"operationName":"Reset"' in line and files.sequence_of(line)[0]]
         if resets:
-            return str(orjson.loads(resets[-1])["time"])
+            return AuditRecord.parse(resets[-1]).time
     return ""
 
 

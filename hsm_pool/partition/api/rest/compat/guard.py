@@ -174,7 +174,7 @@ class _VaultGuard(_DataPlaneGuard):
         self._meter = Meter(self._compatibility, route)
         self._in_progress = InProgress(services, route, self._kind) if self._kind else None
         self._is_write = OPERATIONS[route.operation].load is Load.MUTATION
-        self._is_list = self._kind is not None and self._operation.startswith("List")
+        self._is_list = self._kind is not None and OPERATIONS[route.operation].traits.lists
 
     def handle(self, request: RestCall) -> Response:
         violations = self._check_request(request)
