@@ -24,7 +24,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.common.request_bounds import ITEMS_MAX
 from hsm_pool.errors import DisallowedByPolicy, MHSMError, NotTestingPool
 from hsm_pool.partition.core.access import roles
-from hsm_pool.partition.core.access.vault_access import VAULT_ADMINISTRATOR
+from hsm_pool.partition.core.access.vault_access import FULL_ACCESS, VAULT_ADMINISTRATOR
 from hsm_pool.seed import objects
 from hsm_pool.seed.deployments import SeededDeployments
 from hsm_pool.seed.model import (
@@ -47,7 +47,6 @@ from mhsm.vaults.v1 import vaults_pb2
 
 _WRITERS: Final = 6
 """Concurrent calls, which share transactions. A partition queues at most eight RSA key generations."""
-_FULL_ACCESS: Final = ("keys/all", "secrets/all", "certificates/all")
 _NOUNS: Final[Mapping[str, Any]] = {"secrets": "secret", "keys": "key", "certificates": "certificate"}
 
 
@@ -194,9 +193,7 @@ def _vault(pool: Pool, wanted: Vault, stored: vaults_pb2.Vault | None) -> Action
     elif stored.HasField("deleted_time"):
         stored, action = pool.recover_deleted_vault(wanted.name), updated
     uses_policies = stored.uses_access_policies or wanted.access_policies is not None
-    policies: dict[str, tuple[str, ...]] = dict.fromkeys(
-        administrators if uses_policies else (), _FULL_ACCESS
-    )
+    policies: dict[str, tuple[str, ...]] = dict.fromkeys(administrators if uses_policies else (), FULL_ACCESS)
     policies |= {_id_of(who, pool.connection): allowed for who, allowed in wanted.access_policies or ()}
     current = {policy.principal_id: set(policy.permissions) for policy in stored.access_policies}
     policies = {who: allowed for who, allowed in policies.items() if set(allowed) != current.get(who, set())}

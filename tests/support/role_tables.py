@@ -187,7 +187,7 @@ certificates.v1.CertificateService GetCertificatePolicy certificates/read vault
 certificates.v1.CertificateService UpdateCertificatePolicy certificates/update/action vault
 certificates.v1.CertificateService GetCertificateOperation certificates/read vault
 certificates.v1.CertificateService UpdateCertificateOperation certificates/update/action vault
-certificates.v1.CertificateService DeleteCertificateOperation certificates/delete vault
+certificates.v1.CertificateService DeleteCertificateOperation certificates/update/action vault
 certificates.v1.CertificateService DeleteCertificate certificates/delete vault
 certificates.v1.CertificateService GetDeletedCertificate certificates/read vault
 certificates.v1.CertificateService ListDeletedCertificates certificates/read vault
@@ -195,7 +195,7 @@ certificates.v1.CertificateService RecoverDeletedCertificate certificates/recove
 certificates.v1.CertificateService PurgeDeletedCertificate certificates/purge/action vault
 certificates.v1.CertificateService BackupCertificate certificates/backup/action vault
 certificates.v1.CertificateService RestoreCertificate certificates/restore/action vault
-certificates.v1.CertificateService GetContacts certificates/read vault
+certificates.v1.CertificateService GetContacts certificatecontacts/write vault
 certificates.v1.CertificateService SetContacts certificatecontacts/write vault
 certificates.v1.CertificateService DeleteContacts certificatecontacts/write vault
 certificates.v1.CertificateService ListIssuers certificatecas/read vault

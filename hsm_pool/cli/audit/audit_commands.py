@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shlex
 import tempfile
 import time
 from collections import Counter
@@ -215,7 +216,7 @@ def export(output: Path, common: CommonOptions) -> None:
         {"output": str(output), "partitions": partitions, "bytes": size_bytes},
         text=f"the logs of {format_count(len(partitions), 'partition')} are in {output} "
         f"({size_bytes:,} bytes)",
-        next_steps=f"mhsm audit verify {output}",
+        next_steps=f"mhsm audit verify {shlex.quote(str(output))}",
     )
 
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import shlex
 import urllib.request
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -152,9 +153,9 @@ def _diagnose(pool: Pool, name: str, caller: str, address: str, network: str) ->
     try:
         vault = pool.get_vault(name)
     except VaultNotFound:
-        return "the vault does not exist", f"mhsm vault create {name}"
+        return "the vault does not exist", f"mhsm vault create {shlex.quote(name)}"
     if vault.HasField("deleted_time"):
-        return "the vault is soft-deleted", f"mhsm vault recover {name}"
+        return "the vault is soft-deleted", f"mhsm vault recover {shlex.quote(name)}"
     grant, command = (
         ("access policy", "vault set-policy")
         if vault.uses_access_policies

@@ -348,3 +348,14 @@ def rotate_with_an_old_version(azure: Azure, correct: bool) -> None:
     keys = azure.keys(api_version="7.3" if correct else "7.2")
     keys.create_ec_key("signer")
     keys.rotate_key("signer")
+
+
+@case("data-action", 403, "ForbiddenByRbac")
+def read_contacts_as_a_reader(azure: Azure, correct: bool) -> None:
+    azure.send("PUT", "/certificates/contacts", {"contacts": [{"email": "team@example.com"}]})
+    scope = f"/vaults/{azure.vault}"
+    (own,) = azure.administrator.list_role_assignments(scope)
+    azure.administrator.delete_role_assignment(own.name, scope)
+    reader, officer = "21090545-7ca7-4776-b22c-e363652d74d2", "a4417e6f-fecd-4de8-b567-7b0420556985"
+    azure.administrator.create_role_assignment(own.principal_id, officer if correct else reader, scope)
+    azure.certificates(1).get_contacts()

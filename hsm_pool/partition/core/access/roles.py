@@ -298,6 +298,10 @@ class Access:
     """Whether the caller is a simulated Azure service that uses its customer-managed key."""
     primary_only: tuple[str, str] | None = None
     """The vault and the operation's audit name, if a vault rejects the operation while it is failed over."""
+    alternatives: tuple[Action, ...] = ()
+    """The data actions that the pool accepts instead of ``action``, although Azure does not."""
+    exact: bool = False
+    """Whether to allow only what Azure allows, for the compatibility rule ``data-action``."""
 
 
 class DeniedByAccessPolicy(PermissionDenied):
@@ -322,7 +326,8 @@ def check(view: View, access: Access) -> None:
 
 def _check_data_action(view: View, access: Access) -> None:
     vault = vault_of_scope(access.scope)
-    if not _allowed(view, access.principals, (access.action,), access.scope, vault, access=access):
+    actions = (access.action,) if access.exact else (access.action, *access.alternatives)
+    if not _allowed(view, access.principals, actions, access.scope, vault, access=access):
         denied = PermissionDenied(
             f"not authorized to access {access.action.full_name} on {access.scope}",
             action=access.action.full_name,
@@ -331,7 +336,7 @@ def _check_data_action(view: View, access: Access) -> None:
         error = _classify_denial(view, access.principals, vault, denied)
         is_rbac = bool(vault) and not isinstance(error, DeniedByAccessPolicy)
         if is_rbac and _allowed(
-            view, access.principals, (access.action,), access.scope, vault, time_ms=access.time_ms
+            view, access.principals, actions, access.scope, vault, time_ms=access.time_ms
         ):
             message = f"{error.message}: the role assignment's condition is not met"
             error = PermissionDenied(
@@ -451,7 +456,7 @@ def _allowed(
         if not isinstance(record, VaultRecord) or record.deleted:
             return False  # a missing vault must look the same as a forbidden one
         if not record.role_based:
-            return _allowed_by_policy(record, principals, actions, listing=access.listing if access else None)
+            return _allowed_by_policy(record, principals, actions, access)
     elif scope is None and _allowed_by_any_policy(view, principals, actions):
         return True
     for principal in principals:
@@ -519,14 +524,12 @@ _network = lru_cache(maxsize=1_024)(ip_network)
 
 
 def _allowed_by_policy(
-    vault: VaultRecord,
-    principals: tuple[str, ...],
-    actions: tuple[Action, ...],
-    *,
-    listing: bool | None = None,
+    vault: VaultRecord, principals: tuple[str, ...], actions: tuple[Action, ...], access: Access | None = None
 ) -> bool:
+    listing = access.listing if access else None
+    exact = access is not None and access.exact
     return any(
-        not vault_access.allowed_by(policy.permissions, listing=listing).isdisjoint(actions)
+        not vault_access.allowed_by(policy.permissions, listing=listing, exact=exact).isdisjoint(actions)
         for policy in vault.policies
         if policy.principal_id in principals
     )

@@ -172,7 +172,7 @@ PERMISSIONS: Final[Mapping[str, frozenset[VaultAction]]] = {
     "keys/delete": frozenset({_A.KEYS_DELETE}),
     "keys/getrotationpolicy": frozenset({_A.ROTATION_POLICIES_READ}),
     "keys/setrotationpolicy": frozenset({_A.ROTATION_POLICIES_WRITE}),
-    "secrets/get": frozenset({_A.SECRETS_GET}),
+    "secrets/get": frozenset({_A.SECRETS_GET, _A.SECRETS_READ_METADATA}),  # also of a deleted secret
     "secrets/list": frozenset({_A.SECRETS_READ_METADATA}),
     "secrets/set": frozenset({_A.SECRETS_SET, _A.SECRETS_UPDATE}),
     "secrets/delete": frozenset({_A.SECRETS_DELETE}),
@@ -205,9 +205,14 @@ STORAGE_PERMISSIONS: Final = frozenset(
 They are stored and returned but allow nothing, because managed storage accounts are not supported.
 """
 
-_GET_ONLY: Final = frozenset({"keys/get", "certificates/get", "certificates/getissuers"})
+_GET_ONLY: Final = frozenset({"keys/get", "secrets/get", "certificates/get", "certificates/getissuers"})
 _LIST_ONLY: Final = frozenset({"keys/list", "certificates/list", "certificates/listissuers"})
 """The permissions that allow only listing. An RBAC role has one read action for both get and list."""
+_PURGES: Final = frozenset({_A.KEYS_PURGE, _A.SECRETS_PURGE, _A.CERTIFICATES_PURGE})
+FULL_ACCESS: Final = tuple(
+    f"{kind}/{name}" for kind in ("keys", "secrets", "certificates") for name in ("all", "purge")
+)
+"""The permissions that allow everything, also on Azure, where ``all`` excludes purging."""
 
 
 def permission_for(action_name: str, *, listing: bool) -> str:
@@ -219,15 +224,27 @@ def permission_for(action_name: str, *, listing: bool) -> str:
 
 
 @lru_cache(maxsize=1_024)
-def allowed_by(permissions: Iterable[str], *, listing: bool | None = None) -> frozenset[VaultAction]:
+def allowed_by(
+    permissions: Iterable[str], *, listing: bool | None = None, exact: bool = False
+) -> frozenset[VaultAction]:
     """Return the data actions that an access policy allows. Unknown permissions allow nothing.
 
     Args:
         permissions: The policy's permission names, in any case.
         listing: True for a list operation, which ignores the permissions that only allow getting one object.
             False for any other operation, which ignores those that only allow listing. None ignores neither.
+        exact: Whether to allow only what Azure does. There, ``all`` excludes purging, and ``secrets/list``
+            does not allow getting a deleted secret.
     """
     names = set(map(str.lower, permissions))
     if listing is not None:
         names -= _GET_ONLY if listing else _LIST_ONLY
-    return frozenset().union(*(PERMISSIONS.get(name, frozenset()) for name in names))
+    if exact and listing is False:
+        names.discard("secrets/list")
+    allowed: frozenset[VaultAction] = frozenset()
+    for name in names:
+        actions = PERMISSIONS.get(name, frozenset())
+        if exact and name.endswith("/all"):
+            actions -= _PURGES
+        allowed |= actions
+    return allowed

@@ -223,13 +223,16 @@ class Compatibility:
 
     # -- what the checks read ------------------------------------------------------------
 
-    def authorize(self, call: Call, key: ObjectReference | None = None) -> None:
+    def authorize(self, call: Call, key: ObjectReference | None = None, *, exact: bool = False) -> None:
         """Check the caller's permission for the call, at the scope of ``key`` if one is given.
+
+        With ``exact``, only the permissions that Azure accepts count.
 
         Raises:
             PermissionDenied: The caller's roles do not allow the call.
         """
         access = call.access_to_object(key) if key else replace(call.access(), name_pending=True)
+        access = replace(access, exact=exact)
         self._partition.serving().replica.read(partial(roles.check, access=access), call.deadline)
 
     def now_ms(self) -> int:

@@ -115,6 +115,7 @@ class Call:
             private_network=private,
             trusted_service=self.identity.trusted_service,
             primary_only=primary_only,
+            alternatives=self.rule.alternatives,
         )
 
     def _audit_check(self, action: Action, scope: str) -> None:

@@ -68,6 +68,8 @@ class Rule:
     """
     testing: bool = False
     """Whether this is a test control, which only a pool created with ``--testing`` offers."""
+    alternatives: tuple[Action, ...] = ()
+    """The data actions that the pool also accepts, although Azure does not (the rule ``data-action``)."""
 
     @property
     def traits(self) -> Traits:
@@ -308,8 +310,11 @@ _ROWS: tuple[Rule, ...] = (
         _change(
             "UpdateCertificateOperation", _V.CERTIFICATES_UPDATE, "CertificatePendingUpdate", scoped=True
         ),
-        _change(
-            "DeleteCertificateOperation", _V.CERTIFICATES_DELETE, "CertificatePendingDelete", scoped=True
+        replace(
+            _change(
+                "DeleteCertificateOperation", _V.CERTIFICATES_UPDATE, "CertificatePendingDelete", scoped=True
+            ),
+            alternatives=(_V.CERTIFICATES_DELETE,),
         ),
         _change("DeleteCertificate", _V.CERTIFICATES_DELETE, "CertificateDelete", scoped=True),
         _read("GetDeletedCertificate", _V.CERTIFICATES_READ, "CertificateGetDeleted", scoped=True),
@@ -318,7 +323,10 @@ _ROWS: tuple[Rule, ...] = (
         _change("PurgeDeletedCertificate", _V.CERTIFICATES_PURGE, "CertificatePurge", scoped=True),
         _read("BackupCertificate", _V.CERTIFICATES_BACKUP, "CertificateBackup", scoped=True),
         _change("RestoreCertificate", _V.CERTIFICATES_RESTORE, "CertificateRestore", scoped=True),
-        _read("GetContacts", _V.CERTIFICATES_READ, "CertificateContactsGet", scoped=True),
+        replace(
+            _read("GetContacts", _V.CONTACTS_WRITE, "CertificateContactsGet", scoped=True),
+            alternatives=(_V.CERTIFICATES_READ,),
+        ),
         _change("SetContacts", _V.CONTACTS_WRITE, "CertificateContactsSet", scoped=True),
         _change("DeleteContacts", _V.CONTACTS_WRITE, "CertificateContactsDelete", scoped=True),
         _read("ListIssuers", _V.ISSUERS_READ, "CertificateIssuersList", scoped=True),

@@ -76,9 +76,8 @@ class RoleCheck:
                     roles.check(view, call.access())
             elif rule.scoped or (vault_actions != rule.actions and not call.vault):
                 actions = vault_actions if call.vault else rule.actions
-                roles.check_anywhere(
-                    view, caller.principals, actions, call.vault, vault_actions, wall_time_ms()
-                )
+                accepted = (*vault_actions, *rule.alternatives)
+                roles.check_anywhere(view, caller.principals, actions, call.vault, accepted, wall_time_ms())
             else:
                 roles.check(view, call.access())
                 return record.checked

@@ -20,7 +20,12 @@ from hsm_pool.common.resource_ids import ResourceId, contains
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import InvalidField, MHSMError, PermissionDenied, VaultExists, VaultNotFound
 from hsm_pool.partition.core.access import azure_rbac, resource_scopes, roles
-from hsm_pool.partition.core.access.vault_access import PERMISSIONS, STORAGE_PERMISSIONS, VAULT_ADMINISTRATOR
+from hsm_pool.partition.core.access.vault_access import (
+    FULL_ACCESS,
+    PERMISSIONS,
+    STORAGE_PERMISSIONS,
+    VAULT_ADMINISTRATOR,
+)
 from hsm_pool.partition.core.commands import (
     AdvanceVaultPurge,
     CreateVault,
@@ -54,7 +59,6 @@ from hsm_pool.partition.store.sealing import KEY_BYTES
 A = TypeVar("A")
 _NAME: Final = re.compile(r"[a-z](-?[0-9a-z]){2,23}")
 _NAME_LENGTH_MAX: Final = 24
-_EVERYTHING: Final = ("keys/all", "secrets/all", "certificates/all")
 
 
 @dataclass(frozen=True, slots=True)
@@ -338,7 +342,7 @@ def _create_command(serving: Serving, name: str, new: NewVault) -> CreateVault:
     administrators = list(dict.fromkeys(values.principal_id(entry) for entry in new.administrators))
     policies = [*new.policies]
     if not new.role_based:
-        policies += [AccessPolicy(entry, _EVERYTHING) for entry in administrators]
+        policies += [AccessPolicy(entry, FULL_ACCESS) for entry in administrators]
     mutations.require_vault_support(serving, "vaults")
     vault = VaultRecord(
         name,

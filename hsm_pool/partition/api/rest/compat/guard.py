@@ -17,12 +17,13 @@ from dataclasses import replace
 from typing import Final
 
 from hsm_pool.common import compat_rules
-from hsm_pool.errors import MHSMError, RequestError
+from hsm_pool.errors import MHSMError, PermissionDenied, RequestError
 from hsm_pool.partition.api.rest.call import FIRST_PAGE, Response, RestCall, Route
 from hsm_pool.partition.api.rest.compat import api_versions, contents, envelope, vault_resources
 from hsm_pool.partition.api.rest.compat.in_progress import InProgress
 from hsm_pool.partition.api.rest.compat.throttling import Meter
 from hsm_pool.partition.api.rest.compat.violations import Violation
+from hsm_pool.partition.core.access import vault_access
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.pipeline.operations import OPERATIONS, Load
 from hsm_pool.partition.services.registry import Services
@@ -30,6 +31,13 @@ from hsm_pool.partition.services.vaults.vaults import checked_name
 
 _KINDS: Final = {prefix + kind.value: kind for kind in ObjectKind for prefix in ("", "deleted")}
 _NOT_OBJECTS: Final = ("/certificates/issuers", "/certificates/contacts")
+_BROADER_POLICIES: Final = (
+    "GetDeletedSecret",
+    "PurgeDeletedKey",
+    "PurgeDeletedSecret",
+    "PurgeDeletedCertificate",
+)
+"""The operations that more access policies allow here than on Azure; see ``vault_access.allowed_by``."""
 
 
 def guard_hsm(services: Services, routes: Iterable[Route]) -> list[Route]:
@@ -173,11 +181,15 @@ class _VaultGuard(_DataPlaneGuard):
         self._transitions = self._compatibility.transitions
         self._meter = Meter(self._compatibility, route)
         self._in_progress = InProgress(services, route, self._kind) if self._kind else None
-        self._is_write = OPERATIONS[route.operation].load is Load.MUTATION
-        self._is_list = self._kind is not None and OPERATIONS[route.operation].traits.lists
+        rule = OPERATIONS[route.operation]
+        self._is_write = rule.load is Load.MUTATION
+        self._is_list = self._kind is not None and rule.traits.lists
+        self._accepts_more = bool(rule.alternatives) or self._operation in _BROADER_POLICIES
 
     def handle(self, request: RestCall) -> Response:
         violations = self._check_request(request)
+        if self._accepts_more:
+            violations += self._collect(request, self._check_permission(request))
         busy = self._in_progress if self._transitions.last_end_ms > 1000 * time.time() else None
         if busy:
             violations += self._collect(request, busy.check(request))
@@ -196,6 +208,23 @@ class _VaultGuard(_DataPlaneGuard):
         if violations:
             self._record(request, violations)
         return response
+
+    def _check_permission(self, request: RestCall) -> Iterator[Violation]:
+        """Yield a violation if Azure would deny the caller. ``_collect`` checks whether the pool does too."""
+        target = request.select_object(self._kind) if self._kind else None
+        try:
+            self._compatibility.authorize(request.call, target, exact=True)
+        except PermissionDenied:
+            (needed,) = request.call.record.checked.actions
+            inner_code = "ForbiddenByRbac"
+            vault = self._compatibility.stored_vault(request.call.vault)
+            if vault and not vault.role_based:
+                needed = f"the permission {vault_access.permission_for(needed, listing=False)}"
+                inner_code = "ForbiddenByPolicy"
+            message = f"called {request.call.record.name} without {needed}"
+            yield Violation(
+                compat_rules.DATA_ACTION, message, 403, "Forbidden", inner_code, error_type=PermissionDenied
+            )
 
     def _write(
         self, request: RestCall, found: tuple[Violation, ...]

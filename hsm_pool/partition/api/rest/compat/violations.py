@@ -42,10 +42,13 @@ class Violation:
     inner_code: str = ""
     azure_text: str = ""
     """The start of Azure's error message, where clients are known to match on it."""
+    error_type: type[MHSMError] | None = None
+    """The error that the audit log records, if not the usual one for ``status``."""
 
     def error(self) -> MHSMError:
         """Return the error to raise if the violated rule is enforced (strict mode)."""
-        return _ERRORS.get(self.status, InvalidField)(
+        error_type = self.error_type or _ERRORS.get(self.status, InvalidField)
+        return error_type(
             f"{self.azure_text} {self.rule.explanation(self.message)}".lstrip(),
             azure_status=str(self.status),
             azure_code=self.code,
