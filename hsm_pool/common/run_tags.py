@@ -25,6 +25,11 @@ def tagged(variables: Mapping[str, str], run_id: str) -> dict[str, str]:
     return {**variables, _VARIABLE: f"{variables.get(_VARIABLE, '')} mhsm-run/{run_id}".strip()}
 
 
+def find(user_agent: str) -> list[str]:
+    """Return the tags in a User-Agent header."""
+    return [match[0] for match in _TAG.finditer(user_agent)]
+
+
 def parse(user_agent: str) -> str:
     """Return the ids of the runs that a User-Agent header names, separated by commas."""
     return ",".join(list(dict.fromkeys(_TAG.findall(user_agent)))[:_NESTED_RUNS_MAX])

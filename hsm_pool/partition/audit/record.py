@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import itertools
 import os
+import re
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
@@ -45,6 +46,8 @@ _FORBIDDEN_IN_VAULTS: Final = _FORBIDDEN | {
 }
 """Error reasons for which a vault returns HTTP 403, as Azure does, although gRPC uses FAILED_PRECONDITION."""
 
+_PARAMETERS: Final = re.compile(r"[=%&?].*", re.DOTALL)
+
 _process = os.urandom(8).hex()
 _numbers = itertools.count(1)
 
@@ -63,6 +66,11 @@ def http_status(code: str, reason: str, *, in_vault: bool) -> int:
 def correlation_id() -> str:
     """Return a unique id for a request, as 32 hexadecimal digits."""
     return f"{_process}{next(_numbers):016x}"
+
+
+def _without_parameters(path: str) -> str:
+    """Omit a SAS or connection string from a scope or action. Resource ids can contain almost any text."""
+    return _PARAMETERS.sub("*", path)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +92,7 @@ class RoleChange:
             "roleDefinitionId": self.role_definition_id,
             "roleAssignment": self.assignment,
             "principalId": self.principal_id,
-            "scope": self.scope,
+            "scope": _without_parameters(self.scope),
         }
         return {name: value for name, value in named.items() if value}
 
@@ -226,7 +234,7 @@ class Operation:
         elif self.addressed_vault and not self.object_id:
             properties["vault"] = self.addressed_vault
         if self.management_action:
-            properties["managementAction"] = self.management_action
+            properties["managementAction"] = _without_parameters(self.management_action)
         if self.officer:
             properties["officer"] = self.officer
         if self.role:
@@ -279,7 +287,7 @@ def _serialize(
         "requestUri": http.uri,
         "clientInfo": http.user_agent,
         "checkedActions": checked.actions,
-        "checkedScopes": checked.scopes,
+        "checkedScopes": [_without_parameters(scope) for scope in checked.scopes],
         "throttlingUnits": throttling_units if throttling_units > 1 else None,
     }
     properties = {key: value for key, value in named.items() if value}
