@@ -80,6 +80,10 @@ class AccessReporter:
                 write_new_file(self._output, formats.to_bytes(formats.render(merged, form)))
             except OSError as error:
                 problems.append(f"{self._output} could not be written: {error.strerror}")
+        if self._allowed is not None and not report.allowance(merged) <= self._allowed:
+            problems.append(
+                report.update_hint(session.config.option.mhsm_access_check, "--mhsm-access-output")
+            )
         if problems:
             self._lines += ["The access check failed:", *(f"  {problem}" for problem in problems)]
             session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED

@@ -65,6 +65,18 @@ def test_a_denial_is_explained_by_the_state_of_the_vault(
     assert explanation(pool, "kv1", capsys)[1:] == ["next: mhsm vault recover kv1"]
 
 
+def test_the_command_that_an_hsm_denial_suggests_gives_access(pool, capsys) -> None:
+    intern, began_ms = RestClient(pool, name="intern"), time.time_ns() // 1_000_000
+    request = ("POST", "/keys/signer/create", {"kty": "EC-HSM"})
+    assert intern.call(*request).status == intern.call(*request).status == 403
+    capsys.readouterr()
+    run_report.explain_denials(load_connection(pool.directory), began_ms, temporary=False)
+    cause, remedy = capsys.readouterr().err.splitlines()
+    assert cause.startswith(f"mhsm: a request to the Managed HSM was denied: object ID {intern.principal} ")
+    assert run(pool, remedy.removeprefix("next: mhsm ")).exit_code == 0
+    assert intern.call(*request).status == 200
+
+
 def test_a_run_does_not_report_the_requests_of_another(pool, capsys) -> None:
     own, other, nested = (run_tags.new_id() for _ in range(3))
     environments = {

@@ -18,7 +18,14 @@ from hsm_pool.client.connection import Connection
 from hsm_pool.limits import TOKEN_BYTES_MAX
 from hsm_pool.partition.audit.query import normalize_time
 from hsm_pool.tools.access_report import formats, sources
-from hsm_pool.tools.access_report.report import FILE_BYTES_MAX, Allowance, Report, allowance, check
+from hsm_pool.tools.access_report.report import (
+    FILE_BYTES_MAX,
+    Allowance,
+    Report,
+    allowance,
+    check,
+    update_hint,
+)
 
 _PROGRESS: Final = "audit records"
 
@@ -46,11 +53,14 @@ class Delivery:
             for caveat in formats.caveats(report, form):
                 echo(f"mhsm: {caveat}", err=True)
 
-    def enforce(self, report: Report, exit_code: int = 1) -> None:
+    def enforce(self, report: Report, exit_code: int = 1, output_option: str = "--output") -> None:
         """Fail the command unless the report is within the saved one."""
         if self._saved and (problems := check(report, self._allowed)):
             message = f"the access check against {self._saved} failed"
-            failure = Failure(message, "mhsm help access-report", exit_code, reason="ACCESS_CHECK_FAILED")
+            advice = "mhsm help access-report"
+            if not allowance(report) <= self._allowed:
+                advice = f"{update_hint(self._saved, output_option)}\n{advice}"
+            failure = Failure(message, advice, exit_code, reason="ACCESS_CHECK_FAILED")
             failure.details = tuple(f"  {problem}" for problem in problems)
             raise failure
 
@@ -63,7 +73,7 @@ class Delivery:
             echo("mhsm: access report", *formats.render(report, "text"), err=True)
         if self._output:
             self.write(report, formats.format_of(self._output))
-        self.enforce(report, code or 1)
+        self.enforce(report, code or 1, "--access-output")
 
 
 def _parse_time(_context: click.Context, _option: click.Parameter, value: str | None) -> str:

@@ -266,7 +266,8 @@ def verify(
             _export(output, "read", common)
             result = _verify(output, checkpoints, owner_root, known_lost, common)
     newer = sorted(result.beyond & {path.name for path in anchors}) if directory else []
-    _report(result, known_lost, common, newer)
+    is_export = directory is not None and (directory / EXPORT_FILE).is_file()
+    _report(result, known_lost, common, newer, root_checked=bool(owner_root) or not is_export)
 
 
 def _verify(
@@ -333,10 +334,19 @@ def _audit_directory(directory: Path, index: int) -> Path:
     return Path(settings["audit_directory"])
 
 
-def _report(result: Report, known_lost: tuple[str, ...], common: CommonOptions, newer: list[str]) -> None:
+def _report(
+    result: Report,
+    known_lost: tuple[str, ...],
+    common: CommonOptions,
+    newer: list[str],
+    *,
+    root_checked: bool,
+) -> None:
+    not_lost = sorted(set(known_lost) - {lost.log_id for lost in result.lost})
     if common.as_json:
         document = {
-            "ok": result.ok,
+            "ok": result.ok and not not_lost,
+            "root_checked": root_checked,
             "anchors": result.anchors,
             "anchors_before_first_record": result.anchors_before,
             "logs": [
@@ -384,16 +394,12 @@ def _report(result: Report, known_lost: tuple[str, ...], common: CommonOptions, 
             if lost.known:
                 echo(f"partition {lost.checkpoint.partition}: known gap: {lost.description}")
     if result.ok:
-        not_lost = sorted(set(known_lost) - {lost.log_id for lost in result.lost})
         if not_lost:
             fail(f"log {not_lost[0]} is not lost", "omit --known-lost")
         if not common.as_json:
             echo(f"the logs are intact; they agree with {result.anchors} checkpoints stored elsewhere")
-            if result.anchors_before:
-                echo(
-                    f"{result.anchors_before} checkpoints stored elsewhere predate the oldest retained "
-                    "record and could not be compared"
-                )
+            for line in _limitations(result, root_checked=root_checked):
+                echo(line)
         return
     for finding, count in Counter(result.findings).items():
         where = f"partition {finding.partition}" if finding.partition >= 0 else "all partitions"
@@ -410,6 +416,21 @@ def _report(result: Report, known_lost: tuple[str, ...], common: CommonOptions, 
         "\n".join(hints),
         exit_code=VERIFICATION,
     )
+
+
+def _limitations(result: Report, *, root_checked: bool) -> Iterator[str]:
+    if result.anchors_before:
+        yield (
+            f"{result.anchors_before} checkpoints stored elsewhere predate the oldest retained "
+            "record and could not be compared"
+        )
+    for log in result.logs:
+        uncovered = min(log.records, log.first_record + log.records - log.covered)
+        if uncovered > 0:
+            records = format_count(uncovered, "record")
+            yield f"not checked: {records} after the last checkpoint of partition {log.partition}"
+    if not root_checked:
+        yield "not checked: the root certificate comes from the export; pass your own copy with --owner-root"
 
 
 def _partitions(pool: Pool, partition: int | None) -> list[int]:

@@ -3,8 +3,8 @@
 Compatibility findings are the requests that Azure would have rejected. They are read over REST, because
 importing the gRPC client would add a noticeable delay to every run.
 
-A vault's 403 responses have Azure's text, in which a remedy is absent or easy to miss. If the program failed,
-the denials are read from the audit logs.
+The 403 responses of vaults and Managed HSMs have Azure's text, in which a remedy is absent or easy to miss.
+If the program failed, the denials are read from the audit logs.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import json
 import os
 import shlex
 import urllib.request
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from pathlib import Path
@@ -31,13 +31,15 @@ from hsm_pool.client.compat_summary import (
     policy_overflow,
     summary_lines,
 )
-from hsm_pool.client.connection import Connection, NoClient
+from hsm_pool.client.connection import Connection, NoClient, NoConnection
 from hsm_pool.cloud.settings import hosted_directory
 from hsm_pool.common import issuer_server, timestamps
+from hsm_pool.common.compat_rules import BACKUP_OUTSIDE_STORE
 from hsm_pool.errors import MHSMError, VaultNotFound
 
 if TYPE_CHECKING:
     from hsm_pool.client.pool import Pool
+    from hsm_pool.common.audit_record import AuditRecord
 
 _FINDINGS_TIMEOUT_SECONDS: Final = 3.0
 _FINDINGS_ATTEMPTS_MAX: Final = 2
@@ -46,7 +48,8 @@ _FINDINGS_BYTES_MAX: Final = 4 * 1024 * 1024
 _DENIALS_TIMEOUT_SECONDS: Final = 2.0
 _RECORDS_MAX: Final = 1_000
 """Maximum number of failed requests that are read from each partition's log."""
-_VAULTS_MAX: Final = 3
+_HINTS_MAX: Final = 3
+"""Maximum number of vaults that are explained, and of denials for each Managed HSM."""
 _SEED_ADVICE: Final = "set up a temporary pool's vaults and roles with --seed-file\nmhsm help seed"
 _NETWORK_ADVICE: Final = "if the vault has a private endpoint, the run needs --network private"
 _SELECTOR_HINT: Final = (
@@ -69,8 +72,7 @@ def summarize_findings(
     """Return lines of text that summarize the recent requests that Azure would have rejected.
 
     Only requests since ``since_ms`` (Unix time in milliseconds) are included, except those that are tagged
-    with another run. The last lines say why findings may be missing. A pool that does not respond is
-    mentioned only if it has had policy assignments.
+    with another run. The last lines say why findings may be missing.
 
     ``earlier`` has further findings, which the pool no longer stores.
     """
@@ -91,7 +93,8 @@ def summarize_findings(
     except (tokens.NoIssuer, OSError, ValueError, http.client.HTTPException):
         from hsm_pool.seed.policies import has_had_assignments  # slow to import
 
-        return [f"{POLICY_GAP}: the pool did not return them"] if has_had_assignments(connection) else []
+        gap = POLICY_GAP if has_had_assignments(connection) else "compatibility findings were not checked"
+        return [f"{gap}: the pool did not return them"]
     findings: list[Finding] = [SimpleNamespace(**finding) for finding in (*earlier, *report["findings"])]
     gaps = policy_overflow(findings, report["discarded"])
     if hosted_directory(Path(connection.data_directory), "").exists():
@@ -101,6 +104,9 @@ def summarize_findings(
         findings += hosted
         gaps += hosted_gaps
     lines = summary_lines(findings) + gaps
+    # Other notices concern Azure's future, so only mhsm compat report shows them.
+    outside = [notice for notice in report.get("notices", ()) if notice["rule"] == BACKUP_OUTSIDE_STORE.name]
+    lines += summary_lines([SimpleNamespace(**notice) for notice in outside], noun="notice")
     if missing := report["missing_partitions"]:
         lines.append(f"compatibility findings may be missing: {no_response_from(missing)}")
     return lines
@@ -109,43 +115,74 @@ def summarize_findings(
 def explain_denials(
     connection: Connection, since_ms: int, run_id: str = "", network: str = "public", *, temporary: bool
 ) -> None:
-    """Print a cause and a remedy for each vault that has denied a request since ``since_ms`` (Unix time).
+    """Print a cause and a remedy for each vault and Managed HSM that has denied a request.
 
-    Requests that are tagged with another run are omitted. Nothing is printed if the pool does not respond.
-    ``network`` is the value of the run's ``--network``.
+    ``since_ms`` is the start of the run in Unix time. Requests that are tagged with another run are omitted.
+    Nothing is printed for a pool that does not respond. ``network`` is the value of the run's ``--network``.
     """
     from hsm_pool.client.pool import Pool  # slow to import
+    from hsm_pool.tools.access_report.sources import other_hsms
+
+    def explain(resource: str, cause: str, next_steps: str) -> None:
+        if temporary:  # the pool is gone before the user can run a command
+            advice = [line for line in next_steps.splitlines() if "mhsm " not in line]
+            next_steps = "\n".join([_SEED_ADVICE, *advice])
+        echo(f"mhsm: a request to {resource} was denied: {cause}", err=True)
+        print_next_steps(with_pool_options(next_steps))
 
     with (
         suppress(MHSMError, NoClient, OSError),
         Pool(connection, "administrator", timeout_seconds=_DENIALS_TIMEOUT_SECONDS) as pool,
     ):
-        for vault, (caller, address) in list(_denials(pool, since_ms, run_id).items())[:_VAULTS_MAX]:
-            cause, next_steps = _diagnose(pool, vault, caller, address, network)
-            if temporary:  # the pool is gone before the user can run a command
-                advice = [line for line in next_steps.splitlines() if "mhsm " not in line]
-                next_steps = "\n".join([_SEED_ADVICE, *advice])
-            echo(f"mhsm: a request to vault {vault} was denied: {cause}", err=True)
-            print_next_steps(with_pool_options(next_steps))
+        denials = list(_denials(pool, since_ms, run_id))
+        by_vault = {record.vault: record for record in denials if record.vault}
+        for vault, record in list(by_vault.items())[:_HINTS_MAX]:
+            explain(f"vault {vault}", *_diagnose(pool, vault, record.principal, record.address, network))
+        for cause, command in _diagnose_hsm(denials):
+            explain("the Managed HSM", cause, command)
+    for path in other_hsms(connection):
+        with (
+            suppress(MHSMError, NoClient, NoConnection, OSError),
+            Pool.connect(path, "administrator", timeout_seconds=_DENIALS_TIMEOUT_SECONDS) as pool,
+        ):
+            for cause, command in _diagnose_hsm(_denials(pool, since_ms, run_id)):
+                explain(f"Managed HSM {path.name}", cause, f"{command} --data-dir {shlex.quote(str(path))}")
 
 
-def _denials(pool: Pool, since_ms: int, run_id: str) -> dict[str, tuple[str, str]]:
-    """Return the vaults that denied a bearer token, each with one such caller's object ID and address."""
+def _denials(pool: Pool, since_ms: int, run_id: str) -> Iterator[AuditRecord]:
+    """Yield the records of the data plane requests with a bearer token that were denied."""
     from hsm_pool.client import audit_calls
     from hsm_pool.common.audit_record import AuditRecord
     from mhsm.audit.v1 import audit_pb2
 
     since = timestamps.from_unix(since_ms / 1000, "milliseconds")
     request = audit_pb2.QueryRecordsRequest(from_time=since, result_type="Failed", page_size=_RECORDS_MAX)
-    denials = {}
     for partition in pool.connection.partitions:
         with suppress(MHSMError):
             for entry in pool.call(audit_calls.query_records(request), partition.index).records:
                 record = AuditRecord.parse(entry.json)
                 is_own = record.has_token and record.may_belong_to(run_id)
-                if is_own and record.is_denial and record.vault and record.traits.data_plane:
-                    denials[record.vault] = record.principal, record.address
-    return denials
+                if is_own and record.is_denial and record.traits.data_plane:
+                    yield record
+
+
+def _diagnose_hsm(denials: Iterable[AuditRecord]) -> Iterator[tuple[str, str]]:
+    """Yield the cause of each distinct denial by a Managed HSM, and a command that allows the request."""
+    from hsm_pool.tools.access_report import grants, usage  # slow to import
+
+    missing = set()
+    for record in denials:
+        if record.checked_actions and not record.management_action:
+            resource, action = usage.target_of("", record)
+            if resource.type == usage.MANAGED_HSM:
+                missing.add((record.principal, action))
+    for principal, action in sorted(missing)[:_HINTS_MAX]:
+        for guid in grants.narrowest_roles(frozenset({action})):
+            options = shlex.join(["--role", grants.BUILT_IN[guid].name, "--assignee", principal])
+            yield (
+                f"object ID {principal} has no role that allows {action}",
+                f"mhsm role assignment create {options}",
+            )
 
 
 def _diagnose(pool: Pool, name: str, caller: str, address: str, network: str) -> tuple[str, str]:

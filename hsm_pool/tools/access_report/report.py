@@ -230,11 +230,16 @@ def allowance(document: Any) -> Allowance:
     raise UnreadableFile(f"it must be an access report in JSON, with format {FORMAT}")
 
 
+def update_hint(saved: object, output_option: str) -> str:
+    """Say how to accept the changes that :func:`check` found. Commands never overwrite a file."""
+    return f"to accept the change, delete {saved} and save it again with {output_option} instead of the check"
+
+
 def check(report: Report, allowed: Allowance) -> list[str]:
     """Return the reasons why ``report`` is not within a saved one. Counts, rates and ids are not compared."""
     needed = allowance(report)
     problems = [f"the report is incomplete: {gap}" for gap in report["incomplete"]]
-    if allowed and not needed:
+    if not needed:
         problems.append("no requests were recorded")
     return problems + [
         f"{principal} {verb} {action} on {resource}"

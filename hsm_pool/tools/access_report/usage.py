@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from hsm_pool import limits
 from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.common.azure_policy.model import FACTS_PATH
 from hsm_pool.errors import RestoreState
 from hsm_pool.partition.core.access import vault_access
 from hsm_pool.partition.core.access.roles import WHOLE_POOL, DataAction, vault_of_scope
@@ -99,6 +100,8 @@ class Usage:
         """Count a record from the logs of the pool whose Managed HSM is named ``hsm``."""
         if not record.traits.data_plane or record.management_action:
             return
+        if f"{FACTS_PATH}/" in record.uri:  # mhsm policy report lists objects with its caller's roles
+            return
         principal = record.principal
         if not self._is_selected(principal) or not record.may_belong_to(self._run_id):
             return
@@ -107,7 +110,7 @@ class Usage:
             if code in {"OK", "NOT_FOUND"} or record.is_denial:
                 self.gaps.add(f"{hsm}: some requests were served by a version that does not record actions")
             return
-        resource, action = _target(hsm, record)
+        resource, action = target_of(hsm, record)
         if record.is_denial:
             self._activity(principal, resource).denied[action] += 1
         elif resource.type != UNKNOWN and code not in _UNDECIDED and record.reason != RestoreState.reason:
@@ -146,7 +149,7 @@ class Usage:
                 known.add(scope if self._scopes <= SCOPES_MAX else ANY_OBJECT)
 
 
-def _target(hsm: str, record: AuditRecord) -> tuple[Resource, str]:
+def target_of(hsm: str, record: AuditRecord) -> tuple[Resource, str]:
     """Return a request's resource and action. Alternative actions are joined with "or"."""
     actions = record.checked_actions
     if not actions[0].startswith(vault_access.PREFIX):

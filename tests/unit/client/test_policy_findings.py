@@ -54,7 +54,9 @@ def test_overflow(connection, opener, count, discarded, warns):
 
 def test_unavailable_pool(connection, opener, tmp_path):
     opener.open.side_effect = TimeoutError
-    assert run_report.summarize_findings(connection, 0) == []
+    assert run_report.summarize_findings(connection, 0) == [
+        "compatibility findings were not checked: the pool did not return them"
+    ]
     touch(tmp_path / "policy/azure-policy.json")
     assert POLICY_GAP in run_report.summarize_findings(connection, 0)[0]
 

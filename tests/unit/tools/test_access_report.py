@@ -134,6 +134,10 @@ def test_check(calls, problem):
     assert [problem in line for line in report.check(build(*calls), allowed)] == [True] * bool(problem)
 
 
+def test_an_empty_report_fails_even_against_an_empty_one():
+    assert report.check(build(), report.allowance(build())) == ["no requests were recorded"]
+
+
 def test_check_distinguishes_get_from_list_in_an_access_policy():
     vaults = {"kv1": Vault(uses_access_policies=True)}
     saved, new = (build(call(name, VaultAction.KEYS_READ), vaults=vaults) for name in ("KeyGet", "KeyList"))

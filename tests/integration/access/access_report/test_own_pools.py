@@ -1,11 +1,17 @@
 """Access reports with the local cloud, under pytest and for a temporary pool."""
 
 import json
+import os
+import re
+import shlex
 import sys
+import time
 import uuid
+from pathlib import Path
 
 import pytest
 
+from hsm_pool.cli.pool import run_report
 from hsm_pool.cloud.client import CloudClient
 from hsm_pool.common.azure_hosts import GRAPH
 from hsm_pool.partition.core.access.vault_access import SECRETS_USER
@@ -43,10 +49,21 @@ def test_pytest_merges_all_tests_across_resets(machine, tmp_path, options):
     ended = machine.run(sys.executable, "-m", "pytest", "test_app.py", *flags, *options, code=1)
     assert "2 passed" in ended.stdout
     assert "built-in roles  Key Vault Secrets Officer" in ended.stdout
+    assert "delete saved.json and save it again with --mhsm-access-output" in ended.stdout
     assert f"development used {SET_SECRET} on vault key-vault-fixture" in ended.stdout
     report = json.loads((tmp_path / "new.json").read_text())
     assert report["incomplete"] == report["warnings"] == []
     assert [entry["used"] for entry in report["principals"][0]["resources"]] == [{SET_SECRET: 2}]
+
+
+@pytest.mark.needs("python-sdk")
+def test_the_first_example_of_the_guide_prints_its_sample(machine, tmp_path):
+    page = (Path(__file__).parents[4] / "docs/guides/testing/access-report.md").read_text()
+    seed, program, command, sample = re.findall(r"```\w+\n(.*?)```", page, re.DOTALL)[:4]
+    (tmp_path / "seed.yaml").write_text(seed)
+    (tmp_path / "main.py").write_text(program)
+    path = f"PATH={Path(sys.executable).parent}:{os.environ['PATH']}"
+    assert sample in machine.run("env", path, "sh", "-c", command).stderr
 
 
 def test_a_temporary_pool_reports_the_program_but_not_the_seed(machine, tmp_path):
@@ -61,7 +78,7 @@ def test_a_temporary_pool_reports_the_program_but_not_the_seed(machine, tmp_path
 
 
 @pytest.mark.pool(count=2)
-def test_groups_inherited_scopes_and_a_second_hsm(make_pool, officers):
+def test_groups_inherited_scopes_and_a_second_hsm(make_pool, officers, capsys):
     pool = make_pool(attended=False, options=("--name", "first"))
     pool.activate(officers, 2)
     second, cloud = SecondHsm(pool), CloudClient.of_principal(pool.connection, "development")
@@ -100,6 +117,13 @@ def test_groups_inherited_scopes_and_a_second_hsm(make_pool, officers):
     assert principals["shop (managed identity)"]["unused_grants"] == [
         {"grant": "Teller", "scope": bank, "managed_hsm": "", "group": "team (group)"}
     ]
+    began_ms = time.time_ns() // 1_000_000
+    assert second.alice.call("GET", f"{SECOND}/deletedkeys").status == 403
+    run_report.explain_denials(pool.connection, began_ms, temporary=False)
+    cause, remedy = capsys.readouterr().err.splitlines()[-2:]
+    assert "Managed HSM secondhsm was denied" in cause
+    mhsm(*shlex.split(remedy.removeprefix("next: mhsm ")))
+    assert second.alice.call("GET", f"{SECOND}/deletedkeys").status == 200
     second.complete("DELETE", second.url)
     assert json.loads(mhsm(*command).stdout)["incomplete"][0].startswith("secondhsm: the logs could not")
     assert json.loads(mhsm(*command, "--from=2999-01-01").stdout)["incomplete"] == []

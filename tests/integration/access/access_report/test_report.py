@@ -8,6 +8,7 @@ import pytest
 from hsm_pool import seed
 from hsm_pool.client.calls import sign_batch
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.azure_policy.model import FACTS_PATH
 from hsm_pool.errors import PartitionStarting, PermissionDenied
 from hsm_pool.testing.calls import Calls
 from hsm_pool.tools.access_report import formats, sources
@@ -134,6 +135,12 @@ def test_a_missing_partition_is_reported_and_its_writes_still_count(pool):
     assert counts(report) == {("kv1", "secrets/setSecret/action"): 1}
 
 
+def test_calls_rejects_a_name_that_no_record_can_have(administrator):
+    for name in ("GetSecret", "SecretGett"):
+        with pytest.raises(ValueError, match="SecretGet"):
+            Calls(administrator).find(name)
+
+
 def test_the_command_checks_a_saved_report(pool, tmp_path):
     def command(*options):
         return mhsm("access", "report", f"--data-dir={pool.directory}", *options, check=False, cwd=tmp_path)
@@ -143,9 +150,12 @@ def test_the_command_checks_a_saved_report(pool, tmp_path):
     assert command("--output=access.json").returncode == 0
     repeated = command("--check=access.json", "--json")
     assert (repeated.returncode, repeated.stdout) == (0, (tmp_path / "access.json").read_text())
+    assert vault("GET", f"{FACTS_PATH}/secrets").status == 200  # as mhsm policy report sends it
+    assert command("--check=access.json").returncode == 0
     vault("GET", "/secrets")
     failed = command("--check=access.json")
     assert failed.returncode == 1
     assert "app used Microsoft.KeyVault/vaults/secrets/readMetadata/action on vault kv1" in failed.stderr
+    assert "delete access.json and save it again with --output" in failed.stderr
     assert "no principal is named ap:" in command("--principal=ap").stderr
     assert "securitydomain/upload/read" in command("--as=application").stderr

@@ -14,6 +14,7 @@ from click.testing import CliRunner, Result
 from hypothesis import strategies as st
 
 from hsm_pool.cli.main import mhsm
+from hsm_pool.partition.audit.record import own_record
 from tests.unit.partition.audit.logs import Honest
 
 DEEP = b"[" * 15_000
@@ -72,6 +73,30 @@ def paths(export: Path) -> list[Path]:
 
 def test_an_honest_export_verifies(export: Path) -> None:
     assert findings(run(export)) == []
+
+
+def test_verification_says_what_it_did_not_check(export: Path, tmp_path: Path) -> None:
+    export = shutil.copytree(export, tmp_path / "export")
+    root = f"--owner-root={export / 'owner-root.crt'}"
+
+    def unchecked(*options: str) -> list[str]:
+        lines = CliRunner().invoke(mhsm, ["audit", "verify", str(export), *options]).stdout.splitlines()
+        return [line for line in lines if line.startswith("not checked")]
+
+    assert unchecked(root) == []
+    assert "the root certificate comes from the export" in unchecked()[0]
+    assert [json.loads(run(export, *options).stdout)["root_checked"] for options in ([], [root])] == [
+        False,
+        True,
+    ]
+    with max(export.glob("partition-1/records-*")).open("ab") as log:
+        log.write(own_record("KeySign", "token/forged", 1) + b"\n")
+    assert unchecked(root) == ["not checked: 1 record after the last checkpoint of partition 1"]
+
+
+def test_a_log_that_is_wrongly_named_as_lost_is_not_ok(export: Path) -> None:
+    result = run(export, "--known-lost", "a" * 32)
+    assert (result.exit_code, json.loads(result.stdout.splitlines()[0])["ok"]) == (1, False)
 
 
 def _header(data: bytes) -> Callable[[bytes], bytes]:

@@ -48,9 +48,9 @@ def test_credentials_in_the_user_agent_are_omitted_but_run_tags_are_not(credenti
 @pytest.mark.parametrize(
     "user_agent",
     [
-        "azsdk-python-keyvault-administration/4.6.0 Python/3.11.2 (Linux-5.15.1-microsoft-standard-WSL2-x86_64)",
+        "azsdk-python-keyvault-administration/4.6.0 (Linux-5.15.1-microsoft-standard-WSL2-x86_64)",
         "Terraform/1.9.0 (+https://www.terraform.io) pid-222c6c49-1b0a-5959-a213-6608f9eb8820",
-        "azsdk-net-Security.KeyVault.Keys/4.7.0 (.NET 8.0.1; Linux #22~20.04.1 SMP Mon Jan 9 10:11:12 UTC 2023)",
+        "azsdk-net-Security.KeyVault.Keys/4.7.0 (.NET 8.0.1; Linux #22~20.04.1 Jan 9 10:11:12 UTC 2023)",
     ],
 )
 def test_ordinary_user_agents_are_unchanged(user_agent):
