@@ -28,7 +28,8 @@ from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.common.audited_operations import Effect
 from hsm_pool.errors import MHSMError
 from hsm_pool.node.readiness import read_metrics
-from hsm_pool.tools.reuse.slots import Slot, process_files
+from hsm_pool.node.supervision.process_facts import process_files, suspended_process_id
+from hsm_pool.tools.reuse.slots import Slot
 from mhsm.audit.v1 import audit_pb2
 from mhsm.enclave.v1 import enclave_pb2
 
@@ -134,10 +135,10 @@ def _check_services(directory: Path) -> None:
 
 def _check_processes(directory: Path) -> None:
     """Reject a pool that has a suspended process, or whose variables another program still has."""
-    commands, variables, states = map(process_files, ("cmdline", "environ", "status"))
+    if suspended := suspended_process_id(directory):
+        raise _NotReusable(f"process {suspended} of the idle pool is suspended")
+    commands, variables = map(process_files, ("cmdline", "environ"))
     for process_id, command in commands.items():
-        if bytes(directory) in command and b"\nState:\tT" in states.get(process_id, b""):
-            raise _NotReusable(f"process {process_id} of the idle pool is suspended")
         # This includes the supervisors and reapers of other pools, which inherit the variables of a run.
         is_simulator = b"\0-m\0hsm_pool." in command and b"\0hsm_pool.cli\0" not in command
         if bytes(directory) in variables.get(process_id, b"") and not is_simulator:
