@@ -699,6 +699,19 @@ def test_a_partition_that_does_not_respond_is_shown_as_not_checked(console, monk
     assert "findings may remain" in text_of(console.post("/actions/compat/clear", confirm="yes")).lower()
 
 
+def test_the_overview_does_not_count_a_partition_that_does_not_respond(pool, monkeypatch):
+    partition_status = Pool.partition_status
+
+    def partition_status_except_at_2(client, partition):
+        if partition == 2:
+            raise Overloaded("the partition is busy")
+        return partition_status(client, partition)
+
+    monkeypatch.setattr(Pool, "partition_status", partition_status_except_at_2)
+    with served.in_thread(Clients(pool.directory)) as link:
+        assert "Partitions serving 2 of 3" in Visitor(link).text("/")
+
+
 def test_the_access_report_shows_used_actions_and_filters_by_principal(console, pool):
     with pool.client() as client:
         list(client.list_secrets(VAULT))

@@ -16,7 +16,8 @@ from types import ModuleType, SimpleNamespace
 import pytest
 
 from tests.blindness import __main__ as blindness
-from tests.blindness import mutants
+from tests.blindness import control, mutants
+from tests.blindness.planted import Planted
 from tests.blindness.proof import NothingProved, Proof, Result
 from tests.blindness.scans import Scanned
 from tests.in_process.pool import InProcessPool
@@ -156,6 +157,13 @@ def test_prove_blind_fails_unless_every_part_passes(
     monkeypatch.setattr(sys, "argv", ["prove-blind", "--quick"])
     assert blindness.main() == exit_code
     assert "not checked: patch, lost disk" in capsys.readouterr().out
+
+
+def test_the_positive_control_fails_if_the_scanner_misses_a_secret(tmp_path: Path) -> None:
+    planted = Planted({"key": os.urandom(32)})
+    assert control.control_file(planted, planted.scanner(), tmp_path / "file") > 0
+    with pytest.raises(control.ControlFailed, match="were missed"):
+        control.control_file(planted, Planted({"other": os.urandom(32)}).scanner(), tmp_path / "file")
 
 
 def test_an_unfinished_proof_reports_nothing_as_checked(

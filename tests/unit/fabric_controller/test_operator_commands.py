@@ -6,14 +6,14 @@ import json
 import signal
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner, Result
 
-from fabric_controller import goal_commands
+from fabric_controller import goal_commands, operator_commands
 from fabric_controller.cli import cli
 from fabric_controller.journal import Journal
 from fabric_controller.settings import load
@@ -134,3 +134,28 @@ def test_commands_wait_for_a_controller_that_is_still_starting(
     monkeypatch.setattr(goal_commands, "time", SimpleNamespace(monotonic=time.monotonic, sleep=sleep))
     goal_commands._follow(load(Path(DIRECTORY_NAME) / "fabric" / "fabric.json"), 1)
     assert journal.refresh().goal is None
+
+
+@pytest.mark.parametrize(("command", "exit_code"), [(["halt", "--abandon"], 1), (["history"], 5)])
+def test_a_goal_is_not_reported_as_done_if_it_is_abandoned_or_no_controller_runs(
+    journal: Journal, monkeypatch: pytest.MonkeyPatch, command: list[str], exit_code: int
+) -> None:
+    monkeypatch.setattr("fabric_controller.controller.SILENCE_SECONDS", -1.0)
+    with journal.exclusive():
+        journal.append(goal_entry(RollOut((1,), {1: 4})))
+    assert run(*command).exit_code == 0
+    with pytest.raises(SystemExit) as ended:
+        goal_commands._follow(load(Path(DIRECTORY_NAME) / "fabric" / "fabric.json"), 1)
+    assert ended.value.code == exit_code
+
+
+@pytest.mark.usefixtures("journal")
+def test_a_failover_fails_if_no_partition_takes_the_role(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(operator_commands, "open_client", nullcontext)
+    monkeypatch.setattr(operator_commands, "poll_or_exit", lambda *_: SimpleNamespace(housekeeper=0))
+    monkeypatch.setattr(operator_commands, "_send", lambda *_: None)
+    monkeypatch.setattr(operator_commands, "HANDOVER_SECONDS", 0.01)
+    monkeypatch.setattr("fabric_controller.planner.others_serving", lambda *_: 2)
+    ended = run("failover")
+    assert (ended.exit_code, ended.stdout) == (5, "")
+    assert "no partition has taken the role" in ended.stderr
