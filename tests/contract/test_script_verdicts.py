@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import runpy
 import shutil
 import subprocess
@@ -77,6 +78,30 @@ def test_a_try_script_remembers_a_failed_command_or_wrong_output(
     command = ["bash", "-euc", f'source "$0"; {steps}; echo "$failed"', SCRIPTS / "try_steps.sh"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
     assert done.stdout.splitlines()[-1] == failed
+
+
+@pytest.mark.parametrize(
+    ("arguments", "exit_code", "selected"),
+    [
+        ([], 7, ["test_sign.py", "test_codes.py", "test_parse.py"]),
+        (["ckr", "test_sign.py"], 7, ["test_codes.py", "test_sign.py"]),
+        (["ckr", "test_misspelled.py"], 2, []),
+        (["test_fuzz.py"], 2, []),
+    ],
+)
+def test_check_pkcs11_fails_if_the_suite_fails_or_a_named_test_is_not_run(
+    tmp_path: Path, arguments: list[str], exit_code: int, selected: list[str]
+) -> None:
+    for name in ("test_sign.py", "test_fuzz.py", "ckr/test_codes.py", "x509/test_parse.py"):
+        write_program(tmp_path / "testcases" / name, "")
+    write_program(tmp_path / "scripts/setup", "")
+    mhsm = 'echo PKCS11_PIN=1 PKCS11_MODULE_PATH=module; [ "$2" = setup ] || exec sleep 100'
+    write_program(tmp_path / ".venv/bin/mhsm", mhsm)
+    write_program(tmp_path / ".pkcs11-check/bin/python", f'echo "{tmp_path}"')
+    write_program(tmp_path / ".pkcs11-check/bin/pkcs11-check", 'echo "$@"; exit 7')
+    script = shutil.copy(SCRIPTS / "check-pkcs11", tmp_path / "scripts")
+    done = subprocess.run([script, *arguments], capture_output=True, text=True, check=False)
+    assert (done.returncode, re.findall(r"test_\w+\.py", done.stdout)) == (exit_code, selected)
 
 
 # The terraform example checks only the exit codes of tofu, and spring-boot connects to a fixed port.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+import os
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -71,6 +72,25 @@ def test_the_demo_fails_if_it_has_no_process_to_kill(
     monkeypatch.setattr(demo, "load_connection", lambda _: connection)
     with pytest.raises(RuntimeError, match="it is not running"):
         scenario._kill(0, "partition")
+
+
+def test_the_demo_fails_if_a_locked_pool_serves(
+    client: Pool, scenario: demo.Demo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client.create_key("signing-ec", key_type="EC", curve="P-256")
+    monkeypatch.setattr(scenario, "_data", Path(client.connection.data_directory))
+    monkeypatch.setattr(scenario, "_kill", quiet)
+    monkeypatch.setattr(scenario, "_all_in", lambda _: True)
+    with pytest.raises(RuntimeError, match="served a request although it was locked"):
+        scenario._lose_all([], tmp_path / "unused")
+
+
+def test_the_demo_fails_if_a_process_is_left(scenario: demo.Demo, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(demo, "mhsm", quiet)
+    monkeypatch.setattr(scenario, "_run_scenario", dict)
+    monkeypatch.setattr(scenario, "_process_ids", lambda: [os.getpid()])
+    with pytest.raises(RuntimeError, match="still running"):
+        scenario.run()
 
 
 def test_the_demo_fails_on_a_wrong_signature_or_file(
