@@ -88,6 +88,10 @@ def _lines(report: policy_report.Report) -> Iterator[str]:
             yield f"         {rule.definition.display_name} ({rule.assignment_name}{mode})"
     for gap in report.gaps:
         yield f"not checked: {gap}"
+    if not report.checked:
+        if not report.gaps:
+            yield "not checked: no assignment applies to any resource or object"
+        return
     violations = format_count(len(report.entries), "violation")
     assignments = format_count(report.assignments, "assignment")
     yield f"{violations} of {assignments}; resources and objects checked: {report.checked}"
