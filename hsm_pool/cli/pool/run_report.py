@@ -34,7 +34,7 @@ from hsm_pool.client.compat_summary import (
 from hsm_pool.client.connection import Connection, NoClient, NoConnection
 from hsm_pool.cloud.settings import hosted_directory
 from hsm_pool.common import issuer_server, timestamps
-from hsm_pool.common.compat_rules import BACKUP_OUTSIDE_STORE
+from hsm_pool.common.compat_rules import BACKUP_OUTSIDE_STORE, PLACEHOLDER
 from hsm_pool.errors import MHSMError, VaultNotFound
 
 if TYPE_CHECKING:
@@ -45,6 +45,8 @@ _FINDINGS_TIMEOUT_SECONDS: Final = 3.0
 _FINDINGS_ATTEMPTS_MAX: Final = 2
 """An incomplete report is requested again, because a busy partition may have missed the short timeout."""
 _FINDINGS_BYTES_MAX: Final = 4 * 1024 * 1024
+_SHOWN_NOTICES: Final = (BACKUP_OUTSIDE_STORE.name, PLACEHOLDER.name)
+"""Other notices concern Azure's future, so only ``mhsm compat report`` shows them."""
 _DENIALS_TIMEOUT_SECONDS: Final = 2.0
 _RECORDS_MAX: Final = 1_000
 """Maximum number of failed requests that are read from each partition's log."""
@@ -104,9 +106,8 @@ def summarize_findings(
         findings += hosted
         gaps += hosted_gaps
     lines = summary_lines(findings) + gaps
-    # Other notices concern Azure's future, so only mhsm compat report shows them.
-    outside = [notice for notice in report.get("notices", ()) if notice["rule"] == BACKUP_OUTSIDE_STORE.name]
-    lines += summary_lines([SimpleNamespace(**notice) for notice in outside], noun="notice")
+    notices = [notice for notice in report.get("notices", ()) if notice["rule"] in _SHOWN_NOTICES]
+    lines += summary_lines([SimpleNamespace(**notice) for notice in notices], noun="notice")
     if missing := report["missing_partitions"]:
         lines.append(f"compatibility findings may be missing: {no_response_from(missing)}")
     return lines
@@ -178,10 +179,11 @@ def _diagnose_hsm(denials: Iterable[AuditRecord]) -> Iterator[tuple[str, str]]:
                 missing.add((record.principal, action))
     for principal, action in sorted(missing)[:_HINTS_MAX]:
         for guid in grants.narrowest_roles(frozenset({action})):
-            options = shlex.join(["--role", grants.BUILT_IN[guid].name, "--assignee", principal])
+            role = grants.BUILT_IN[guid].name
+            cause = f"object ID {principal} has no role that allows {action}, such as {role}"
             yield (
-                f"object ID {principal} has no role that allows {action}",
-                f"mhsm role assignment create {options}",
+                cause,
+                shlex.join(["mhsm", "role", "assignment", "create", "--role", role, "--assignee", principal]),
             )
 
 
