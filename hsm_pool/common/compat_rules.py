@@ -211,7 +211,7 @@ KEY_ROTATION_DELAY: Final = CompatRule(
 HSM_PURGE_PROTECTION: Final = CompatRule(
     "hsm-purge-protection",
     "Azure requires purge protection for a Managed HSM that holds a customer-managed key.",
-    "Enable purge protection for the Managed HSM. For the first one, use mhsm up --purge-protection.",
+    "Enable purge protection for the Managed HSM, or create the pool with mhsm up --purge-protection.",
     "Each service's documentation on customer-managed keys. The acceptance tests of "
     "terraform-provider-azurerm omit the protection, and Azure's response has not been checked.",
     service=RESOURCE_MANAGER,
@@ -240,10 +240,13 @@ API_FEATURES: Final = CompatRule(
 )
 DATA_ACTION: Final = CompatRule(
     "data-action",
-    "Azure returns 403 if the caller lacks the data action that the operation requires. For example, reading "
-    "certificate contacts requires certificatecontacts/write, which Key Vault Reader lacks.",
-    "Assign a role that has the data action, such as Key Vault Certificates Officer for contacts.",
-    "Issue 27911 of azure-powershell.",
+    "Azure returns 403 if the caller lacks the permission that the operation requires. Reading certificate "
+    "contacts requires certificatecontacts/write, and deleting a pending certificate operation requires "
+    "certificates/update. In an access policy, getting a deleted secret requires get, and all does not "
+    "include purge.",
+    "Grant the data action or permission that the finding names. mhsm access report suggests a role.",
+    "Issues 27911 and 15844 of azure-powershell, and the permissions in Key Vault's REST reference. Azure's "
+    "responses for pending operations and deleted secrets have not been checked.",
 )
 BLOB_ACTIONS: Final = CompatRule(
     "blob-actions",
@@ -285,6 +288,15 @@ BACKUP_OUTSIDE_STORE: Final = CompatRule(
     "Managed HSM documentation on backup and restore.",
     service="Managed HSM",
     notice=True,
+)
+HSM_RESOURCE: Final = CompatRule(
+    "hsm-resource",
+    "Azure rejects a Managed HSM with an unknown SKU or bypass, virtual network rules, or IP rules other "
+    "than up to 10 public IPv4 ranges. It rejects a private endpoint for a missing Managed HSM, with a group "
+    "other than managedhsm, or with an automatic connection that the caller may not approve.",
+    "Use a SKU such as Standard_B1, and a private endpoint with the group managedhsm for a virtual network.",
+    "Managed HSM documentation on network security and private link; the recorded tests of azure-cli.",
+    service=RESOURCE_MANAGER,
 )
 ROLE_PRINCIPAL: Final = CompatRule(
     "role-principal",
