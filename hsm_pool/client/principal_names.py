@@ -19,7 +19,7 @@ NAMES_MAX: Final = 2_000
 _DIRECTORY: Final = "principals"
 """Has one file for each name, which contains the principal's ID. Concurrent writers thus need no lock."""
 _ID_BYTES_MAX: Final = 128
-_BUILT_IN: Final = (development_client.NAME, "administrator")
+BUILT_IN: Final = (development_client.NAME, "administrator")
 
 
 def record(connection: Connection, name: str, declared_id: str = "") -> None:
@@ -30,7 +30,7 @@ def record(connection: Connection, name: str, declared_id: str = "") -> None:
     """
     home = Path(connection.data_directory)
     file = home / _DIRECTORY / name
-    if not development_client.PRINCIPAL_NAME.fullmatch(name) or (name in _BUILT_IN and not declared_id):
+    if not development_client.PRINCIPAL_NAME.fullmatch(name) or (name in BUILT_IN and not declared_id):
         return
     with suppress(OSError):
         if file.exists():
@@ -45,7 +45,7 @@ def record(connection: Connection, name: str, declared_id: str = "") -> None:
 
 def load(connection: Connection) -> dict[str, str]:
     """Return the ID of each built-in or recorded principal, sorted by name."""
-    built_in = _BUILT_IN if connection.rest else ()
+    built_in = BUILT_IN if connection.rest else ()
     ids = {name: development_client.object_id(connection.pool_id, name) for name in built_in}
     with suppress(OSError):
         for file in _files(Path(connection.data_directory) / _DIRECTORY):

@@ -12,7 +12,8 @@ from google.protobuf.json_format import MessageToDict
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option
 from hsm_pool.cli.common.plain_table import align
-from hsm_pool.client import development_client
+from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.client import development_client, principal_names
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import durations
@@ -132,7 +133,9 @@ def create_definition(
             role_definition_id=role_definition_id,
             request_id=request_id,
         )
-    next_steps = f"mhsm role assignment create --role {created.role_definition_id} --assignee client/NAME"
+    next_steps = (
+        f"mhsm role assignment create --role {quote(created.role_definition_id)} --assignee client/NAME"
+    )
     _report_definition(
         created, common, f"created {created.role_name} ({created.role_definition_id})", next_steps
     )
@@ -183,6 +186,8 @@ def create_assignment(
             condition=condition,
             request_id=request_id,
         )
+        if created.principal_id != assignee.lower() and pool.connection.token_issuer:
+            principal_names.record(pool.connection, assignee)
     _report_assignment(created, names, common, "has", _list_command(scope))
 
 
@@ -231,7 +236,7 @@ def show_assignment(name: str, scope: str, common: CommonOptions) -> None:
     with common.connect() as pool:
         assignment = pool.get_role_assignment(name, scope)
         names = _read_role_names(pool)
-    next_steps = f"mhsm role definition show {assignment.role_definition_id}"
+    next_steps = f"mhsm role definition show {quote(assignment.role_definition_id)}"
     _report_assignment(assignment, names, common, "has", next_steps)
 
 
@@ -328,7 +333,7 @@ def _read_role_names(pool: Pool) -> dict[str, str]:
 
 
 def _list_command(scope: str) -> str:
-    return f"mhsm role assignment list --scope {scope}"
+    return f"mhsm role assignment list --scope {quote(scope)}"
 
 
 def _report_definition(

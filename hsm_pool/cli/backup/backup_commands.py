@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+from dataclasses import asdict
 from typing import Any
 
 import click
 
-from hsm_pool.cli.backup import restore_progress
+from hsm_pool.cli.backup import lost_access, restore_progress
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure, fail
 from hsm_pool.cli.common.files import reject_stdout
 from hsm_pool.cli.common.options import (
@@ -20,12 +21,13 @@ from hsm_pool.cli.common.options import (
 from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.common.prompts import confirmed
+from hsm_pool.cli.common.suggestions import quote, with_pool_options
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.client import backup_calls, backups
-from hsm_pool.client.locations import open_location
+from hsm_pool.client.locations import Location, open_location
 from hsm_pool.client.pool import Pool
-from hsm_pool.errors import RestoreState
+from hsm_pool.errors import MHSMError, RestoreState
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.tools.interruption import interruptible
 from mhsm.backup.v1 import backup_pb2
@@ -61,12 +63,14 @@ def create(output: str, partition: int, common: CommonOptions) -> None:
     """
     with common.connect() as pool, interruptible(), progress_bars(as_json=common.as_json) as progress:
         try:
-            backup = backups.take(pool, open_location(output), progress, partition)
+            location = open_location(output)
+            backup = backups.take(pool, location, progress, partition)
         except RestoreState as error:
             fail(error.message, "mhsm backup create --help")
         except KeyboardInterrupt:
             text = f"interrupted: the backup in {output} is not complete; retry within ten minutes to resume"
-            fail(text, f"mhsm backup create --output {output}", INTERRUPTED)
+            fail(text, f"mhsm backup create --output {quote(output)}", INTERRUPTED)
+        lost_access.save_names(pool.connection, location)
     common.report(
         {
             "output": output,
@@ -76,7 +80,7 @@ def create(output: str, partition: int, common: CommonOptions) -> None:
             "bytes": backup.bytes_written,
         },
         text=f"{format_count(backup.keys, 'key')} in {output} ({backup.bytes_written:,} bytes)",
-        next_steps=f"mhsm backup check --from {output}",
+        next_steps=f"mhsm backup check --from {quote(output)}",
     )
 
 
@@ -85,16 +89,18 @@ def create(output: str, partition: int, common: CommonOptions) -> None:
 @as_administrator
 def check(location: str, common: CommonOptions) -> None:
     """Check whether a backup can be restored in this pool, without changing anything."""
-    with common.connect() as pool:
-        manifest = backups.manifest_of(backups.locate(location))
+    with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
+        source = backups.locate(location)
+        manifest = backups.manifest_of(source)
         counts = pool.call(backup_calls.check_restore(manifest))
+        backups.verify_parts(source, manifest, progress)
     # A drill ends here, so suggest the command that destroys nothing.
     command = "restore-key NAME" if counts.keys_replaced else "restore"
     common.report(
         {"keys": counts.keys, "keys_replaced": counts.keys_replaced, **_manifest_summary(manifest)},
         text=f"{format_count(counts.keys, 'key')} can be restored; "
         f"a full restore destroys the {counts.keys_replaced} here",
-        next_steps=f"mhsm backup {command} --from {location}",
+        next_steps=f"mhsm backup {command} --from {quote(location)}",
     )
 
 
@@ -107,21 +113,25 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
 
     Roles and vaults are replaced too. If the backup contains Payment HSM local master keys (LMKs), they
     replace the pool's LMKs.
+
+    After a restore from another pool, the principals development and administrator have the access that they
+    had there. For any other principal, the command prints the commands that return its access.
     """
     source = backups.locate(location)
     with common.connect() as pool:
         manifest = backups.manifest_of(source)
         counts = pool.call(backup_calls.check_restore(manifest))
+        source_pool_id = _manifest_summary(manifest)["source_pool_id"]
         lmk_hint = ""
         if pool.connection.payment:
             echo("any Payment HSM local master keys (LMKs) in the backup replace this pool's LMKs", err=True)
             lmk_hint = "\nmhsm payment status"
-        elif _manifest_summary(manifest)["source_pool_id"] != pool.connection.pool_id:
+        elif source_pool_id != pool.connection.pool_id:
             lmk_hint = "\nif the backup has Payment HSM LMKs, restart the pool with --payment to use them"
         prompt = (
             f"destroy the {format_count(counts.keys_replaced, 'key')} of this pool and restore {counts.keys}?"
         )
-        if not yes and not confirmed(prompt, f"mhsm backup restore --from {location} --yes"):
+        if not yes and not confirmed(prompt, f"mhsm backup restore --from {quote(location)} --yes"):
             fail("nothing was done")
         with interruptible(), progress_bars(as_json=common.as_json) as progress:
             try:
@@ -129,8 +139,28 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
             except KeyboardInterrupt:
                 _fail_if_restoring(pool, location)
                 raise
+        principals, steps = _find_lost_access(pool, source, source_pool_id)
     text = "1 key is restored" if counts.keys == 1 else f"{counts.keys} keys are restored"
-    _report_restore(state, common, text, f"mhsm status{lmk_hint}")
+    common.report(
+        {"restore": restore_progress.to_document(state), "principals_without_access": principals},
+        text=text,
+        next_steps="\n".join([*steps, "mhsm status"]) + lmk_hint,
+    )
+
+
+def _find_lost_access(
+    pool: Pool, source: Location, source_pool_id: str
+) -> tuple[list[dict[str, Any]] | None, list[str]]:
+    """Return the principals that lost access, as JSON (None if that was not checked) and as next steps."""
+    try:
+        found = lost_access.find(pool, source, source_pool_id)
+    except MHSMError as error:  # the restore itself succeeded
+        return None, [f"not checked whether any principal lost access: {error.message}"]
+    documents = [
+        {**asdict(lost), "commands": [with_pool_options(command) for command in lost.commands]}
+        for lost in found
+    ]
+    return documents, [step for lost in found for step in lost_access.next_steps(lost)]
 
 
 def _fail_if_restoring(pool: Pool, location: str) -> None:
@@ -155,7 +185,9 @@ def restore_key(name: str, location: str, request_id: str, common: CommonOptions
     with common.connect() as pool, progress_bars(as_json=common.as_json) as progress:
         restored = backups.restore_key(pool, backups.locate(location), resource(name), progress, request_id)
     common.report(
-        {"name": restored.name}, text=f"restored {restored.name}", next_steps=f"mhsm key versions {name}"
+        {"name": restored.name},
+        text=f"restored {restored.name}",
+        next_steps=f"mhsm key versions {quote(name)}",
     )
 
 
@@ -180,10 +212,8 @@ def cancel(common: CommonOptions) -> None:
     _report_restore(state, common, "the restore is cancelled; the pool keeps its previous keys")
 
 
-def _report_restore(
-    state: backup_pb2.Restore, common: CommonOptions, text: str, next_steps: str = "mhsm status"
-) -> None:
-    common.report({"restore": restore_progress.to_document(state)}, text=text, next_steps=next_steps)
+def _report_restore(state: backup_pb2.Restore, common: CommonOptions, text: str) -> None:
+    common.report({"restore": restore_progress.to_document(state)}, text=text, next_steps="mhsm status")
 
 
 def _manifest_summary(manifest: bytes) -> dict[str, Any]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.client import backup_calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
@@ -56,5 +57,5 @@ def next_steps(state: backup_pb2.Restore, location: str = "BACKUP") -> str:
     After that it finishes automatically, so only ``mhsm backup status`` is returned.
     """
     if state.phase == backup_pb2.RESTORE_PHASE_STAGING:
-        return f"mhsm backup restore --from {location}\nmhsm backup cancel"
+        return f"mhsm backup restore --from {quote(location)}\nmhsm backup cancel"
     return "mhsm backup status"

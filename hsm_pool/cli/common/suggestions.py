@@ -33,6 +33,11 @@ COMMAND = re.compile(r"(?:mhsm|mhsm-fabric|openssl|apt-get) [a-z]")
 """Matches a line that is a runnable command. Any other line is a hint."""
 
 
+def quote(value: object) -> str:
+    """Return a path or name as one shell word. Every value in a suggested command must go through this."""
+    return shlex.quote(str(value))
+
+
 def hint_lines(next_steps: str) -> list[str]:
     """Split ``next_steps`` into its non-empty lines, at newline characters only.
 
@@ -150,7 +155,7 @@ def hints_for_error(error: MHSMError, named: str) -> str:
     """
     if error.metadata.get("condition") == "unmet":
         vault_scope = "/".join(error.metadata["scope"].split("/")[:3])
-        return f"mhsm role assignment list --scope {vault_scope}"
+        return f"mhsm role assignment list --scope {quote(vault_scope)}"
     context = click.get_current_context(silent=True)
     vault = context.params.get("vault") if context else None
     if isinstance(error, PermissionDenied) and "address" in error.metadata:
@@ -168,7 +173,7 @@ def hints_for_error(error: MHSMError, named: str) -> str:
 def firewall_hints(vault: str, address: str) -> str:
     """Return the next steps after a vault's firewall denied a request from ``address``."""
     return (
-        f"mhsm vault update {vault} --allow-network {address}\n"
+        f"mhsm vault update {quote(vault)} --allow-network {quote(address)}\n"
         "that replaces the allowed networks: repeat the option for each one, or use --allow-all-networks"
     )
 
@@ -178,27 +183,27 @@ def _key_and_role_hints(error: MHSMError, named: str) -> str:
     key = named.removeprefix("keys/").partition("/versions/")[0]
     match error:
         case KeyNotUsable(metadata={"cause": "disabled"}):
-            return f"mhsm key update {named} --enable"
+            return f"mhsm key update {quote(named)} --enable"
         case KeySoftDeleted() | KeyExists(metadata={"state": "deleted"}):
-            return f"mhsm key recover {key}\nmhsm key purge {key}"
+            return f"mhsm key recover {quote(key)}\nmhsm key purge {quote(key)}"
         case KeyNotUsable() | KeyExists(metadata={"state": "active"}) | OperationNotPermitted():
-            return f"mhsm key show {named}"
+            return f"mhsm key show {quote(named)}"
         case KeyNotFound():
             return "mhsm key list"
         case DeletedKeyNotFound():
             return "mhsm key list-deleted\na key must be deleted before it is purged"
         case PurgeProtected():
-            return f"mhsm key show-deleted {key}"
+            return f"mhsm key show-deleted {quote(key)}"
         case ManagedByCertificate():
-            return f"mhsm certificate show {key}"
+            return f"mhsm certificate show {quote(key)}"
         case RotationPolicyMissing():
-            return f"mhsm key rotation-policy update {key} --time-after-create P90D"
+            return f"mhsm key rotation-policy update {quote(key)} --time-after-create P90D"
         case LimitExceeded(metadata={"limit": "keys"}):
             return "mhsm key list-deleted\nmhsm key purge NAME"
         case VaultExists(metadata={"state": "deleted"}):
-            return f"mhsm vault recover {named}\nmhsm vault purge {named}"
+            return f"mhsm vault recover {quote(named)}\nmhsm vault purge {quote(named)}"
         case VaultExists():
-            return f"mhsm vault show {named}"
+            return f"mhsm vault show {quote(named)}"
         case VaultNotFound():
             return "mhsm vault list"
         case InvalidField(metadata={"field": "data_actions" | "not_data_actions"}):
@@ -214,19 +219,19 @@ def _vault_object_hints(error: MHSMError, kind: str, named: str) -> str:
     """
     match error:
         case SecretDisabled():
-            return f"mhsm {kind} update {named} --enable"
+            return f"mhsm {kind} update {quote(named)} --enable"
         case KeySoftDeleted() | KeyExists(metadata={"state": "deleted"}):
-            return f"mhsm {kind} recover {named}\nmhsm {kind} purge {named}"
+            return f"mhsm {kind} recover {quote(named)}\nmhsm {kind} purge {quote(named)}"
         case ManagedByCertificate():
-            return f"mhsm certificate show {named}"
+            return f"mhsm certificate show {quote(named)}"
         case InvalidField(metadata={"field": "policy.issuer.name"}):
             return "mhsm certificate issuer list\nmhsm certificate issuer set NAME"
         case CertificateInProgress():
-            return f"mhsm certificate request {named}\nmhsm certificate cancel {named}"
+            return f"mhsm certificate request {quote(named)}\nmhsm certificate cancel {quote(named)}"
         case DeletedKeyNotFound():
             return f"mhsm {kind} list-deleted"
         case KeyNotFound() if click.get_current_context().params.get("version"):
-            return f"mhsm {kind} versions {named}"
+            return f"mhsm {kind} versions {quote(named)}"
         case KeyNotFound():
             return f"mhsm {kind} list"
         case _:

@@ -304,6 +304,8 @@ class StageRecords:
     part: int
     records: tuple[Restorable, ...]
     last: bool
+    new_ids: tuple[tuple[str, str], ...] = ()
+    """Pairs of a principal's id in the backup and its id in this pool. They apply to access policies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -311,6 +313,8 @@ class CommitRestore:
     """Commits a restore: the staged records will replace all keys and roles."""
 
     restore_id: str
+    new_ids: tuple[tuple[str, str], ...] = ()
+    """Pairs of a principal's id in the backup and its id in this pool. They apply to role assignments."""
 
 
 @dataclass(frozen=True, slots=True)

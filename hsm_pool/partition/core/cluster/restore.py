@@ -15,12 +15,15 @@ until the restore ends.
 
 A restore never locks out the caller who started it. That caller keeps their role assignments in addition to
 those in the backup, and the custom roles that the kept assignments refer to are not changed.
+
+The built-in principals have different ids in each pool. A restore from another pool moves their role
+assignments and access policies to their ids in this pool.
 """
 
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from hsm_pool.errors import KeyExists, RestoreState
@@ -43,6 +46,7 @@ from hsm_pool.partition.core.model import (
     RestoreRecord,
     RoleDefinitionRecord,
     StagedRecord,
+    VaultRecord,
     estimated_bytes,
     name_of,
     object_name,
@@ -131,7 +135,7 @@ def _stage(command: StageRecords, view: View) -> Changes:
     restore = _in_phase(view, command.restore_id, RestorePhase.STAGING)
     changes: dict[RecordName, Record | None] = {}
     for record in command.records:
-        staged = StagedRecord(record)
+        staged = StagedRecord(_move_policies(record, dict(command.new_ids)))
         changes[name_of(staged)] = staged
     pool_limits.check_staged_bytes(view, changes)
     if command.last:
@@ -155,7 +159,40 @@ def _commit(command: CommitRestore, view: View) -> Changes:
     staged = (staged.record for staged in view.staged(_ALL))
     own = sum(isinstance(record, ObjectRecord) and not record.object_id.vault for record in staged)
     pool_limits.check_restored(view, own)
-    return {RESTORE: replace(restore, phase=RestorePhase.REMOVING)}
+    changes = _move_assignments(view, dict(command.new_ids))
+    changes[RESTORE] = replace(restore, phase=RestorePhase.REMOVING)
+    return changes
+
+
+def _move_policies(record: Restorable, new_ids: Mapping[str, str]) -> Restorable:
+    """Return a backup's record with the principal ids in its access policies, if any, replaced."""
+    if not isinstance(record, VaultRecord):
+        return record
+    policies = (
+        replace(policy, principal_id=new_ids.get(policy.principal_id, policy.principal_id))
+        for policy in record.policies
+    )
+    return replace(record, policies=tuple(policies))
+
+
+def _move_assignments(view: View, new_ids: Mapping[str, str]) -> dict[RecordName, Record | None]:
+    """Return the changes that move staged role assignments to their principals' new ids.
+
+    If the backup also has assignments for a new id, the two ids were separate principals in the source pool,
+    and each keeps its own. Only the commit can tell, because the two may be in different parts of the backup.
+    """
+    changes: dict[RecordName, Record | None] = {}
+    for old_id, new_id in new_ids.items():
+        old_name = name_of(StagedRecord(PrincipalRecord(old_id, ())))
+        new_name = name_of(StagedRecord(PrincipalRecord(new_id, ())))
+        staged = view.get(old_name)
+        if not isinstance(staged, StagedRecord) or view.get(new_name) is not None:
+            continue
+        assert isinstance(staged.record, PrincipalRecord)
+        assignments = tuple(replace(entry, principal_id=new_id) for entry in staged.record.assignments)
+        changes[old_name] = None
+        changes[new_name] = StagedRecord(PrincipalRecord(new_id, assignments))
+    return changes
 
 
 def _cancel(command: CancelRestore, view: View) -> Changes:

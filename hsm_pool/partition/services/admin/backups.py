@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import hashlib
 import threading
+import uuid
 from dataclasses import dataclass, field
 from typing import TypeVar
 
 from hsm_pool import limits
+from hsm_pool.common import cloud_identity
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, InvalidField, RestoreState, VersionsDiffer
 from hsm_pool.partition.backup import bundle, contents
@@ -54,6 +56,7 @@ from security_domain.encoding import canonical
 
 A = TypeVar("A")
 _SNAPSHOT_SECONDS = 600.0
+_BUILT_IN_PRINCIPALS = ("development", "administrator")
 
 
 @dataclass(slots=True)
@@ -263,8 +266,9 @@ class Backups:
                 "upgrade it first"
             )
         batches = contents.into_batches(stored)
+        new_ids = self._new_ids(manifest)
         for number, batch in enumerate(batches, start=1):
-            command = StageRecords(restore_id, index, batch, last=number == len(batches))
+            command = StageRecords(restore_id, index, batch, last=number == len(batches), new_ids=new_ids)
             self._commit(serving, call, access, command)
         return self._status_of(call, access, restore_id)
 
@@ -277,8 +281,31 @@ class Backups:
         """
         serving, access = self._partition.serving(), call.access()
         restore_id = values.backup_id(restore_id, "restore_id")
-        self._commit(serving, call, access, CommitRestore(restore_id))
+        record = self._status_of(call, access, restore_id).record
+        new_ids: tuple[tuple[str, str], ...] = ()
+        if record.phase is RestorePhase.STAGING:
+            new_ids = self._new_ids(self._open(serving, record.manifest))
+        self._commit(serving, call, access, CommitRestore(restore_id, new_ids))
         return self._status_of(call, access, restore_id)
+
+    def _new_ids(self, manifest: Manifest) -> tuple[tuple[str, str], ...]:
+        """Return each built-in principal's id in the backup's pool, paired with its id in this pool.
+
+        An id is derived from the pool's id and the principal's name, and the manifest authenticates the id of
+        the backup's pool. No other principal can therefore be mistaken for a built-in one.
+        """
+        settings = self._partition.settings
+        source_pool = uuid.UUID(manifest.snapshot.source_pool_id)
+        this_pool = uuid.UUID(settings.pool_id)
+        if source_pool == this_pool or not settings.has_development_issuer:
+            return ()
+        cloud = cloud_identity.load(settings)
+        if cloud and uuid.UUID(cloud.tenant_id) != this_pool:
+            return ()  # a Managed HSM in another pool's cloud has that tenant's principals
+        return tuple(
+            (str(uuid.uuid5(source_pool, name)), str(uuid.uuid5(this_pool, name)))
+            for name in _BUILT_IN_PRINCIPALS
+        )
 
     def cancel(self, call: Call, restore_id: str) -> RestoreStatus:
         """Cancel the restore and keep the existing keys.

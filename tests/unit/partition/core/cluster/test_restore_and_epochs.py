@@ -46,10 +46,13 @@ from hsm_pool.partition.core.model import (
     ObjectVersion,
     PendingCertificate,
     PoolRecord,
+    PrincipalRecord,
     RestorePhase,
     RestoreRecord,
+    RoleAssignment,
     SealedMaterial,
     VaultRecord,
+    name_of,
     object_name,
     stored_bytes,
 )
@@ -488,3 +491,38 @@ def test_a_header_is_replaced_once() -> None:
     assert state.pool().header_digest == b"first"
     do(state, activate(2, {0, 1}, b"first", b"third"))
     assert state.pool().header_digest == b"third"
+
+
+def with_role(principal_id: str, role: str) -> PrincipalRecord:
+    return PrincipalRecord(principal_id, (RoleAssignment(role, principal_id, role, "/"),))
+
+
+def restored_roles(parts: list[PrincipalRecord], caller: str) -> dict[str, set[str]]:
+    """Restore one principal from each part into a pool in which "new" has a role, and return all roles."""
+    existing = with_role("new", "initial")
+    state = MutableState([(name_of(existing), existing)])
+    do(state, StartRestore("r", b"m", len(parts), (caller,)))
+    for index, record in enumerate(parts):
+        do(state, StageRecords("r", index, (record,), last=True))
+    for _ in range(2):  # a retry changes nothing
+        do(state, CommitRestore("r", new_ids=(("old", "new"),)))
+    finish(state)
+    return {
+        record.principal_id: {entry.role_definition_id for entry in record.assignments}
+        for record in state.access_records()
+    }
+
+
+@pytest.mark.parametrize(("caller", "roles"), [("other", {"user"}), ("new", {"user", "initial"})])
+def test_only_the_caller_keeps_its_roles_in_the_new_pool(caller: str, roles: set[str]) -> None:
+    assert restored_roles([with_role("old", "user")], caller) == {"new": roles}
+
+
+def test_a_principal_without_roles_in_the_backup_has_none_afterwards() -> None:
+    assert restored_roles([with_role("app", "user")], "other") == {"app": {"user"}}
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_two_principals_of_the_backup_are_never_merged(order: int) -> None:
+    parts = [with_role("old", "officer"), with_role("new", "user")][::order]
+    assert restored_roles(parts, "other") == {"old": {"officer"}, "new": {"user"}}

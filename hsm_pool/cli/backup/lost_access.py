@@ -1,0 +1,110 @@
+"""Finds the principals that lose access in a restore from another pool, and the commands that return it.
+
+The restore itself moves the access of the two built-in principals. The id of any other name of ``mhsm run
+--as`` also differs between pools, and a client's certificate is valid only in the pool that issued it.
+"""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.client import principal_names
+from hsm_pool.client.connection import Connection
+from hsm_pool.client.development_client import PRINCIPAL_NAME, object_id
+from hsm_pool.client.locations import Location
+from hsm_pool.client.pool import Pool
+from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.errors import InvalidField
+
+NAMES_FILE: Final = "principals.json"
+"""An optional file in a backup. It is not authenticated, so a name counts only for the id derived from it."""
+_NAMES_BYTES_MAX: Final = 100 * principal_names.NAMES_MAX
+_CLIENT: Final = "client/"
+
+
+@dataclass(frozen=True, slots=True)
+class LostAccess:
+    """A principal of the backup that cannot sign in to this pool. ``name`` is "" if it is unknown."""
+
+    principal_id: str
+    name: str
+    commands: list[str]
+
+
+def save_names(connection: Connection, location: Location) -> None:
+    """Add the principals' names to a backup, because a name cannot be computed from its id."""
+    names = [name for name in principal_names.load(connection) if name not in principal_names.BUILT_IN]
+    if names:
+        location.write(NAMES_FILE, json.dumps(names).encode())
+
+
+def find(pool: Pool, location: Location, source_pool_id: str) -> list[LostAccess]:
+    """Return the principals that have role assignments or access policies, but belong to the source pool."""
+    connection = pool.connection
+    if source_pool_id == connection.pool_id:
+        return []
+    directory = Path(connection.data_directory)
+    # The object ids of an outside issuer, or of the cloud that hosts this pool, stay valid.
+    has_own_ids = connection.token_issuer is not None and not cloud_settings.load(directory).hosted
+    own_ids = principal_names.load(connection)
+    names = {object_id(source_pool_id, name): name for name in (*_saved_names(location), *own_ids)}
+    found = []
+    for principal_id, grants in sorted(_grant_commands(pool).items()):
+        if principal_id.startswith(_CLIENT):
+            name = principal_id.removeprefix(_CLIENT)
+            if not (directory / "clients" / f"{name}.crt").is_file():
+                found.append(LostAccess(principal_id, name, [f"mhsm client create {quote(name)}"]))
+        elif has_own_ids and principal_id not in own_ids.values():
+            name = names.get(principal_id, "")
+            new_id = "NEW-OBJECT-ID"
+            if name:
+                new_id = object_id(connection.pool_id, name)
+            commands = [f"{grant} --assignee {new_id}" for grant in grants]
+            found.append(LostAccess(principal_id, name, commands))
+    return found
+
+
+def next_steps(lost: LostAccess) -> list[str]:
+    """Return a hint that names the principal, followed by its commands."""
+    if lost.principal_id.startswith(_CLIENT):
+        hint = f"{lost.principal_id} has its roles, but needs a certificate of this pool"
+    elif lost.name:
+        hint = f"{lost.name} has a new object id in this pool; to give it the access that it had, run:"
+    else:
+        hint = (
+            f"{lost.principal_id} is unknown in this pool; if that principal has a new object id "
+            "(mhsm token --as NAME shows it), run:"
+        )
+    return [hint, *lost.commands]
+
+
+def _saved_names(location: Location) -> list[str]:
+    try:
+        names = json.loads(location.read(NAMES_FILE, _NAMES_BYTES_MAX))
+        return [name for name in names if PRINCIPAL_NAME.fullmatch(name)]
+    except (InvalidField, OSError, ValueError, TypeError, RecursionError):
+        return []  # missing or damaged; the commands then have a placeholder
+
+
+def _grant_commands(pool: Pool) -> dict[str, list[str]]:
+    """Return, by principal, the commands that repeat its grants. They lack only --assignee."""
+    commands: dict[str, list[str]] = defaultdict(list)
+    for assignment in pool.list_role_assignments(""):
+        options = f" --role {quote(assignment.role_definition_id)} --scope {quote(assignment.scope)}"
+        if assignment.condition:
+            options += f" --condition {quote(' '.join(assignment.condition.splitlines()))}"
+        commands[assignment.principal_id].append(f"mhsm role assignment create{options}")
+    for vault in pool.list_vaults():
+        # A vault can have several policies for one principal, and set-policy replaces them all.
+        permissions: dict[str, str] = defaultdict(str)
+        for policy in vault.access_policies:
+            for permission in policy.permissions:
+                permissions[policy.principal_id] += f" --permission {quote(permission)}"
+        for principal_id, options in permissions.items():
+            commands[principal_id].append(f"mhsm vault set-policy {quote(vault.name)}{options}")
+    return commands
