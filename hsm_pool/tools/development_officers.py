@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.errors import MHSMError
+from hsm_pool.errors import CeremonyState, MHSMError
 from hsm_pool.tools import new_officers
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.enclave.v1.enclave_pb2 import PartitionState
@@ -68,6 +68,7 @@ def activate(
             activation ceremony, which needs only partition 0.
 
     Raises:
+        CeremonyState: A recovery is in progress, which the activation would make impossible.
         MHSMError: The pool rejected the activation.
     """
     directory = data_directory / DIRECTORY
@@ -75,6 +76,9 @@ def activate(
     with _lock_officers(directory), Pool.connect(data_directory, "administrator") as pool:
         if _is_done(pool):
             return _await_serving(pool)
+        ceremony = pool.get_ceremony(0)
+        if ceremony and ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_RECOVERY:
+            raise CeremonyState("a recovery is in progress; finish it, or cancel it before an activation")
         new_keys = {}
         for number in range(_OFFICERS):
             if not _key_file(directory, number).is_file():

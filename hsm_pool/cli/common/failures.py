@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from hsm_pool.cli.common import programs
+from hsm_pool.cli.common import inactive_pool, programs
 from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, QUORUM, UNKNOWN, UNREACHABLE, VERIFICATION, Failure
-from hsm_pool.cli.common.suggestions import hints_for_error
+from hsm_pool.cli.common.suggestions import hints_for_error, quote
 from hsm_pool.client.connection import NoClient, NoConnection, NotAClientDirectory, PoolStarting
 from hsm_pool.client.errors import NoResponse, PoolUnreachable, SignatureInvalid
 from hsm_pool.cloud.client import CloudError, OutcomeUnknown
@@ -44,24 +44,14 @@ _SHARE_REFUSED_BECAUSE = {
     "compare its words with the status\n"
     "mhsm security-domain status\nmhsm security-domain fetch-file --output FILE",
 }
-DOWNLOAD = (
-    "mhsm security-domain download --required 2 --output security-domain.json "
-    "--attempt-output activation.json --officer FILE --officer FILE --officer FILE"
-)
-"""The command that activates a pool."""
-_NOT_ACTIVATED = (
-    "mhsm security-domain status\n"
-    "if a ceremony is waiting for shares, finish it with submit-share; otherwise start one\n"
-    f"{DOWNLOAD}\nto recover a lost pool do not download: "
-    "mhsm security-domain init-recovery --security-domain FILE --output attempt.json"
-)
+DOWNLOAD = inactive_pool.DOWNLOAD
 _STOP = "stop: find out who produced it; mhsm help attestation"
 _OTHER_MEASUREMENT = (
     "the partition runs a different version of mhsm: pass --firmware-repository with the publisher's "
     f"repository, or --policy\nif it is not published there, {_STOP}"
 )
 _ALWAYS: dict[type[Exception], tuple[str, int]] = {
-    PoolStarting: ("mhsm up waits until it is ready\nmhsm up\nmhsm down ends it\nmhsm down", UNREACHABLE),
+    PoolStarting: ("to wait until it is ready:\nmhsm up\nto stop it:\nmhsm down", UNREACHABLE),
     NoConnection: (
         "use --data-dir to select the pool; mhsm pools lists those that are running\nmhsm up",
         UNREACHABLE,
@@ -124,7 +114,7 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
             return Failure(text, "mhsm backup status", FAILED)
         case NotActivated():
             polled = error.metadata.get("cause") == Cause.DOWNLOADED_OVER_REST.name
-            return Failure(text, POLL if polled else _NOT_ACTIVATED, LOCKED)
+            return Failure(text, inactive_pool.next_steps(POLL if polled else DOWNLOAD), LOCKED)
         case ShareRefused():
             because = error.metadata.get("cause", "")
             return Failure(text, _SHARE_REFUSED_BECAUSE.get(because, _SHARE_REFUSED), QUORUM)
@@ -137,7 +127,7 @@ def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:
             later = f"retry in {error.retry_seconds:g} s, or give a longer --timeout"
             return Failure(text, later, UNREACHABLE)
         case PoolUnreachable(metadata={"expired_client": client}):
-            return Failure(text, f"mhsm client renew {client}", UNREACHABLE)
+            return Failure(text, f"mhsm client renew {quote(client)}", UNREACHABLE)
         case PoolUnreachable() | NoResponse() | AvailabilityError() | InternalError() | CloudError(status=0):
             return Failure(text, "mhsm status", UNREACHABLE)
         case OSError():

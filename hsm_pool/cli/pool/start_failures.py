@@ -13,7 +13,7 @@ from hsm_pool.common.regular_files import open_own_file
 if TYPE_CHECKING:
     from hsm_pool.node.provisioning.ports import TakenPort
 
-RECOVER = "recover it in a new pool, from a backup\nmhsm help ceremonies"
+RECOVER = "recover it in a new pool, from a backup\nmhsm help recovery"
 """The hint for a pool that is permanently lost."""
 _FAILURES_MIN = 5
 """How often in a row a process must exit soon after its start before the pool's start counts as failed.

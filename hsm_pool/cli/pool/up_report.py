@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from hsm_pool.cli.common import inactive_pool
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.cli.pool import pool_start
@@ -42,9 +43,12 @@ def report_started(
     metrics = [f"http://{entry.metrics_endpoint}/metrics" for entry in here]
     option = given_data_directory()
     next_steps = {
-        "PROVISIONED": f"mhsm officers create --output-dir officers\n{download_command(_OFFICERS, 2)}",
+        "PROVISIONED": "mhsm officers create --output-dir officers\n"
+        f"{download_command(_OFFICERS, 2)}\n{inactive_pool.RECOVER}",
         "LOCKED": UNLOCK,
     }.get(names[0], f"mhsm status{option}")
+    if names[0] == "PROVISIONED" and start.joined:
+        next_steps = inactive_pool.next_steps(next_steps)
     if connection.rest and "SERVING" in names and created:
         next_steps += f"\nmhsm run{option} -- COMMAND\nmhsm env{option}"
         next_steps += " --proxy" if connection.gateway else ""

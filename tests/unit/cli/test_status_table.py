@@ -187,7 +187,7 @@ def test_status_distinguishes_an_activation_in_progress_from_no_download() -> No
 
 @pytest.mark.parametrize(
     ("why", "next_steps"),
-    [({}, "mhsm security-domain status"), ({"cause": Cause.DOWNLOADED_OVER_REST.name}, "poll")],
+    [({}, "mhsm security-domain download"), ({"cause": Cause.DOWNLOADED_OVER_REST.name}, "poll")],
 )
 def test_a_download_over_rest_is_polled_and_not_repeated(why: dict[str, str], next_steps: str) -> None:
     failure = failure_of(NotActivated("the pool is not active", **why))

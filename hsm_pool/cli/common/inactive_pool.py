@@ -1,0 +1,65 @@
+"""The next steps for a pool that is not activated.
+
+A download gives the pool a new security domain, after which it can never restore a lost pool's backups. It is
+therefore not suggested during a recovery, or to a user who tried to restore something.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import click
+
+from hsm_pool.client.connection import NoClient, NoConnection
+from hsm_pool.errors import MHSMError
+from hsm_pool.limits import PARTITIONS
+from mhsm.security_domain.v1 import security_domain_pb2
+
+RECOVER: Final = (
+    "to recover a lost pool, do not download a new security domain; use the lost pool's file:\n"
+    "mhsm security-domain init-recovery --security-domain FILE --output attempt.json"
+)
+DOWNLOAD: Final = (
+    "mhsm security-domain download --required 2 --output security-domain.json "
+    f"--attempt-output activation.json --officer FILE --officer FILE --officer FILE\n{RECOVER}"
+)
+_RESTORE_COMMANDS: Final = (" restore", " restore-key", " backup check")
+_QUERY_SECONDS: Final = 3.0
+
+
+def next_steps(default: str) -> str:
+    """Return the next steps for the current command. ``default`` is for a pool without a ceremony."""
+    context = click.get_current_context(silent=True)
+    if context is None or "data_dir" not in context.params:
+        return default
+    is_restore = context.command_path.endswith(_RESTORE_COMMANDS)
+    ceremony = _find_ceremony(context.params["data_dir"])
+    if ceremony is None:
+        if is_restore:
+            return RECOVER
+        return default
+    if is_restore and ceremony.purpose != security_domain_pb2.CEREMONY_PURPOSE_RECOVERY:
+        return (
+            "an activation is in progress, and its new security domain cannot decrypt existing backups\n"
+            f"mhsm security-domain cancel --partition {ceremony.partition_index}\n{RECOVER}"
+        )
+    command = "submit-share"
+    if not ceremony.required:
+        command = "upload"
+    return f"a ceremony is in progress; finish it with {command}\nmhsm security-domain status"
+
+
+def _find_ceremony(data_dir: Path) -> security_domain_pb2.Ceremony | None:
+    from hsm_pool.client.pool import Pool  # slow: it imports grpc
+
+    with (
+        suppress(NoConnection, NoClient, OSError),
+        Pool.connect(data_dir, "administrator", timeout_seconds=_QUERY_SECONDS) as pool,
+    ):
+        for index in range(PARTITIONS):
+            with suppress(MHSMError):
+                if ceremony := pool.get_ceremony(index):
+                    return ceremony
+    return None
