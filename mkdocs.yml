@@ -94,6 +94,7 @@ nav:
           - guides/operating/container.md
           - guides/operating/console.md
           - guides/operating/ceremonies.md
+          - guides/operating/recovery.md
           - guides/operating/azure.md
           - guides/operating/backup.md
           - guides/operating/audit.md

@@ -224,13 +224,28 @@ def init_recovery(
     common: CommonOptions,
 ) -> None:
     """Start a ceremony that unlocks a locked pool, or that recovers a lost pool's security domain."""
+    begin_recovery(common, partition, output, domain_file, exchange_certificate_output)
+
+
+def begin_recovery(
+    common: CommonOptions,
+    partition: int,
+    output: Path,
+    domain_file: Path | None,
+    exchange_certificate_output: Path | None = None,
+) -> None:
+    """Start a recovery, write its attempt file to ``output``, and print the next step."""
     file = read_json(domain_file, DOCUMENT_BYTES_MAX) if domain_file else b""
     if domain_file and not azure_document.is_document(file):
         with errors_for_file(domain_file):
             container.parse(file)
     if exchange_certificate_output:
         refuse_existing(exchange_certificate_output)
-    next_steps = _restore_blob(output) if exchange_certificate_output else ""
+    next_steps = ""
+    if exchange_certificate_output:
+        next_steps = _restore_blob(output)
+    elif domain_file and azure_document.is_document(file):
+        next_steps = submit_share(output, domain_file) + " --officer-certificate OFFICER.crt"
     ceremony = _begin(
         common, partition, output, lambda pool: pool.init_recovery(partition, file), next_steps, domain_file
     )

@@ -14,6 +14,7 @@ from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.security_domain.attempts import (
     attempt_option,
     certificates,
@@ -24,6 +25,7 @@ from hsm_pool.cli.security_domain.attempts import (
     require_share,
     to_document,
 )
+from hsm_pool.cli.security_domain.begin_ceremony_commands import begin_recovery
 from hsm_pool.cli.security_domain.ceremony_progress import (
     await_unlocked,
     completion_hints,
@@ -103,18 +105,48 @@ def restore_blob(
     common.report(
         {"output": str(output)},
         text=f"wrote {output}: the security domain, encrypted to the exchange certificate",
-        next_steps=f"mhsm security-domain upload --restore-blob {output} --attempt {attempt_file}",
+        next_steps=f"mhsm security-domain upload --restore-blob {quote(output)} "
+        f"--attempt {quote(attempt_file)}",
     )
 
 
 @click.command("upload")
-@attempt_option
 @click.option(
-    "--restore-blob", "blob_file", type=EXISTING_FILE, required=True, help="File with the restore blob."
+    "--security-domain",
+    "domain_file",
+    type=EXISTING_FILE,
+    help="The lost pool's security-domain file, in the native or Azure format.",
+)
+@click.option(
+    "--attempt-output", type=NEW_FILE, help="With --security-domain: the attempt file to create for officers."
+)
+@click.option("--restore-blob", "blob_file", type=EXISTING_FILE, help="File with a restore blob.")
+@click.option(
+    "--attempt", "attempt_file", type=EXISTING_FILE, help="With --restore-blob: the file from init-recovery."
 )
 @common_options
-def upload(attempt_file: Path, blob_file: Path, common: CommonOptions) -> None:
-    """Complete a security domain recovery by uploading a restore blob made by mhsm or an Azure client."""
+def upload(
+    domain_file: Path | None,
+    attempt_output: Path | None,
+    blob_file: Path | None,
+    attempt_file: Path | None,
+    common: CommonOptions,
+) -> None:
+    """Upload a lost pool's security domain to a new pool, as a file or as a restore blob.
+
+    With --security-domain, the command starts a recovery, as init-recovery does. The pool becomes active when
+    a quorum of officers have run submit-share. A restore blob, created by mhsm or an Azure client, completes
+    a recovery that init-recovery started.
+    """
+    if domain_file and attempt_output and not (blob_file or attempt_file):
+        begin_recovery(common, partition=0, output=attempt_output, domain_file=domain_file)
+    elif blob_file and attempt_file and not (domain_file or attempt_output):
+        _upload_blob(attempt_file, blob_file, common)
+    else:
+        raise click.UsageError("give --security-domain and --attempt-output, or --restore-blob and --attempt")
+
+
+def _upload_blob(attempt_file: Path, blob_file: Path, common: CommonOptions) -> None:
     attempt = read_attempt(attempt_file)
     blob = read_json(blob_file, DOCUMENT_BYTES_MAX)
     require_own_pool(attempt_file, attempt, common.data_dir)
