@@ -10,6 +10,7 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.client.development_client import PRINCIPAL_NAME
 from hsm_pool.common import timestamps
@@ -47,7 +48,7 @@ def create(name: str, data_dir: Path, as_json: bool) -> None:
         },
         as_json=as_json,
         text=f"created client/{name}: {certificate_file}",
-        next_steps=f'mhsm role assignment create --role "Crypto User" --assignee client/{name}',
+        next_steps=f'mhsm role assignment create --role "Crypto User" --assignee client/{quote(name)}',
     )
 
 

@@ -10,6 +10,7 @@ from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.options import NEW_FILE, directory_options
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.tokens import NoIssuer, development_token
 
@@ -40,5 +41,5 @@ def token(name: str, groups: tuple[str, ...], output: Path, data_dir: Path, as_j
             f"wrote a token of {name} to {output}; principal {issued['oid']}",
             *(f"  group {group} {found}" for group, found in zip(groups, issued["groups"], strict=True)),
         ],
-        next_steps=f'mhsm role assignment create --role "Crypto User" --assignee {assignee}',
+        next_steps=f'mhsm role assignment create --role "Crypto User" --assignee {quote(assignee)}',
     )

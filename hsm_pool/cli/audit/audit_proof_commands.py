@@ -25,6 +25,7 @@ from hsm_pool.cli.common.options import (
     directory_options,
     partition_option,
 )
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
 from hsm_pool.client.pool import Pool
@@ -80,14 +81,14 @@ def prove(
         else:
             proof = _prove_consistency(pool, partition, old_checkpoint)
     document = _verify_proof(
-        proof, root, f"mhsm audit verify --anchor {old_checkpoint}" if old_checkpoint else ""
+        proof, root, f"mhsm audit verify --anchor {quote(old_checkpoint)}" if old_checkpoint else ""
     )
     write_new(output, proof.render())
-    option = f" --old-checkpoint {old_checkpoint}" if old_checkpoint else ""
+    option = f" --old-checkpoint {quote(old_checkpoint)}" if old_checkpoint else ""
     common.report(
         {"output": str(output), **document},
         text=f"{output}: {_describe(document)}",
-        next_steps=f"mhsm audit verify-proof {output}{option}\n"
+        next_steps=f"mhsm audit verify-proof {quote(output)}{option}\n"
         "on another machine, add --owner-root with a copy of the root certificate saved at pool creation",
     )
 
@@ -149,12 +150,13 @@ def _prove_consistency(pool: Pool, partition: int, saved: Path) -> Proof:
     if old is None:
         fail(
             f"{saved} holds no checkpoint of partition {partition}'s current log",
-            f"it belongs to another pool or partition, or to a lost log\nmhsm audit verify --anchor {saved}",
+            "it belongs to another pool or partition, or to a lost log\n"
+            f"mhsm audit verify --anchor {quote(saved)}",
         )
     if old.size > newest.size:
         _refuse(
             f"the log was truncated: it has {newest.size} records, but {saved} covers {old.size}",
-            f"mhsm audit verify --anchor {saved}",
+            f"mhsm audit verify --anchor {quote(saved)}",
         )
     note, signers = _await_cosigned(pool, partition, old.size)
     path = pool.call(audit_calls.get_consistency_proof(old.size, note.checkpoint.size), partition).proof

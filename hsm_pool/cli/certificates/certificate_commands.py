@@ -25,6 +25,7 @@ from hsm_pool.cli.common.attribute_options import tag_option
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, request_id_option
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.vaults.object_commands import ClientMethods, ObjectType, add_object_commands
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, version_option
 from hsm_pool.errors import InvalidField
@@ -96,10 +97,10 @@ def create(
         )
     if created.certificate.certificate_der:
         text = f"created {created.certificate.name}"
-        next_steps = f"mhsm certificate download {name} --with-key --output {name}.pem"
+        next_steps = f"mhsm certificate download {quote(name)} --with-key --output {quote(name)}.pem"
     else:
         text = f"created a key for {name}, and a CSR for its issuer"
-        next_steps = f"mhsm certificate request {name} --output {name}.csr"
+        next_steps = f"mhsm certificate request {quote(name)} --output {quote(name)}.csr"
     show_certificate(created.certificate, common, text, next_steps, operation=document(created.operation))
 
 
@@ -114,7 +115,7 @@ def _needs_policy(name: str, policy: dict[str, Any] | None) -> Iterator[None]:
     except InvalidField as error:
         if policy is not None:
             raise
-        fail(error.message, f"mhsm certificate create {name} --dns-name HOST")
+        fail(error.message, f"mhsm certificate create {quote(name)} --dns-name HOST")
 
 
 @certificate_group.command("show")
@@ -155,7 +156,7 @@ def set_policy(
             stored = pool.get_certificate_policy(resource(vault, name))["key_props"]
             policy["key_props"] = with_key_type({"kty": stored["kty"]}, policy["key_props"])
         changed = pool.update_certificate_policy(resource(vault, name), policy, request_id)
-    next_steps = f"mhsm certificate create {name}"
+    next_steps = f"mhsm certificate create {quote(name)}"
     text = f"changed the policy of {name}, for its next version"
     common.report({"policy": changed}, text=text, next_steps=next_steps)
 
@@ -189,7 +190,7 @@ def update(
             tags=tags if replace_tags else None,
             request_id=request_id,
         )
-    next_steps = f"mhsm certificate show {name}"
+    next_steps = f"mhsm certificate show {quote(name)}"
     show_certificate(changed, common, f"changed {changed.name}", next_steps)
 
 

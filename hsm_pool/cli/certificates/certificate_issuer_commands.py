@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from hsm_pool.cli.common.options import CommonOptions, request_id_option
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name
 from mhsm.certificates.v1 import certificates_pb2
 
@@ -55,7 +56,7 @@ def set_issuer(
             enabled=enabled,
             request_id=request_id,
         )
-    next_steps = f"mhsm certificate create NAME --dns-name HOST --issuer {name}"
+    next_steps = f"mhsm certificate create NAME --dns-name HOST --issuer {quote(name)}"
     _show_issuer(issuer, common, next_steps)
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.cli.common.exit_codes import Failure, fail
+from hsm_pool.cli.common.suggestions import quote
 
 _PACKAGES: Final = {
     "setpriv": "util-linux",
@@ -73,4 +74,4 @@ def require_setpriv() -> None:
 
 def _install_steps(program: str) -> str:
     package = _PACKAGES[program]
-    return f"apt-get install {package}\nwithout apt, install your system's {package} package"
+    return f"apt-get install {quote(package)}\nwithout apt, install your system's {package} package"

@@ -19,6 +19,7 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, as_application
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import argument, resource
 from hsm_pool.cli.vaults.vault_objects import using_keys
 from hsm_pool.client.pool import Pool
@@ -59,7 +60,7 @@ def _digest(pool: Pool, key_name: str, algorithm: str, file: Path) -> bytes:
     if algorithms.named(algorithm).scheme is algorithms.Scheme.ML_DSA:
         public = serialization.load_der_public_key(pool.get_key(key_name).public_key_der)
         if not isinstance(public, MLDSAPublicKey):
-            fail(f"{key_name} is not an ML-DSA key", f"mhsm key show {key_name}")
+            fail(f"{key_name} is not an ML-DSA key", f"mhsm key show {quote(key_name)}")
         hasher = MLDSAMuHasher(public)
         with file.open("rb") as stream:
             while part := stream.read(PAYLOAD_BYTES_MAX):
@@ -148,8 +149,8 @@ def sign(
         },
         text=f"signed {file}: {output}",
         # Name the version that signed, because the key may be rotated before verification.
-        next_steps=f"mhsm crypto verify {version} --algorithm {algorithm} --file {file}"
-        f" --signature {output}" + (" --der" if der else ""),
+        next_steps=f"mhsm crypto verify {quote(version)} --algorithm {quote(algorithm)} --file {quote(file)}"
+        f" --signature {quote(output)}" + (" --der" if der else ""),
     )
 
 
@@ -200,7 +201,7 @@ def encrypt(name: str, algorithm: str, file: Path, output: Path, vault: str, com
     common.report(
         {"output": str(output), "key": key_name},
         text=f"encrypted {file}: {output}",
-        next_steps=f"mhsm crypto decrypt --file {output} --output FILE"
+        next_steps=f"mhsm crypto decrypt --file {quote(output)} --output FILE"
         + (f"\n{_ZEROS}" if _adds_zeros(algorithm) and len(plaintext) % _BLOCK_BYTES else ""),
     )
 
@@ -246,7 +247,8 @@ def wrap(name: str, algorithm: str, file: Path, output: Path, vault: str, common
     common.report(
         {"output": str(output), "key": wrapped.key_name},
         text=f"wrapped: {output}",
-        next_steps=f"mhsm crypto unwrap {version} --algorithm {algorithm} --file {output} --output FILE",
+        next_steps=f"mhsm crypto unwrap {quote(version)} --algorithm {quote(algorithm)}"
+        f" --file {quote(output)} --output FILE",
     )
 
 

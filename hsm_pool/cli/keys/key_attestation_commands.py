@@ -14,6 +14,7 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, directory_options
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, load_roots, root_options
 from hsm_pool.cli.vaults.vault_objects import using_keys
@@ -48,7 +49,7 @@ def attestation(name: str, output: Path, vault: str, common: CommonOptions) -> N
     common.report(
         {"name": response.key.name, "output": str(output), "version": bundle.version},
         text=f"wrote {output}: an attestation of {response.key.name}",
-        next_steps=f"mhsm key verify-attestation {output}",
+        next_steps=f"mhsm key verify-attestation {quote(output)}",
     )
 
 

@@ -14,6 +14,7 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_token
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, directory_options
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import resource
 from hsm_pool.cli.keys.release_policy_options import attestation_token_option, response_output_option
 from hsm_pool.cli.vaults.vault_objects import using_keys
@@ -81,7 +82,7 @@ def new_release_policy(
         {"output": str(output), "authority": issuer},
         as_json=as_json,
         text=f"wrote {output}, for {issuer}",
-        next_steps=f"mhsm key create NAME --type RSA --exportable --release-policy {output}",
+        next_steps=f"mhsm key create NAME --type RSA --exportable --release-policy {quote(output)}",
     )
 
 
@@ -128,7 +129,7 @@ def attestation_token(
         {"output": str(output), "expires": issued["exp"]},
         as_json=as_json,
         text=f"wrote an attestation token to {output}",
-        next_steps=f"mhsm key release NAME --attestation-token {output} --output released.jws",
+        next_steps=f"mhsm key release NAME --attestation-token {quote(output)} --output released.jws",
     )
 
 

@@ -10,6 +10,7 @@ from hsm_pool.cli.common.any_case import AnyCase
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded, read_token
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.keys.key_output import argument, resource
 from hsm_pool.cli.keys.release_policy_options import attestation_token_option, response_output_option
 from hsm_pool.cli.vaults.vault_objects import using_keys
@@ -44,8 +45,8 @@ def secure_wrap(name: str, algorithm: str, output: Path, vault: str, common: Com
     common.report(
         {"output": str(output), "key": wrapped.key_name, "algorithm": algorithm},
         text=f"wrote {output}: a new key, wrapped with {wrapped.key_name}",
-        next_steps=f"mhsm key secure-unwrap {version} --algorithm {algorithm}"
-        f" --file {output} --attestation-token FILE --output FILE",
+        next_steps=f"mhsm key secure-unwrap {quote(version)} --algorithm {quote(algorithm)}"
+        f" --file {quote(output)} --attestation-token FILE --output FILE",
     )
 
 

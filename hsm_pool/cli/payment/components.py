@@ -16,6 +16,7 @@ from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.options import json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.partition.payment.approvals import LMK_ALGORITHM
 from hsm_pool.partition.payment.crypto import keys
 from hsm_pool.partition.payment.crypto.ciphers import CipherKey, to_hex
@@ -58,7 +59,8 @@ def create(output: Path, algorithm: str, as_json: bool) -> None:
         {"output": str(output), "algorithm": algorithm, "check_value": check_value},
         as_json=as_json,
         text=f"wrote {output}, check value {check_value}",
-        next_steps=f"mhsm payment approve --officer-key KEY --component {output} --check-value {check_value}",
+        next_steps=f"mhsm payment approve --officer-key KEY --component {quote(output)}"
+        f" --check-value {quote(check_value)}",
     )
 
 

@@ -15,6 +15,7 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.options import directory_options
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo, write_exact
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.cli.pool.dotenv_format import dotenv_line
@@ -136,7 +137,11 @@ def _require_vault(connection: Connection, vault: str) -> None:
         with Pool(connection, "administrator", timeout_seconds=_CHECK_SECONDS) as pool:
             found = pool.get_vault(vault)
     except VaultNotFound as error:
-        fail(error.message, f"mhsm vault list\nmhsm vault create {vault}\n{otherwise}", reason=error.reason)
+        fail(
+            error.message,
+            f"mhsm vault list\nmhsm vault create {quote(vault)}\n{otherwise}",
+            reason=error.reason,
+        )
     except InvalidField:
         raise
     except (MHSMError, NoClient) as error:
@@ -144,7 +149,7 @@ def _require_vault(connection: Connection, vault: str) -> None:
         echo(f"warning: could not check that vault {vault} exists: {reason}", err=True)
         return
     if found.HasField("deleted_time"):
-        fail(f"vault {vault} is soft-deleted", f"mhsm vault recover {vault}\n{otherwise}")
+        fail(f"vault {vault} is soft-deleted", f"mhsm vault recover {quote(vault)}\n{otherwise}")
 
 
 @click.command("az-setup")

@@ -12,6 +12,7 @@ from hsm_pool.cli.common.files import reject_stdout
 from hsm_pool.cli.common.options import collect, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.pool.pool_settings import new_pool
 from hsm_pool.cli.pool.up_command import up
 from hsm_pool.cli.pool.up_options import PoolOptions
@@ -103,7 +104,7 @@ def create(
         as_json=as_json,
         text=f"created pool {pool_id} for three machines",
         next_steps=f"move {'; '.join(moves)}\nthen on each machine: mhsm up --data-dir DIRECTORY\n"
-        f"mhsm status --data-dir {operator}",
+        f"mhsm status --data-dir {quote(operator)}",
     )
 
 

@@ -22,6 +22,7 @@ from hsm_pool.cli.common.options import (
     common_options,
     partition_option,
 )
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options, decode, encode
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.attestation.claims import Claims
@@ -96,7 +97,7 @@ def attest(
                 for line in _lines(claims, anchors.firmware_versions.get(claims.measurement))
             ),
         ],
-        next_steps=f"mhsm attest --verify {output} --nonce {nonce.hex()}" if output else "",
+        next_steps=f"mhsm attest --verify {quote(output)} --nonce {nonce.hex()}" if output else "",
     )
 
 

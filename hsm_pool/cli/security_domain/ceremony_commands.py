@@ -20,6 +20,7 @@ from hsm_pool.cli.common.input_files import fail_on_parse_error, read_bounded, r
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import failure_of
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.client import audit_calls
@@ -198,7 +199,7 @@ def _run(
         left_open = [
             index for index, attempt in _active_attempts(connection).items() if before.get(index) != attempt
         ]
-    next_steps = [f"mhsm ceremony verify {output_file} --ca-file {connection.client_ca_file}"]
+    next_steps = [f"mhsm ceremony verify {quote(output_file)} --ca-file {quote(connection.client_ca_file)}"]
     for index in left_open:
         next_steps += [
             "to finish it by hand, see what is missing:",
@@ -296,7 +297,7 @@ def verify(transcript_file: Path, ca_file: Path | None, files: tuple[Path, ...],
         text=lines,
         next_steps=""
         if verified.certificate_checked
-        else f"mhsm ceremony verify {transcript_file} --ca-file CA",
+        else f"mhsm ceremony verify {quote(transcript_file)} --ca-file CA",
     )
 
 
@@ -346,7 +347,7 @@ def _refuse_used_name(output_file: Path) -> None:
     if journal.exists():
         fail(
             f"{journal} exists: a ceremony with this name is unfinished or in progress",
-            f"mhsm ceremony verify {output_file}\nchoose another name and keep the journal",
+            f"mhsm ceremony verify {quote(output_file)}\nchoose another name and keep the journal",
         )
 
 

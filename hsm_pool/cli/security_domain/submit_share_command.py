@@ -14,6 +14,7 @@ from hsm_pool.cli.common.input_files import errors_for_file, read_json
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, common_options
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.prompts import confirmed
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.attempts import (
@@ -123,14 +124,17 @@ def submit_share(
         common.report(
             {"output": str(output)},
             text=f"wrote {output}: the share, encrypted to the exchange key and signed",
-            next_steps=f"mhsm security-domain submit-share --attempt {attempt_file} --submission {output}",
+            next_steps=f"mhsm security-domain submit-share --attempt {quote(attempt_file)} "
+            f"--submission {quote(output)}",
         )
         return
     with common.connect() as pool:
         ceremony = pool.submit_share(attempt.partition, attempt.attempt_id, submitted)
         ceremony_progress.await_unlocked(pool, ceremony)
     if submission_file:
-        next_steps = f"mhsm security-domain submit-share --attempt {attempt_file} --submission SUBMISSION"
+        next_steps = (
+            f"mhsm security-domain submit-share --attempt {quote(attempt_file)} --submission SUBMISSION"
+        )
     else:
         next_steps = ceremony_progress.submit_share(attempt_file, domain_file or "")
         next_steps += " --officer-certificate OFFICER.crt" if certificate_file else ""

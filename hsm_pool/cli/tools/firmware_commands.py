@@ -15,6 +15,7 @@ from hsm_pool.cli.common.input_files import read_bounded
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, json_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.common import timestamps
 from hsm_pool.partition.firmware import image
@@ -79,7 +80,8 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
         {"repository": str(output), "keys": str(keys_output)},
         as_json=as_json,
         text=f"created {output}; keep the keys in {keys_output} apart from each other and offline",
-        next_steps=f"mhsm up --firmware-repository {output}\nmhsm firmware build --version 1 --output FILE",
+        next_steps=f"mhsm up --firmware-repository {quote(output)}\n"
+        "mhsm firmware build --version 1 --output FILE",
     )
 
 
@@ -128,7 +130,7 @@ def build(version: int, security_version: int, sources: Path | None, output: Pat
             f"wrote {output}: version {version}, security version {security_version}",
             *_measurement_lines(measurement),
         ],
-        next_steps=f"mhsm firmware publish --image {output} --repository DIRECTORY --keys DIRECTORY",
+        next_steps=f"mhsm firmware publish --image {quote(output)} --repository DIRECTORY --keys DIRECTORY",
     )
 
 
@@ -168,7 +170,7 @@ def publish(repository: Path, image_file: Path, keys: Path, as_json: bool) -> No
         },
         as_json=as_json,
         text=[f"published version {manifest.version}", *_measurement_lines(measurement)],
-        next_steps=f"mhsm-fabric patch {manifest.version}",
+        next_steps=f"mhsm-fabric patch {quote(manifest.version)}",
     )
 
 
@@ -233,7 +235,9 @@ def _report_renewed(repo: Repository, repository: Path, renewed: list[str], *, a
         {"renewed": renewed, "ends": times},
         as_json=as_json,
         text=[f"{role}: until {end}{' (renewed)' * (role in renewed)}" for role, end in times.items()],
-        next_steps=f"mhsm firmware {command} --repository {repository} --keys DIRECTORY" if soon else "",
+        next_steps=f"mhsm firmware {command} --repository {quote(repository)} --keys DIRECTORY"
+        if soon
+        else "",
     )
 
 

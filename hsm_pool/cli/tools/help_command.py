@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 from hsm_pool.cli.common.exit_codes import USAGE, fail
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.common.unknown_commands import similar_name
 
@@ -52,7 +53,7 @@ def help_(topic: str | None) -> None:
         else:
             click.echo_via_pager(page)
     else:
-        related = "".join(f"mhsm help {name}\n" for name in _related_topics(topic, found))
+        related = "".join(f"mhsm help {quote(name)}\n" for name in _related_topics(topic, found))
         fail(f"there is no page on {topic}", f"{related}mhsm help\nfor help on a command, add --help", USAGE)
 
 

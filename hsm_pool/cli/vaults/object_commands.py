@@ -13,6 +13,7 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, CommonOptions, request_id_option, yes_option
 from hsm_pool.cli.common.prompts import confirm_by_name
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.vaults.vault_objects import document, in_vault, plain_name, resource_name
 from hsm_pool.limits import KEY_BACKUP_BYTES_MAX
 
@@ -91,7 +92,7 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     def delete(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
         with common.connect() as pool:
             deleted = kind.methods(pool).delete(kind.resource(vault, name), request_id)
-        _show_deleted(kind, [deleted], common, f"mhsm {word} recover {name}")
+        _show_deleted(kind, [deleted], common, f"mhsm {word} recover {quote(name)}")
 
     @group.command("list-deleted", help=kind.help["list-deleted"])
     @in_vault
@@ -107,7 +108,12 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     def recover(name: str, vault: str, request_id: str, common: CommonOptions) -> None:
         with common.connect() as pool:
             recovered = kind.methods(pool).recover(kind.resource(vault, name), request_id)
-        kind.show(recovered, common, f"recovered {recovered.name}", f"mhsm {word} {kind.show_command} {name}")
+        kind.show(
+            recovered,
+            common,
+            f"recovered {recovered.name}",
+            f"mhsm {word} {quote(kind.show_command)} {quote(name)}",
+        )
 
     @group.command("purge", help=f"Permanently delete a soft-deleted {word}.")
     @click.argument("name")
@@ -116,7 +122,7 @@ def _add_soft_delete(group: click.Group, kind: ObjectType) -> None:
     @in_vault
     def purge(name: str, vault: str, yes: bool, request_id: str, common: CommonOptions) -> None:
         if not yes:
-            confirm_by_name(kind.purge_question, name, f"mhsm {word} purge {name} --yes")
+            confirm_by_name(kind.purge_question, name, f"mhsm {word} purge {quote(name)} --yes")
         with common.connect() as pool:
             kind.methods(pool).purge(kind.resource(vault, name), request_id)
         next_steps = f"mhsm {word} list"
@@ -134,7 +140,7 @@ def _add_backup(group: click.Group, kind: ObjectType) -> None:
         refuse_existing(output)
         with common.connect() as pool:
             write_new(output, kind.methods(pool).backup(kind.resource(vault, name)))
-        text, next_steps = f"wrote {output}", f"mhsm {word} restore --file {output}"
+        text, next_steps = f"wrote {output}", f"mhsm {word} restore --file {quote(output)}"
         common.report({"output": str(output)}, text=text, next_steps=next_steps)
 
     @group.command("restore", help="Restore a backup into any vault of the pool.")

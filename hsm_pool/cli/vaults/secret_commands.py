@@ -15,6 +15,7 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import NEW_FILE, CommonOptions, combine, request_id_option
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import write_exact
 from hsm_pool.cli.vaults.object_commands import ClientMethods, ObjectType, add_object_commands
 from hsm_pool.cli.vaults.vault_objects import (
@@ -103,7 +104,7 @@ def set_(
             request_id=request_id,
             **properties,
         )
-    _report(created, common, f"set {created.name}", f"mhsm secret get {name}")
+    _report(created, common, f"set {created.name}", f"mhsm secret get {quote(name)}")
 
 
 @secret_group.command("get")

@@ -9,6 +9,7 @@ import click
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup
 from hsm_pool.cli.common.options import CommonOptions, as_administrator, request_id_option, yes_option
 from hsm_pool.cli.common.prompts import confirm_by_name
+from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.vaults.vault_objects import document
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common import azure_hosts
@@ -84,9 +85,8 @@ def create(
             uses_access_policies=access_policies,
             request_id=request_id,
         )
-    next_steps = (
-        f'eval "$(mhsm env --vault {created.name})"\nmhsm secret set NAME --vault {created.name} --file FILE'
-    )
+    option = f" --vault {quote(created.name)}"
+    next_steps = f'eval "$(mhsm env{option})"\nmhsm secret set NAME{option} --file FILE'
     if pool.connection.gateway:
         azure_url = azure_hosts.vault_url(created.name)
         if _document(created, common)["url"] != azure_url:
@@ -116,7 +116,7 @@ def show(name: str, common: CommonOptions) -> None:
     """Show a vault, even if it is soft-deleted."""
     with common.connect() as pool:
         vault = pool.get_vault(name)
-    next_steps = "" if vault.HasField("deleted_time") else f"mhsm secret list --vault {vault.name}"
+    next_steps = "" if vault.HasField("deleted_time") else f"mhsm secret list --vault {quote(vault.name)}"
     _report(vault, common, vault.name, next_steps)
 
 
@@ -163,7 +163,7 @@ def update(
             allowed_networks=networks if networks or allow_all_networks else None,
             request_id=request_id,
         )
-    _report(changed, common, f"changed {changed.name}", f"mhsm vault show {changed.name}")
+    _report(changed, common, f"changed {changed.name}", f"mhsm vault show {quote(changed.name)}")
 
 
 @vault_group.command("set-policy")
@@ -189,10 +189,12 @@ def set_policy(
     with common.connect() as pool:
         changed = pool.update_vault(name, access_policies={assignee: permissions}, request_id=request_id)
     what = f"may do {', '.join(permissions)}" if permissions else "has no policy"
-    text, next_steps = f"{assignee} {what} in {changed.name}", f"mhsm vault show {changed.name}"
+    text, next_steps = f"{assignee} {what} in {changed.name}", f"mhsm vault show {quote(changed.name)}"
     if not changed.uses_access_policies:
         text = f"stored, but without effect: {changed.name} uses RBAC"
-        next_steps = f"mhsm vault update {changed.name} --access-policies\nmhsm role assignment create --help"
+        next_steps = (
+            f"mhsm vault update {quote(changed.name)} --access-policies\nmhsm role assignment create --help"
+        )
     _report(changed, common, text, next_steps)
 
 
@@ -204,7 +206,7 @@ def delete(name: str, request_id: str, common: CommonOptions) -> None:
     """Soft-delete a vault with all it holds."""
     with common.connect() as pool:
         deleted = pool.delete_vault(name, request_id)
-    _report(deleted, common, f"deleted {deleted.name}", f"mhsm vault recover {deleted.name}")
+    _report(deleted, common, f"deleted {deleted.name}", f"mhsm vault recover {quote(deleted.name)}")
 
 
 @vault_group.command("recover")
@@ -215,7 +217,7 @@ def recover(name: str, request_id: str, common: CommonOptions) -> None:
     """Recover a soft-deleted vault."""
     with common.connect() as pool:
         recovered = pool.recover_deleted_vault(name, request_id)
-    _report(recovered, common, f"recovered {recovered.name}", f"mhsm vault show {recovered.name}")
+    _report(recovered, common, f"recovered {recovered.name}", f"mhsm vault show {quote(recovered.name)}")
 
 
 @vault_group.command("failover")
@@ -229,7 +231,7 @@ def failover(name: str, request_id: str, common: CommonOptions) -> None:
     common.report(
         {"name": name, "failed_over": True},
         text=f"failed over {name}: it is read-only",
-        next_steps=f"mhsm vault failback {name}",
+        next_steps=f"mhsm vault failback {quote(name)}",
     )
 
 
@@ -254,7 +256,7 @@ def purge(name: str, yes: bool, request_id: str, common: CommonOptions) -> None:
     """Destroy a soft-deleted vault and all it holds."""
     prompt = "type the vault's name to destroy it permanently"
     if not yes:
-        confirm_by_name(prompt, name, f"mhsm vault purge {name} --yes")
+        confirm_by_name(prompt, name, f"mhsm vault purge {quote(name)} --yes")
     with common.connect() as pool:
         pool.purge_deleted_vault(name, request_id)
     common.report({"purged": name}, text=f"purged {name}", next_steps="mhsm vault list")
