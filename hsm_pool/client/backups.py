@@ -28,8 +28,9 @@ _POLL_SECONDS = 0.1
 _SUBDIRECTORIES_SEARCHED_MAX = 50
 _BACKUPS_NAMED_MAX = 3
 _LOST = (
-    "partition {partition} no longer holds this backup's snapshot (it restarted, or ten minutes "
-    "passed), so the backup cannot be completed; delete it and take a new backup in another location"
+    "partition {partition} no longer holds this backup's snapshot (it restarted, ten minutes passed, or "
+    "newer backups replaced it), so the backup cannot be completed; delete it and take a new backup in "
+    "another location"
 )
 T = TypeVar("T")
 Progress = Callable[[str, int, int], None]

@@ -57,6 +57,7 @@ from security_domain.encoding import canonical
 A = TypeVar("A")
 _SNAPSHOT_SECONDS = 600.0
 _BUILT_IN_PRINCIPALS = ("development", "administrator")
+_SNAPSHOTS_MAX = 4
 
 
 @dataclass(slots=True)
@@ -94,12 +95,13 @@ class RestoreStatus:
 class Backups:
     """Backs up and restores the whole pool or a single object. Thread-safe.
 
-    Each partition runs at most one full backup at a time, and the pool runs at most one full restore.
+    A partition cannot tell an abandoned full backup from a slow one, so it holds the snapshots of several.
+    The pool runs at most one full restore.
     """
 
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
-        self._backup: _Backup | None = None
+        self._backups: dict[str, _Backup] = {}
         self._lock = threading.Lock()
 
     # -- backing up ----------------------------------------------------------------------
@@ -110,18 +112,14 @@ class Backups:
         A retry with the same ``backup_id`` continues to use that snapshot.
 
         Raises:
-            RestoreState: Another backup or a restore is in progress.
+            RestoreState: A restore is in progress.
             NotFresh: This partition cannot confirm that its state is current.
         """
         serving = self._partition.serving()
         backup_id = values.backup_id(backup_id, "backup_id")
         with self._lock:
-            if self._backup and self._backup.sealer.backup_id == backup_id:
-                return self._backup.started
-            if self._unfinished():
-                raise RestoreState(
-                    "another backup is being taken from this partition; finish it, or use another partition"
-                )
+            if backup_id in self._backups:
+                return self._backups[backup_id].started
 
             source = serving.replica.stable_snapshot(call.deadline)
             roles.check(source.state, call.access())
@@ -137,10 +135,10 @@ class Backups:
             )
             domain = self._domain()
             sealer = Sealer(backup_id, domain, _backup_key(serving.keyring(), domain))
-            self._backup = _Backup(
-                sealer, snapshot, contents.into_parts([*keys, *assigned]), used_at=boot_time()
-            )
-            return self._backup.started
+            backup = _Backup(sealer, snapshot, contents.into_parts([*keys, *assigned]), used_at=boot_time())
+            self._make_room()
+            self._backups[backup_id] = backup
+            return backup.started
 
     def read_part(self, backup_id: str, index: int) -> bytes:
         """Return one encrypted part of the backup. A retry returns the same bytes.
@@ -185,17 +183,19 @@ class Backups:
             digests = [backup.digests[index] for index in range(len(backup.parts))]
             return canonical(backup.sealer.manifest(backup.snapshot, digests))
 
-    def _unfinished(self) -> _Backup | None:
-        backup = self._backup
-        if backup is None or backup.finished or backup.used_at + _SNAPSHOT_SECONDS < boot_time():
-            return None
-        return backup
+    def _make_room(self) -> None:
+        """Drop finished and expired snapshots, and then the least recently used one if no slot is free."""
+        for backup_id, backup in list(self._backups.items()):
+            if backup.finished or backup.used_at + _SNAPSHOT_SECONDS < boot_time():
+                del self._backups[backup_id]
+        if len(self._backups) >= _SNAPSHOTS_MAX:
+            del self._backups[min(self._backups, key=lambda backup_id: self._backups[backup_id].used_at)]
 
     def _find(self, backup_id: str) -> _Backup:
         backup_id = values.backup_id(backup_id, "backup_id")
-        if self._backup is None or self._backup.sealer.backup_id != backup_id:
+        if backup_id not in self._backups:
             raise RestoreState("no backup with this id is in progress on this partition; start a new backup")
-        return self._backup
+        return self._backups[backup_id]
 
     # -- restoring -----------------------------------------------------------------------
 
