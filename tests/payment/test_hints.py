@@ -72,6 +72,7 @@ def test_a_restore_mentions_lmks_if_they_can_matter(tmp_path, has_payment, sourc
         mock.patch.object(CommonOptions, "connect") as connect,
         mock.patch.object(backup_commands, "backups") as backups,
         mock.patch.object(backup_commands, "restore_progress"),
+        mock.patch.object(backup_commands.lost_access, "find", return_value=[]),
     ):
         pool = connect.return_value.__enter__.return_value
         pool.connection.payment, pool.connection.pool_id, pool.call.return_value.keys = has_payment, "this", 2
