@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shutil
 import signal
@@ -58,10 +59,10 @@ import pytest
 def test_simulator(key_vault): ...
 """
 ENDLESS_TEST = """
-import signal
+import os, signal
 
 def test(key_vault, tmp_path):
-    (tmp_path / "running").touch()
+    (tmp_path / f"running.{os.getpid()}").touch()
     signal.pause()
 """
 
@@ -157,24 +158,29 @@ def test_only_a_suite_that_uses_the_simulator_gets_the_warning(machine, project,
 @pytest.mark.pool
 @pytest.mark.full
 @pytest.mark.parametrize(
-    ("moment", "number", "options"),
+    ("victim", "number"),
     [
-        ("running", signal.SIGTERM, []),
-        ("pool.json", signal.SIGKILL, []),
-        ("running", signal.SIGKILL, ["--numprocesses=1"]),
+        ("running", signal.SIGTERM),
+        ("starting", signal.SIGKILL),
+        ("worker", signal.SIGKILL),
+        ("controller", signal.SIGKILL),
     ],
-    ids=["test", "start", "xdist-controller"],
 )
-def test_the_default_pool_is_removed_after_pytest_was_killed(machine, project, moment, number, options):
+def test_the_default_pool_is_removed_after_pytest_was_killed(machine, project, victim, number):
     def processes():
-        return [
-            command for command in process_files("cmdline").values() if bytes(machine.temporary) in command
-        ]
+        commands = process_files("cmdline").values()
+        return [command for command in commands if bytes(machine.temporary) in command]
 
     (project / "test_app.py").write_text(ENDLESS_TEST)
+    options = ["--numprocesses=1", "--max-worker-restart=0"] if victim in {"worker", "controller"} else []
+    sign = "pool.json" if victim == "starting" else "running.*"
     with machine.started(*PYTEST, *options) as run:
-        until(lambda: list(machine.temporary.rglob(moment)), 150, moment)
+        until(lambda: list(machine.temporary.rglob(sign)), 150, sign)
         assert processes()
-        run.send_signal(number)
+        if victim == "worker":
+            os.kill(int(next(machine.temporary.rglob(sign)).suffix[1:]), number)
+        else:
+            run.send_signal(number)
         until(lambda: not processes(), 60, "the end of the pool")
-    assert not list(machine.temporary.rglob("pool.json"))
+    if victim != "controller":  # its worker ends normally, which leaves the logs
+        assert not list(machine.temporary.rglob("pool.json"))

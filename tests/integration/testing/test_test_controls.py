@@ -240,6 +240,20 @@ def test_due_work_is_done_when_advance_returns(administrator: Pool, user: Pool) 
     assert now - timedelta(days=1) < renewed.not_valid_before_utc < now < renewed.not_valid_after_utc
 
 
+def test_the_built_in_ca_is_valid_after_eleven_years(administrator: Pool, user: Pool) -> None:
+    user.set_certificate_issuer("vaults/two/issuers/own", provider="Test")
+    policy = {
+        "issuer": {"name": "own"},
+        "key_props": {"kty": "EC", "crv": "P-256"},
+        "secret_props": {"contentType": "application/x-pem-file"},
+        "x509_props": {"subject": "CN=late"},
+    }
+    administrator.advance_clock("4018d")
+    user.create_certificate("vaults/two/certificates/late", policy)
+    leaf, ca = x509.load_pem_x509_certificates(user.get_secret("vaults/two/secrets/late").value)
+    assert ca.not_valid_after_utc >= leaf.not_valid_after_utc
+
+
 def test_a_rotation_policy_that_was_set_over_rest_is_enforced(administrator: Pool, rest: RestClient) -> None:
     first = rest.call("POST", "/keys/monthly/create", {"kty": "EC"}).value["key"]["kid"]
     action = {"trigger": {"timeAfterCreate": "P30D"}, "action": {"type": "Rotate"}}
