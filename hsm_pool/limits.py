@@ -740,14 +740,8 @@ DIAGNOSTIC_SCAN_RECORDS_MAX: Final = 2_000
 DIAGNOSTIC_WRITES_REMEMBERED: Final = 20_000
 """How many writes a diagnostic log remembers, in order to skip their copies in other partitions' logs."""
 
-AZURITE_PROCESSES_MAX: Final = 4
-"""Maximum number of Azurite processes, one for each storage account. The least recently used one stops."""
-
 AZURITE_START_SECONDS: Final = 60.0
-"""How long Azurite may take to start."""
-
-AZURITE_STOP_SECONDS: Final = 2.0
-"""How long Azurite may take to save its index and exit before it is killed."""
+"""How long Azurite may take to start, or to open, save or close an account."""
 
 AZURITE_INSTALL_SECONDS: Final = 900.0
 """Time limit of npm in ``mhsm setup --azurite``."""

@@ -119,6 +119,8 @@ def _pool_starters(directory: Path) -> set[int]:
 def suspended_process_id(directory: Path) -> int | None:
     """Return the id of a suspended process of a pool. It is found by its parent, which nobody can fake."""
     supervisor = supervisor_process_id(directory)
+    if supervisor is None:
+        return None
     for process_id, status in process_files("status").items():
         if b"\nState:\tT" in status and supervisor in _ancestors(process_id):
             return process_id

@@ -90,6 +90,14 @@ def with_parent_death_signal(command: Sequence[str], run_as: RunAs | None = None
     return ["setpriv", "--pdeathsig", "KILL", *(run_as.options() if run_as else ()), "--", *command]
 
 
+def bound_to_parent(command: Sequence[str], run_as: RunAs | None = None) -> list[str]:
+    """Like :func:`with_parent_death_signal`, but also effective if the parent is killed during the start.
+
+    The command runs through a shell, which drops variables whose names are not identifiers.
+    """
+    return with_parent_death_signal(["/bin/sh", "-c", _IF_PARENT_IS, str(os.getpid()), *command], run_as)
+
+
 @dataclass(slots=True)
 class Child:
     """A child process that is restarted when it exits. Not thread-safe; driven by one loop.
@@ -142,10 +150,9 @@ class Child:
         inherited: tuple[int, ...] = ()
         if self.rest_socket is not None:
             environment[REST_SOCKET], inherited = str(self.rest_socket), (self.rest_socket,)
-        command = ["/bin/sh", "-c", _IF_PARENT_IS, str(os.getpid()), *self.command]
         try:
             self.process = subprocess.Popen(
-                with_parent_death_signal(command, self.run_as),
+                bound_to_parent(self.command, self.run_as),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE if self.pipe_output else output,
                 stderr=output,

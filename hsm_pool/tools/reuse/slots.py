@@ -52,16 +52,6 @@ def all_slots() -> list[Slot]:
     return sorted(slots, key=Slot.last_used, reverse=True)
 
 
-def process_files(name: str) -> dict[int, bytes]:
-    """Return the content of /proc/PID/NAME for each process that this user may inspect."""
-    found = {}
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            with suppress(OSError):
-                found[int(entry.name)] = (entry / name).read_bytes()
-    return found
-
-
 def _parent() -> Path:
     parent = Path(tempfile.gettempdir()).resolve() / f"mhsm-reuse-{os.geteuid()}"
     with suppress(FileExistsError):
