@@ -9,7 +9,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
-from urllib.parse import parse_qs
 
 from azure.core.credentials import AccessToken, AzureSasCredential
 
@@ -19,6 +18,7 @@ from hsm_pool.client.azure_environment import write_authorities
 from hsm_pool.client.connection import Connection, PartitionConnection
 from hsm_pool.client.locations import open_location
 from hsm_pool.client.pool import Pool
+from hsm_pool.cloud.blobs import sas
 from hsm_pool.cloud.blobs.backups import Job, Route, request_route
 from hsm_pool.cloud.settings import BLOB_CA_CERTIFICATE
 from hsm_pool.common import azure_hosts
@@ -55,12 +55,7 @@ class BackupWork:
         first_pool: Path | None = None,
         hsm_name: str = "",
     ) -> None:
-        partitions = tuple(
-            PartitionConnection(index, "", "", "", "", "", "", "", {}, token_endpoint=endpoint)
-            for index, endpoint in enumerate(token_endpoints)
-        )
-        # Only the connection fields that a client with a bearer token needs.
-        self._connection = Connection(pool_id, "", False, ca_file, {}, partitions, {}, {}, 0)
+        self._connection = _token_connection(pool_id, token_endpoints, ca_file)
         self._authorities = directory / "storage-authorities.crt"
         self._identity = identity
         self._downloads = directory / DOWNLOADS
@@ -85,15 +80,31 @@ class BackupWork:
             if time.monotonic() > deadline:
                 raise OSError(f"the job timed out after {JOB_SECONDS_MAX:.0f} s")
 
-        location = self._open(url, request)
+        signature = request["storage"]["shared_access_signature"].removeprefix("?")
+        route = self._route(url, request, signature)
+        try:
+            self._transfer(request, self._open(url, request, signature, route), progress)
+        except (MHSMError, OSError) as error:
+            if not route.warning:
+                raise
+            # Azure's clients show a job's details only if it fails, as one with a mistyped host usually does.
+            message = f"{error} ({route.warning})"
+            if isinstance(error, MHSMError):
+                error.message = message
+                raise
+            raise OSError(message) from None
+        if kind != "backup":
+            return ""
+        self._backed_up.touch()
+        return url
+
+    def _transfer(self, request: Mapping[str, Any], location: BlobFolder, progress: backups.Progress) -> None:
         with Pool(self._connection, token=request["token"]) as pool:
-            match kind:
+            match request["kind"]:
                 case "check_backup":
                     location.check()
                 case "backup":
                     backups.take(pool, location, progress, _find_serving_partition(pool))
-                    self._backed_up.touch()
-                    return url
                 case "check_restore":
                     pool.call(backup_calls.check_restore(backups.manifest_of(location)))
                 case "restore":
@@ -101,7 +112,6 @@ class BackupWork:
                 case "restore_key":
                     name = f"keys/{request['key']}"
                     backups.restore_key(pool, location, name, progress, accept_existing=True)
-        return ""
 
     def _restore(self, pool: Pool, location: BlobFolder, progress: backups.Progress) -> None:
         """Download first: a pool that is being restored cannot serve a storage account's roles or key."""
@@ -118,9 +128,7 @@ class BackupWork:
         seconds, hundredths = divmod(request["centiseconds"], 100)
         return f"mhsm-{name}-{datetime.fromtimestamp(seconds, UTC):%Y%m%d%H%M%S}{hundredths:02d}"
 
-    def _open(self, url: str, request: Mapping[str, Any]) -> BlobFolder:
-        signature = request["storage"]["shared_access_signature"].removeprefix("?")
-        route = self._route(url, request, signature)
+    def _open(self, url: str, request: Mapping[str, Any], signature: str, route: Route) -> BlobFolder:
         if self._first_pool and route.proxy_url:
             ca_file = self._first_pool / BLOB_CA_CERTIFICATE
             identity = _ManagedIdentity(lambda: (route.token, route.expires_at))
@@ -142,7 +150,7 @@ class BackupWork:
             address.port,
             address.container,
             managed_identity=request["storage"]["managed_identity"],
-            sas_permissions=parse_qs(signature).get("sp", [""])[0],
+            redacted_sas=sas.redact(signature),
             caller_address=request.get("address", ""),  # older firmware does not send it
             has_backup=self._backed_up.exists(),
         )
@@ -158,6 +166,36 @@ class _ManagedIdentity:
     def get_token(self, *_: str, **__: Any) -> AccessToken:
         """Return an Azure Blob Storage access token for the pool's managed identity."""
         return AccessToken(*self._issue_token())
+
+
+def _token_connection(pool_id: str, token_endpoints: Sequence[str], ca_file: str) -> Connection:
+    """Return a connection with only the fields that a client with a bearer token needs."""
+    partitions = tuple(
+        PartitionConnection(
+            index=index,
+            token_endpoint=endpoint,
+            endpoint="",
+            peer_endpoint="",
+            enclave_endpoint="",
+            node_endpoint="",
+            store_endpoint="",
+            data_directory="",
+            log_directory="",
+            process_ids={},
+        )
+        for index, endpoint in enumerate(token_endpoints)
+    )
+    return Connection(
+        pool_id=pool_id,
+        client_ca_file=ca_file,
+        partitions=partitions,
+        data_directory="",
+        attended=False,
+        clients={},
+        store={},
+        fabric_controller={},
+        supervisor_process_id=0,
+    )
 
 
 def _find_serving_partition(pool: Pool) -> int:

@@ -8,6 +8,7 @@ access          Authenticates and authorizes a request, and applies the customer
 operations      Classifies a request: the action that it needs, and whether it needs the key.
 probes          Serves the service properties that Terraform reads, without Azurite.
 backups         Decides where a Managed HSM's backup job may connect, and with which identity.
+sas             Recognizes the shared access signatures that an account has signed.
 appends         Writes diagnostic logs, and deletes the oldest ones.
 emulators       Opens and closes the Azurite server of each account.
 azurite         Finds and installs Microsoft's emulator, and runs the process of those servers.

@@ -17,19 +17,20 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import asdict, dataclass, field
 from ipaddress import ip_address
+from itertools import product
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlencode
 
 from hsm_pool import limits
 from hsm_pool.cloud import isolated_runs, routes
-from hsm_pool.cloud.blobs import lookup
+from hsm_pool.cloud.blobs import lookup, sas
 from hsm_pool.cloud.blobs.access import AUDIENCE
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import AccessToken, Principals
 from hsm_pool.cloud.resource_manager.compat import Compatibility
-from hsm_pool.cloud.resource_manager.providers.storage_accounts import Account, StorageAccounts
+from hsm_pool.cloud.resource_manager.providers.storage_accounts import TYPE, Account, StorageAccounts
 from hsm_pool.cloud.resource_manager.state import Store
 from hsm_pool.cloud.settings import BLOB_DOMAIN, LOOPBACK
 from hsm_pool.common import azure_hosts, compat_rules
@@ -37,6 +38,7 @@ from hsm_pool.common.arm_json import folded
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.isolated_addresses import is_isolated
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY
 
 PATH: Final = "/backup-route?"
 _CREDENTIAL_FILE: Final = "token-issuer/courier-credential"
@@ -56,8 +58,8 @@ class Job:
     port: int
     container: str
     managed_identity: bool
-    sas_permissions: str
-    """Empty if there is no SAS, or if it takes its permissions from a stored access policy."""
+    redacted_sas: dict[str, str]
+    """The result of :func:`sas.redact`."""
     caller_address: str
     has_backup: bool
     """Whether a backup job of this Managed HSM has ever succeeded."""
@@ -69,11 +71,13 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """How a job reaches a simulated account. All fields are empty for an outside store."""
+    """How a job reaches a simulated account. Only ``warning`` applies to an outside store."""
 
     proxy_url: str = ""
     token: str = field(default="", repr=False)
     expires_at: int = 0
+    warning: str = ""
+    """Says that the job leaves the machine, if it does."""
 
 
 def request_route(directory: Path, job: Job) -> Route:
@@ -122,6 +126,9 @@ class BackupRouter:
         job = Job(**json.loads(request.query["job"]))
         route = self._route(job, routes.read(self.directory / routes.FILE))
         self._report_findings(request, job)
+        if route.warning:
+            message = f"started a job on {job.hsm_name}: {route.warning}"
+            self.compat.report(request, compat_rules.BACKUP_OUTSIDE_STORE, message)
         return Response(200, asdict(route))
 
     def _route(self, job: Job, table: routes.Routes) -> Route:
@@ -131,8 +138,11 @@ class BackupRouter:
         match = _STORAGE_HOST.fullmatch(host)
         account = self.accounts.account(match[1]) if match else None
         if account is None:
+            self._check_signer(job, host)
+            if _is_loopback(job.host):
+                return Route()
             self._check_isolation(job, host, table)
-            return Route()
+            return Route(warning=_warning(job, host))
         endpoint = f"{account.id.name.lower()}.{BLOB_DOMAIN}"
         if (job.scheme, host, job.port) != ("https", endpoint, http.client.HTTPS_PORT):
             raise _denied(f"the URL of this storage account must start with https://{endpoint}/")
@@ -140,8 +150,23 @@ class BackupRouter:
         token = self._identity_token(job.hsm_name, table) if job.managed_identity else AccessToken("", 0)
         return Route(f"http://{LOOPBACK}:{self.blob_port()}", token.value, token.expires_at)
 
+    def _check_signer(self, job: Job, host: str) -> None:
+        """Reject a job for an outside store if its SAS was signed with a simulated account's key."""
+        for stored in self.documents.below(SUBSCRIPTION_KEY, TYPE):
+            name = stored["name"].lower()
+            account = self.accounts.account(name)
+            if account is None:  # it was deleted meanwhile
+                continue
+            # A script that has a mistyped name in a variable also signs with that name.
+            for key, signed_name in product(account.keys, {name, host.partition(".")[0]}):
+                if sas.is_signed_with(job.redacted_sas, key, signed_name, job.container):
+                    raise _denied(
+                        f"the SAS was signed with a key of the simulated storage account {name}, so the URL "
+                        f"must start with https://{name}.{BLOB_DOMAIN}/, but its host is {host}"
+                    )
+
     def _check_isolation(self, job: Job, host: str, table: routes.Routes) -> None:
-        if not is_isolated(job.caller_address) or _is_loopback(job.host):
+        if not is_isolated(job.caller_address):
             return
         patterns = (*table.allowed_hosts, *isolated_runs.allowed_hosts(self.directory, job.caller_address))
         if not routes.is_allowed(host, job.port, patterns):
@@ -179,12 +204,20 @@ class BackupRouter:
 
     def _report_findings(self, request: Request, job: Job) -> None:
         needed = "crdw" if job.writes else "rl"
-        if job.sas_permissions and not set(needed) <= set(job.sas_permissions):
+        permissions = job.redacted_sas.get("sp")  # absent if they are in a stored access policy
+        if permissions and not set(needed) <= set(permissions):
             message = f"gave {job.hsm_name} a SAS without all of the permissions {needed}"
             self.compat.report(request, compat_rules.BACKUP_SAS_PERMISSIONS, message, _denied(""))
         if job.kind == "restore" and not job.has_backup:
             message = f"started a full restore of {job.hsm_name}, which has never been backed up"
             self.compat.report(request, compat_rules.BACKUP_BEFORE_RESTORE, message, _denied(""))
+
+
+def _warning(job: Job, host: str) -> str:
+    sent = "the credential leaves"
+    if job.kind == "backup":
+        sent = "the encrypted backup and the credential leave"
+    return f"{host} is not a simulated storage account, so {sent} this machine"
 
 
 def _has_immutability_policy(properties: JsonFields) -> bool:

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import base64
+import hmac
 import json
 from dataclasses import asdict, replace
-from urllib.parse import urlencode
+from urllib.parse import parse_qs, unquote, urlencode
 
 import pytest
+from azure.storage.blob import generate_account_sas, generate_container_sas
 
 from hsm_pool.cloud import isolated_runs, routes
+from hsm_pool.cloud.blobs import sas
 from hsm_pool.cloud.blobs.backups import PATH, BackupRouter, Job, Route, request_route
 from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.messages import ApiError, Request
@@ -21,7 +25,9 @@ GROUP = f"/subscriptions/{TENANT}/resourceGroups/backups"
 ACCOUNT = f"{GROUP}/providers/Microsoft.Storage/storageAccounts/copies"
 IDENTITY = f"{GROUP}/providers/Microsoft.ManagedIdentity/userAssignedIdentities/copier"
 HSM = f"/subscriptions/{TENANT}/resourceGroups/mhsm/providers/Microsoft.KeyVault/managedHSMs/first"
-JOB = Job("first", "backup", "https", "copies.blob.core.windows.net", 443, "full", False, "rcwd", "", True)
+JOB = Job("first", "backup", "https", "copies.blob.core.windows.net", 443, "full", False, {}, "", True)
+TYPO = "copeis.blob.core.windows.net"
+EXPIRY = "2030-01-01T00:00:00Z"
 
 
 class Backups(Cloud):
@@ -69,6 +75,44 @@ def test_a_simulated_host_never_leads_outside(cloud):
         assert "must start with" in cloud.error(host=f"{prefix}.core.windows.net")
 
 
+def container_sas(name, key):
+    return generate_container_sas(name, "full", key, permission="rcwd", expiry=EXPIRY, protocol="https")
+
+
+def account_sas(name, key):
+    return generate_account_sas(name, key, "co", "rcwd", EXPIRY)
+
+
+def old_container_sas(name, key):
+    text = f"rcwd\n\n{EXPIRY}\n/blob/{name}/full\n\n\n\n2018-11-09\nc\n\n\n\n\n\n"
+    signature = base64.b64encode(hmac.digest(base64.b64decode(key), text.encode(), "sha256"))
+    return urlencode({"sv": "2018-11-09", "sr": "c", "sp": "rcwd", "se": EXPIRY, "sig": signature})
+
+
+@pytest.mark.parametrize("sign", [container_sas, account_sas, old_container_sas])
+def test_a_simulated_accounts_sas_is_never_sent_to_another_host(cloud, sign):
+    first, second = (key["value"] for key in cloud.call("POST", f"{ACCOUNT}/listKeys", {}).result()["keys"])
+    for token in (sign("copies", first), sign("copeis", second), unquote(sign("copies", second))):
+        for kind in ("backup", "restore"):
+            error = cloud.error(host=TYPO, kind=kind, redacted_sas=sas.redact(token))
+            assert f"must start with https://{JOB.host}/, but its host is {TYPO}" in error
+        assert not cloud.error(redacted_sas=sas.redact(token))
+    foreign = sign("copeis", base64.b64encode(bytes(64)).decode())
+    assert not cloud.error(host=TYPO, redacted_sas=sas.redact(foreign))
+    assert parse_qs(foreign)["sig"][0] not in sas.redact(foreign).values()
+
+
+def test_a_job_that_leaves_the_machine_is_reported(cloud):
+    assert cloud.route().warning == cloud.route(host="127.0.0.1").warning == ""
+    assert "backup-outside-store" not in dict(cloud.findings.notices)
+    cloud.findings.notices.clear()
+    cloud.enforce("backup-outside-store")
+    assert "backup and the credential leave this machine" in cloud.route(host=TYPO).warning
+    assert "so the credential leaves this machine" in cloud.route(host=TYPO, kind="restore").warning
+    notices = [(rule, TYPO in message) for rule, message in cloud.findings.notices]
+    assert notices == [("backup-outside-store", True)] * 2
+
+
 def test_a_job_fails_if_the_accounts_cannot_be_looked_up(tmp_path):
     with pytest.raises(OSError, match="cannot look up storage accounts"):
         request_route(tmp_path, JOB)
@@ -77,7 +121,8 @@ def test_a_job_fails_if_the_accounts_cannot_be_looked_up(tmp_path):
 def test_the_identity_is_used_only_for_simulated_accounts_and_while_it_exists(cloud):
     caller = cloud.signer.caller(cloud.route(managed_identity=True).token)
     assert caller.object_id == cloud.call("GET", IDENTITY).value["properties"]["principalId"]
-    assert cloud.route(host="outside.test", managed_identity=True) == Route()
+    outside = cloud.route(host="outside.test", managed_identity=True)
+    assert outside.proxy_url == outside.token == ""
     cloud.call("DELETE", IDENTITY).result()
     cloud.put(IDENTITY)
     assert "no user-assigned identity" in cloud.error(managed_identity=True)
@@ -132,9 +177,9 @@ def test_immutable_storage_can_only_be_restored_from(cloud):
 @pytest.mark.parametrize(
     ("rule", "job"),
     [
-        ("backup-sas-permissions", {"sas_permissions": "rcw"}),
-        ("backup-sas-permissions", {"kind": "restore_key", "sas_permissions": "r"}),
-        ("backup-before-restore", {"kind": "restore", "sas_permissions": "rl", "has_backup": False}),
+        ("backup-sas-permissions", {"redacted_sas": {"sp": "rcw"}}),
+        ("backup-sas-permissions", {"kind": "restore_key", "redacted_sas": {"sp": "r"}}),
+        ("backup-before-restore", {"kind": "restore", "redacted_sas": {"sp": "rl"}, "has_backup": False}),
     ],
 )
 def test_a_job_that_azure_rejects_is_reported(cloud, rule, job):
