@@ -29,6 +29,7 @@ from hsm_pool.cloud.diagnostics import delivery as log_delivery
 from hsm_pool.cloud.diagnostics.feed import Feed
 from hsm_pool.cloud.directory import Directory
 from hsm_pool.cloud.entra import Entra
+from hsm_pool.cloud.graph import federation
 from hsm_pool.cloud.graph.api import Graph
 from hsm_pool.cloud.managed_identity import ManagedIdentities
 from hsm_pool.cloud.messages import ApiError, Request, Response
@@ -246,7 +247,10 @@ class CloudApi:
                 return self._resets.read(partial(self._entra.login, request))
             case azure_hosts.GRAPH:
                 handle = partial(self._graph.handle, request, self._authenticate(request))
-                return self._resets.serve(request, handle)
+                response = self._resets.serve(request, handle)
+                if message := federation.placeholder_message(request, response):
+                    self.compat.report(request, compat_rules.PLACEHOLDER, message)
+                return response
             case azure_hosts.RESOURCE_MANAGER:
                 is_baseline = request.parts == resets.BASELINE_PATH
                 api = self._resets.change_baseline if is_baseline else self._resource_manager.handle
