@@ -254,6 +254,22 @@ def test_requests_that_would_bypass_a_check_are_rejected(storage, target, header
     assert storage.code("PUT", target, headers) == code
 
 
+@pytest.mark.parametrize(
+    ("service", "advice"),
+    [
+        ("file", "(but not 3)"),
+        ("queue", "(but not 3)"),
+        ("table", "azapi_resource."),
+        ("dfs", "blob endpoint instead."),
+    ],
+)
+def test_a_service_that_is_not_simulated_has_its_own_advice(storage, service, advice):
+    with pytest.raises(ApiError) as raised:
+        storage.access.admit(Request("PUT", "/jobs", {"host": f"shop.{service}.core.windows.net"}))
+    assert advice in str(raised.value)
+    assert ("storage_account_id" in str(raised.value)) == (service in {"file", "queue"})
+
+
 def test_an_account_can_require_tokens(storage):
     storage.change(allows_shared_key=False)
     assert storage.code("GET", "/c/b") == "KeyBasedAuthenticationNotPermitted"
