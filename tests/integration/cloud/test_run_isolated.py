@@ -138,7 +138,7 @@ def test_the_pool_contacts_only_allowed_stores_for_an_isolated_run(machine):
 
     def check(name, *options, url="https://contoso.managedhsm.azure.net", curl=()):
         command = ("sh", "-c", CHECK_BACKUP, "sh", url, token, f"http://{STORE}:8001/account/{name}", *curl)
-        return machine.run(*MHSM, "run", *options, *command).stdout
+        return machine.run(*MHSM, "run", *options, *command)
 
     serve = (sys.executable, "-um", "http.server", "--bind", STORE, "-d", machine.temporary, "8001")
     with machine.started(*serve, stderr=subprocess.STDOUT) as server:
@@ -149,9 +149,13 @@ def test_the_pool_contacts_only_allowed_stores_for_an_isolated_run(machine):
             check("local", "--isolate", url=local),
             check("other", "--isolate", "--allow-host", f"{STORE}:8002"),
         ):
-            assert f"add --allow-host {STORE}" in result
+            assert f"add --allow-host {STORE}" in result.stdout
+            assert "leaves this machine" not in result.stdout + result.stderr
         check("allowed", "--isolate", "--allow-host", f"{STORE}:8001")
-        check("unisolated")
+        outside = check("unisolated")
+        warning = f"{STORE} is not a simulated storage account, so the credential leaves this machine"
+        assert warning in json.loads(outside.stdout)["error"]["message"]
+        assert warning in outside.stderr
         server.kill()
         assert set(re.findall(r"/account/(\w+)", server.stdout.read())) == {"allowed", "unisolated"}
     records = machine.run(*MHSM, "audit", "query", "--json").stdout
