@@ -562,12 +562,15 @@ class CheckpointRefused(AccessError):
 
 
 class KeyReleaseRefused(AccessError):
-    """The attestation is invalid or does not meet the release policy. The cause is not disclosed."""
+    """The attestation is invalid or does not meet the release policy."""
 
     reason = "KEY_RELEASE_REFUSED"
 
-    def __init__(self) -> None:
-        super().__init__("the target's attestation does not meet the release policy of the key")
+    def __init__(self, unmet_condition: str = "") -> None:
+        message = "the target's attestation does not meet the release policy of the key"
+        if unmet_condition:
+            message += f": {unmet_condition}"
+        super().__init__(message)
 
 
 class InternalError(MHSMError):

@@ -117,9 +117,9 @@ ALGORITHMS: tuple[Algorithm, ...] = (
     Algorithm("A128KW", Scheme.AES_KW, _OCT, _WRAP | _SECURE, size_bits=128),
     Algorithm("A192KW", Scheme.AES_KW, _OCT, _WRAP | _SECURE, size_bits=192),
     Algorithm("A256KW", Scheme.AES_KW, _OCT, _WRAP | _SECURE, size_bits=256),
-    Algorithm("A128KWPAD", Scheme.AES_KW_PADDED, _OCT, _SECURE, size_bits=128),
-    Algorithm("A192KWPAD", Scheme.AES_KW_PADDED, _OCT, _SECURE, size_bits=192),
-    Algorithm("A256KWPAD", Scheme.AES_KW_PADDED, _OCT, _SECURE, size_bits=256),
+    Algorithm("A128KWPAD", Scheme.AES_KW_PADDED, _OCT, _WRAP | _SECURE, size_bits=128),
+    Algorithm("A192KWPAD", Scheme.AES_KW_PADDED, _OCT, _WRAP | _SECURE, size_bits=192),
+    Algorithm("A256KWPAD", Scheme.AES_KW_PADDED, _OCT, _WRAP | _SECURE, size_bits=256),
     Algorithm("CKM_AES_KEY_WRAP", Scheme.AES_KW, _OCT, _WRAP | _SECURE),
     Algorithm("CKM_AES_KEY_WRAP_PAD", Scheme.AES_KW_PADDED, _OCT, _WRAP | _SECURE),
 )

@@ -1,6 +1,6 @@
 """The settings and TLS certificate that a partition needs to serve Azure's production host names.
 
-At each start, the supervisor writes them as two files, in the directory that holds the partition's
+At each start, the supervisor writes them as files, in the directory that holds the partition's
 client-facing TLS certificate. The settings are kept out of ``partition.json``, because older versions of the
 simulator and older firmware images would reject that file if it had unknown fields.
 """
@@ -21,6 +21,9 @@ serves as the key set (JWKS) that verifies the tenant's tokens.
 """
 CERTIFICATE_FILE: Final = "cloud.pem"
 """The TLS certificate for the production host names, and its private key."""
+RELEASE_SIGNER_FILE: Final = "cloud-release.pem"
+"""The RSA certificate for the same names that signs key releases, its private key, and its CA's certificate.
+"""
 PURGE_PROTECTION_FILE: Final = "enable-purge-protection"
 """An empty file in a node's directory, which the supervisor creates when purge protection is enabled through
 Resource Manager. Resource Manager has no role in a Managed HSM, and this file can request nothing else.
@@ -46,6 +49,10 @@ def files(settings: PartitionSettings) -> tuple[Path, Path]:
     """
     directory = Path(settings.client_plane.certificate_file).parent
     return directory / SETTINGS_FILE, directory / CERTIFICATE_FILE
+
+
+def release_signer_file(settings: PartitionSettings) -> Path:
+    return Path(settings.client_plane.certificate_file).with_name(RELEASE_SIGNER_FILE)
 
 
 def load(settings: PartitionSettings) -> CloudIdentity | None:

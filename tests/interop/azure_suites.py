@@ -381,10 +381,7 @@ def _go_outcomes(events: str) -> Iterator[tuple[str, str, str]]:
             print(line, file=sys.stderr)
         if test and (outcome := _GO_OUTCOMES.get(event["Action"])):
             reason = "" if outcome == "passed" else " ".join(logs.get(test, []))
-            if test == "TestSecureWrapUnwrap" and "SecureKeyOperationResult: illegal base64" in reason:
-                yield test, "differs", "the pool's secure unwrap returns a JWS; the client expects base64url"
-            else:
-                yield test, outcome, reason
+            yield test, outcome, reason
 
 
 def main() -> int:

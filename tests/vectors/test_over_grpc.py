@@ -17,7 +17,7 @@ import pytest
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.algorithms import ALGORITHMS, Scheme
 from hsm_pool.common.key_kinds import KeyOperation, KeyType
-from hsm_pool.errors import AlgorithmNotSupported, InvalidField
+from hsm_pool.errors import InvalidField
 from hsm_pool.limits import VERSIONS_PER_KEY_MAX
 from mhsm.crypto.v1 import crypto_pb2
 from tests.in_process.pool import InProcessPool
@@ -111,11 +111,7 @@ def test_vectors(
         assert {Outcome.ACCEPTED, Outcome.REJECTED} <= {case.outcome for case in cases}
         for case, operation in product(cases, receiving_operations(algorithm)):
             requests = Requests(client, imported(algorithm.key_type, case.key), operation)
-            if operation in algorithm.operations:
-                check(requests, case)
-            else:  # A*KWPAD exists only for secure wrap, which never takes or returns a caller's key
-                with pytest.raises(AlgorithmNotSupported):
-                    requests.receive(case)
+            check(requests, case)
 
 
 def test_unsupported_keys_are_rejected(client: Pool) -> None:

@@ -26,7 +26,7 @@ from hsm_pool.client.data_directory import (
     DirectoryRefused,
 )
 from hsm_pool.client.development_client import object_id
-from hsm_pool.common import development_authority
+from hsm_pool.common import development_authority, rest_formats
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.common.settings import (
@@ -135,6 +135,7 @@ class NewPool:
     strict: bool = False
     strict_except: tuple[str, ...] = ()
     """The compatibility rules that are not enforced even if ``strict`` is true."""
+    rest_formats: str = rest_formats.AZURE
     testing: bool = False
     """Whether the pool offers the test controls."""
     first_user_id: int = limits.FIRST_USER_ID
@@ -370,6 +371,7 @@ class _Builder:
         final = self._final / base
         for directory in ("partition", "logs", "store", "audit"):
             self._directory(self._building / base / directory)
+        self._write(f"{base}/pki/{rest_formats.FILE}", self._new.rest_formats.encode())
         me = f"partition/{index}"
         platform_certificate, platform_key = planes.platform.issue(
             f"spiffe://{self._pool_id}/platform/{index}", client=False, server=False

@@ -15,7 +15,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from hsm_pool.common.settings import is_address
@@ -29,7 +29,7 @@ SHORT_VALIDITY = timedelta(days=825)
 _BACKDATED = timedelta(minutes=5)
 
 
-def private_key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+def private_key_pem(key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) -> bytes:
     """Return a private key as PKCS#8 PEM."""
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
@@ -153,14 +153,26 @@ class Authority:
         names = list(map(x509.DNSName, hosts))
         return b"".join(self._issue(hosts[0], names, [ExtendedKeyUsageOID.SERVER_AUTH], validity))
 
+    def issue_release_signer(self, hosts: Sequence[str], validity: timedelta) -> bytes:
+        """Issue an RSA certificate that signs key releases for the DNS names in ``hosts``.
+
+        Return PEM data that contains the certificate, its private key and the CA's certificate.
+        """
+        names = list(map(x509.DNSName, hosts))
+        key = rsa.generate_private_key(65_537, 2048)
+        # Microsoft's clients verify it as a TLS server certificate.
+        issued = self._issue(hosts[0], names, [ExtendedKeyUsageOID.SERVER_AUTH], validity, key)
+        return b"".join([*issued, self.certificate_pem])
+
     def _issue(
         self,
         common_name: str,
         names: Sequence[x509.GeneralName],
         usages: Sequence[x509.ObjectIdentifier],
         validity: timedelta,
+        rsa_key: rsa.RSAPrivateKey | None = None,
     ) -> tuple[bytes, bytes]:
-        key = ec.generate_private_key(ec.SECP256R1())
+        key = rsa_key or ec.generate_private_key(ec.SECP256R1())
         builder = _builder(_name(common_name), self._certificate.subject, key.public_key(), validity)
         if usages:
             builder = builder.add_extension(x509.ExtendedKeyUsage(usages), critical=False)
@@ -184,7 +196,7 @@ def _name(common_name: str) -> x509.Name:
 def _builder(
     subject: x509.Name,
     issuer: x509.Name,
-    key: ec.EllipticCurvePublicKey,
+    key: ec.EllipticCurvePublicKey | rsa.RSAPublicKey,
     validity: timedelta,
 ) -> x509.CertificateBuilder:
     now = datetime.now(UTC)

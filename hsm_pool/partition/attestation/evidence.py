@@ -16,7 +16,7 @@ import base64
 import ctypes
 import hashlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from cryptography import x509
@@ -98,6 +98,19 @@ def certificate_key(certificate_pem: bytes) -> bytes:
     return _public_key_info(x509.load_pem_x509_certificate(certificate_pem))
 
 
+def jws_signing_input(algorithm: str, chain: Sequence[x509.Certificate], payload: bytes) -> str:
+    """Return the header and payload of a compact JWS. ``chain`` starts with the signer's certificate."""
+    certificates = [entry.public_bytes(serialization.Encoding.DER) for entry in chain]
+    thumbprint = encode(hashlib.sha256(certificates[0]).digest())
+    header = {
+        "alg": algorithm,
+        "kid": thumbprint,
+        "x5c": [base64.b64encode(entry).decode() for entry in certificates],
+        "x5t#S256": thumbprint,
+    }
+    return f"{encode(canonical(header))}.{encode(payload)}"
+
+
 class Signer:
     """A P-256 key that signs attestations, and its certificate.
 
@@ -131,16 +144,7 @@ class Signer:
         The same key also signs COSE tokens. A JWS signing input starts with different bytes than any COSE
         structure, so a signature of one kind cannot be passed off as the other.
         """
-        certificate = self.certificate.public_bytes(serialization.Encoding.DER)
-        thumbprint = encode(hashlib.sha256(certificate).digest())
-        chain = [certificate, root.public_bytes(serialization.Encoding.DER)]
-        header = {
-            "alg": "ES256",
-            "kid": thumbprint,
-            "x5c": [base64.b64encode(entry).decode() for entry in chain],
-            "x5t#S256": thumbprint,
-        }
-        signed = f"{encode(canonical(header))}.{encode(payload)}"
+        signed = jws_signing_input("ES256", [self.certificate, root], payload)
         return f"{signed}.{encode(self._key.sign(signed.encode()))}"
 
 

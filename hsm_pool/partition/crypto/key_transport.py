@@ -47,6 +47,11 @@ def wrap(algorithm: str, target: rsa.RSAPublicKey, material: SecretBytes) -> byt
     return to_target + keywrap.aes_key_wrap_with_padding(one_time, material.reveal())
 
 
+def encrypt(target: rsa.RSAPublicKey, material: SecretBytes) -> bytes:
+    """Encrypt a symmetric key to an RSA key with RSA-OAEP-256 alone, as Azure's secure unwrap does."""
+    return target.encrypt(material.reveal(), _padding("RSA_AES_KEY_WRAP_256"))
+
+
 def unwrap(private: rsa.RSAPrivateKey, wrapped: bytes) -> SecretBytes:
     """Return key material that was wrapped to an RSA key with CKM_RSA_AES_KEY_WRAP.
 

@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import cloud_identity, host_names
+from hsm_pool.common import cloud_identity, host_names, rest_formats
 from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
 from hsm_pool.partition.sandbox import landlock
 from hsm_pool.partition.sandbox.landlock import LandlockUnavailable
@@ -186,6 +186,8 @@ def _read_by_partition(settings: PartitionSettings) -> Iterator[Path]:
             yield from _files_of(value)
     yield from _files_of(settings.store.identity)
     yield from cloud_identity.files(settings)
+    yield cloud_identity.release_signer_file(settings)
+    yield rest_formats.partition_file(settings)
     yield from map(Path, dataclasses.astuple(settings.platform))
     yield from map(Path, dataclasses.astuple(settings.owner))
     yield Path(settings.admission_policy_file).parent  # the owner may add a policy at any time

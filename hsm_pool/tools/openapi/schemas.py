@@ -243,8 +243,9 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
         }
     ),
     "KeyOperationResult": response_object(
-        {"alg": text("As in the request"), "kid": _KEY_ID, "value": text("The result; base64url, or a JWS")},
+        {"alg": text("As in the request"), "kid": _KEY_ID, "value": text("The result, in base64url")},
         {
+            "jws": text("Secure unwrap only: the result as a JWS, which is also the value in 1.1's formats"),
             "iv": base64url("Initialization vector"),
             "tag": base64url("Authentication tag"),
             "aad": base64url("Additional data, as in the request"),

@@ -27,6 +27,7 @@ class CryptoRoutes:
     def __init__(self, services: Services) -> None:
         self._crypto = services.crypto
         self._secure_wraps = services.secure_wraps
+        self._releases = services.key_releases
 
     def routes(self) -> Sequence[Route]:
         operations: dict[str, tuple[str, Callable[[RestCall], Response]]] = {
@@ -108,14 +109,14 @@ class CryptoRoutes:
     def _secure_unwrap_key(self, request: RestCall) -> Response:
         body = request.fields()
         use = _use(request, body)
-        version, signed = self._secure_wraps.unwrap(
-            request.call,
-            use,
-            body.base64url("value"),
-            body.string("target"),
-            documents.release_format(request),
+        release_format = documents.release_format(request, is_azure=self._releases.uses_azure_formats)
+        unwrapped = self._secure_wraps.unwrap(
+            request.call, use, body.base64url("value"), body.string("target"), release_format
         )
-        return Response(_document(request, use, version, signed))
+        value = unwrapped.jws
+        if release_format.is_azure:
+            value = encode(unwrapped.ciphertext)
+        return Response({**_document(request, use, unwrapped.version, value), "jws": unwrapped.jws})
 
     def _random_bytes(self, request: RestCall) -> Response:
         data = self._crypto.random_bytes(request.call, request.fields().number("count"))

@@ -125,7 +125,15 @@ class KeyRoutes(ObjectRoutes):
         check = partial(check_declared_type, request, self._compatibility, key) if blob else None
         mutation = self._mutation(request)
         return Response(
-            self._creation.import_key(request.call, new, form, material, mutation, check_type=check)
+            self._creation.import_key(
+                request.call,
+                new,
+                form,
+                material,
+                mutation,
+                check_type=check,
+                size_bits=key.number("key_size"),
+            )
         )
 
     def _rotate(self, request: RestCall) -> Response:
@@ -165,7 +173,7 @@ class KeyRoutes(ObjectRoutes):
             request.call,
             request.select_object(),
             body.string("target"),
-            documents.release_format(request),
+            documents.release_format(request, is_azure=self._releases.uses_azure_formats),
             encryption_algorithm=body.string("enc"),
             nonce=body.string("nonce"),
         )

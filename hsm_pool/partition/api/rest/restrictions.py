@@ -23,7 +23,7 @@ CREATE_KEY: Final = Schema(
 )
 IMPORT_KEY: Final = Schema(
     *("Hsm", "tags"),
-    key=Schema("kty", "crv", "key_ops", "key_hsm"),
+    key=Schema("kty", "crv", "key_size", "key_ops", "key_hsm"),
     attributes=_NEW_KEY_ATTRIBUTES,
     release_policy=_RELEASE_POLICY,
 )

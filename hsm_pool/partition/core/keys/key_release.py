@@ -7,6 +7,7 @@ be changed until the policy is marked immutable.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from typing import Any
@@ -80,6 +81,8 @@ def check_target(
     authority: str,
     claims: Mapping[str, Any],
     resolve_authority: Callable[[str], str] = str,
+    *,
+    name_claim: bool = False,
 ) -> None:
     """Check the attested claims of the target environment against a key's release policy.
 
@@ -88,13 +91,16 @@ def check_target(
         authority: The attestation authority that issued the claims.
         claims: The claims from the attestation token.
         resolve_authority: Resolves an authority name in the policy to the authority that it refers to.
+        name_claim: Whether the error may name the claim that failed, which is a part of the policy.
 
     Raises:
         KeyReleaseRefused: The policy does not name the authority, or the claims do not meet it.
     """
     try:
         release_policy.require(_with_authorities(policy, resolve_authority), authority, claims)
-    except PolicyNotMet:
+    except PolicyNotMet as unmet:
+        if name_claim and unmet.claim:
+            raise KeyReleaseRefused(f"the claim {json.dumps(unmet.claim)} is missing or differs") from None
         raise KeyReleaseRefused from None
 
 

@@ -162,11 +162,12 @@ def _is_number(value: Any) -> bool:
 
 
 def _equal(found: Any, wanted: str | float | bool) -> bool:
-    """Compare values of one JSON type, or a Boolean claim with the string "true" or "false".
+    """Compare values of one JSON type, or a Boolean or numeric claim with its JSON text, such as "0".
 
-    Source of the exception: the Go SDK's live tests release a key with such a policy.
+    Source of the exception: the live tests of the Go SDK and of Microsoft's sidecar for confidential
+    containers release keys with such policies.
     """
-    if isinstance(found, bool) and isinstance(wanted, str):
+    if isinstance(found, bool | int | float) and isinstance(wanted, str):
         return wanted == json.dumps(found)
     same_type = type(found) is type(wanted) or (_is_number(found) and _is_number(wanted))
     return same_type and bool(found == wanted)

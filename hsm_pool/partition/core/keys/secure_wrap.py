@@ -4,9 +4,9 @@ A secure wrap key encrypts newly generated keys. Those keys can be unwrapped onl
 passes attestation.
 
 Source: Azure Key Vault REST API (secure wrap, secure unwrap) and its clients' samples. A secure wrap key
-allows only secureWrapKey and secureUnwrapKey, is not exportable and has a release policy. If it also allowed
-an ordinary unwrap or decrypt, a caller could obtain the wrapped keys without attestation. These rules help
-keep keys secret (guarantee G3).
+allows only secureWrapKey, secureUnwrapKey and wrapKey, is not exportable and has a release policy. If it also
+allowed an ordinary unwrap or decrypt, a caller could obtain the wrapped keys without attestation. These rules
+help keep keys secret (guarantee G3).
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ WRAPPED_KEY_BYTES: Final = 32
 """The size of the generated key that is wrapped: AES-256, as in Azure."""
 
 OPERATIONS: Final = frozenset({KeyOperation.SECURE_WRAP_KEY, KeyOperation.SECURE_UNWRAP_KEY})
+_ALLOWED_OPERATIONS: Final = OPERATIONS | {KeyOperation.WRAP_KEY}
 
 
 def wraps_securely(operations: Collection[KeyOperation]) -> bool:
@@ -28,16 +29,16 @@ def wraps_securely(operations: Collection[KeyOperation]) -> bool:
 
 
 def check_new(operations: Collection[KeyOperation], *, exportable: bool) -> None:
-    """Check that a new secure wrap key has no other operations and cannot leave the pool.
+    """Check that a new secure wrap key has no operation that reveals wrapped keys, and cannot leave the pool.
 
     Raises:
         InvalidField: The key has another operation or is exportable.
     """
     if not wraps_securely(operations):
         return
-    if not OPERATIONS.issuperset(operations):
+    if not _ALLOWED_OPERATIONS.issuperset(operations):
         raise InvalidField(
-            "a secure wrap key must have no operations other than secureWrapKey and secureUnwrapKey",
+            "a secure wrap key must have no operations other than secureWrapKey, secureUnwrapKey and wrapKey",
             field="key_operations",
         )
     if exportable:
@@ -48,13 +49,17 @@ def check_changed(old: Collection[KeyOperation], new: Collection[KeyOperation]) 
     """Validate an update to a version's key operations.
 
     Raises:
-        InvalidField: The update would turn a secure wrap key into an ordinary key, or the reverse.
+        InvalidField: The update would turn a secure wrap key into an ordinary key or the reverse, or would
+            add wrapKey to it.
     """
     if wraps_securely(old) != wraps_securely(new):
         raise InvalidField(
             "an existing key cannot be changed into a secure wrap key, or from one into an ordinary key",
             field="key_operations",
         )
+    if wraps_securely(new) and KeyOperation.WRAP_KEY in new and KeyOperation.WRAP_KEY not in old:
+        # An environment may rely on the pool having generated every key that this key unwraps.
+        raise InvalidField("wrapKey cannot be added to an existing secure wrap key", field="key_operations")
     check_new(new, exportable=False)
 
 

@@ -156,10 +156,12 @@ class KeyCreation:
         request: Request[A],
         *,
         check_type: TypeCheck | None = None,
+        size_bits: int | None = None,
     ) -> A:
         """Import key material as a new key, or as a new version of an existing key.
 
         ``check_type`` can reject the key after it has been decrypted, and before it is stored.
+        ``size_bits`` is the size that the caller declared, which the key must have.
 
         Raises:
             InvalidField: The material is invalid, or the request lists a key operation that only keys
@@ -168,7 +170,11 @@ class KeyCreation:
         """
         serving = self._partition.serving()
         return commit(
-            serving, call, new, lambda: _imported(serving, call, new, form, data, check_type), request
+            serving,
+            call,
+            new,
+            lambda: _imported(serving, call, new, form, data, check_type, size_bits),
+            request,
         )
 
     def rotate(self, call: Call, key: ObjectReference, request: Request[A]) -> A:
@@ -221,11 +227,22 @@ def commit(
 
 
 def _imported(
-    serving: Serving, call: Call, new: NewKey, form: Form, data: bytes, check_type: TypeCheck | None
+    serving: Serving,
+    call: Call,
+    new: NewKey,
+    form: Form,
+    data: bytes,
+    check_type: TypeCheck | None,
+    size_bits: int | None,
 ) -> Content:
     material = imported_material(serving, call, form, data)
     if check_type:
         check_type(material.key_type, material.curve)
+    if size_bits and size_bits != material.size_bits:
+        raise InvalidField(
+            f"key.key_size must be the size of the key ({material.size_bits} bits), got {size_bits}",
+            field="key.key_size",
+        )
     kind = material.key_type, material.size_bits
     operations = new.key_operations or algorithms.default_key_operations(*kind)
     algorithms.check_key_operations(*kind, operations)

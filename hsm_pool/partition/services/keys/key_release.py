@@ -6,8 +6,12 @@ caller's roles changed during the request (guarantee G2, linearizability).
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from hsm_pool import limits
-from hsm_pool.errors import InvalidField
+from hsm_pool.common import cloud_identity, rest_formats
+from hsm_pool.errors import InvalidField, PermissionDenied
+from hsm_pool.partition.attestation.host_signer import HostSigner
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.keys import key_release
 from hsm_pool.partition.core.model import KeyReleasePolicy, ObjectVersion, Retention
@@ -15,16 +19,35 @@ from hsm_pool.partition.core.state import View, pool_record
 from hsm_pool.partition.crypto import key_transport
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.keys.release_payload import ReleaseFormat, encrypted_key, released_key
-from hsm_pool.partition.services.pipeline import named_objects
+from hsm_pool.partition.services.pipeline import named_objects, operations
 from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.tokens.attestation import AttestationVerifier
 from security_domain.encoding import canonical
+
+
+def may_read_policy(call: Call, view: View, key: ObjectReference) -> bool:
+    """Return whether the caller may get the key, and so can already read its release policy."""
+    action: roles.Action = roles.DataAction.KEYS_READ
+    if call.vault:
+        action = operations.in_vault("/mhsm.keys.v1.KeyService/GetKey", action)
+    try:
+        roles.check(view, replace(call.access_to_object(key), action=action, alternatives=()))
+    except PermissionDenied:
+        return False
+    return True
 
 
 class KeyReleases:
     def __init__(self, partition: Partition, verifier: AttestationVerifier) -> None:
         self._partition = partition
         self._verifier = verifier
+        stored_formats = rest_formats.read(rest_formats.partition_file(partition.settings))
+        self.uses_azure_formats = stored_formats == rest_formats.AZURE
+        """Whether the REST API responds to key release and secure unwrap as Azure does."""
+        self._host_signer: HostSigner | None = None
+        signer_file = cloud_identity.release_signer_file(partition.settings)
+        if signer_file.is_file():  # only a pool with a gateway has Azure's host names
+            self._host_signer = HostSigner(signer_file)
 
     def release(
         self,
@@ -55,17 +78,21 @@ class KeyReleases:
                 field="nonce",
             )
 
-        def decide(view: View) -> tuple[ObjectVersion, KeyReleasePolicy, Retention]:
+        def decide(view: View) -> tuple[ObjectVersion, KeyReleasePolicy, Retention, bool]:
             version = named_objects.active_version(call, view, key)
             policy = key_release.check_exportable(version)
-            return version, policy, pool_record(view).retention
+            return version, policy, pool_record(view).retention, may_read_policy(call, view, key)
 
-        def released(decided: tuple[ObjectVersion, KeyReleasePolicy, Retention]) -> str:
-            version, policy, retention = decided
+        def released(decided: tuple[ObjectVersion, KeyReleasePolicy, Retention, bool]) -> str:
+            version, policy, retention, name_claim = decided
             call.record.key_version, call.record.algorithm = version.version_id, algorithm
             target = self._verifier.verify(target_attestation_token)
             key_release.check_target(
-                policy, target.authority, target.claims, self._verifier.resolve_authority
+                policy,
+                target.authority,
+                target.claims,
+                self._verifier.resolve_authority,
+                name_claim=name_claim,
             )
             encrypted = encrypted_key(algorithm, target, serving.open_material(version))
             name = release_format.key_name(version)
@@ -73,9 +100,10 @@ class KeyReleases:
             if nonce:
                 request["nonce"] = nonce
             response = {"key": released_key(version, policy, retention, name, encrypted)}
-            return self._partition.attester.certify_release(
-                canonical({"request": request, "response": response})
-            )
+            payload = canonical({"request": request, "response": response})
+            if release_format.is_azure and self._host_signer:
+                return self._host_signer.json_web_signature(payload)
+            return self._partition.attester.certify_release(payload)
 
         decision = roles.permitted(call.access_to_object(key), decide)
         conflict_message = "the key or the caller's roles kept changing while it was released"

@@ -18,10 +18,12 @@ _SCHEMA_VERSION: Final = "1.0"
 
 @dataclass(frozen=True, slots=True)
 class ReleaseFormat:
-    """The parts of a key release response that depend on the API: the API version and the key id format."""
+    """The parts of a key release response that depend on the API."""
 
     api_version: str
     key_name: Callable[[ObjectVersion], str]
+    is_azure: bool = False
+    """Whether the response is in the format that Microsoft's clients require."""
 
 
 def encrypted_key(algorithm: str, target: Target, material: SecretBytes) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from hsm_pool.common import algorithms
 from hsm_pool.common.algorithms import Algorithm
@@ -18,10 +18,11 @@ from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.keys import key_release, key_use, secure_wrap
 from hsm_pool.partition.core.model import KeyOperation, ObjectVersion
 from hsm_pool.partition.core.state import View
-from hsm_pool.partition.crypto import operations
+from hsm_pool.partition.crypto import key_transport, operations
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.services.keys.crypto import Use
+from hsm_pool.partition.services.keys.key_release import may_read_policy
 from hsm_pool.partition.services.keys.release_payload import ReleaseFormat, encrypted_key
 from hsm_pool.partition.services.pipeline import named_objects
 from hsm_pool.partition.services.pipeline.call import Call
@@ -31,7 +32,16 @@ from security_domain.encoding import canonical, encode
 T = TypeVar("T")
 
 ENCRYPTION_ALGORITHM: Final = "RSA_AES_KEY_WRAP_256"
-"""The algorithm that encrypts an unwrapped key to the environment. Azure's request cannot choose it."""
+"""The algorithm that encrypts an unwrapped key to the environment in the JWS. A request cannot choose it."""
+
+
+class Unwrapped(NamedTuple):
+    """An unwrapped key, encrypted to the attested environment in two formats."""
+
+    version: ObjectVersion
+    jws: str
+    ciphertext: bytes
+    """Azure's format: one RSA-OAEP-256 block, which is not signed."""
 
 
 class SecureWraps:
@@ -50,7 +60,7 @@ class SecureWraps:
         """
 
         def wrapped(
-            key: LoadedKey, version: ObjectVersion, algorithm: Algorithm
+            key: LoadedKey, version: ObjectVersion, algorithm: Algorithm, _name_claim: bool
         ) -> tuple[ObjectVersion, bytes]:
             new = SecretBytes(os.urandom(secure_wrap.WRAPPED_KEY_BYTES))
             return version, operations.wrap_key(key, algorithm, new.reveal())
@@ -64,8 +74,8 @@ class SecureWraps:
         wrapped_key: bytes,
         target_attestation_token: str,
         release_format: ReleaseFormat,
-    ) -> tuple[ObjectVersion, str]:
-        """Unwrap a key and return it as a JWS, encrypted to the attested environment.
+    ) -> Unwrapped:
+        """Unwrap a key and return it encrypted to the attested environment.
 
         The attestation is checked before unwrapping, so a caller who does not meet the policy learns nothing
         about the ciphertext.
@@ -79,12 +89,16 @@ class SecureWraps:
         """
 
         def unwrapped(
-            key: LoadedKey, version: ObjectVersion, algorithm: Algorithm
-        ) -> tuple[ObjectVersion, str]:
+            key: LoadedKey, version: ObjectVersion, algorithm: Algorithm, name_claim: bool
+        ) -> Unwrapped:
             policy = secure_wrap.policy_of(version)
             target = self._verifier.verify(target_attestation_token)
             key_release.check_target(
-                policy, target.authority, target.claims, self._verifier.resolve_authority
+                policy,
+                target.authority,
+                target.claims,
+                self._verifier.resolve_authority,
+                name_claim=name_claim,
             )
             material = SecretBytes(operations.unwrap_key(key, algorithm, wrapped_key))
             if len(material) != secure_wrap.WRAPPED_KEY_BYTES:
@@ -98,7 +112,11 @@ class SecureWraps:
                 },
                 "response": {"key_hsm": encrypted_key(ENCRYPTION_ALGORITHM, target, material)},
             }
-            return version, self._partition.attester.certify_release(canonical(payload))
+            return Unwrapped(
+                version=version,
+                jws=self._partition.attester.certify_release(canonical(payload)),
+                ciphertext=key_transport.encrypt(target.public_key, material),
+            )
 
         return self._run(call, use, KeyOperation.SECURE_UNWRAP_KEY, unwrapped)
 
@@ -107,26 +125,28 @@ class SecureWraps:
         call: Call,
         use: Use,
         operation: KeyOperation,
-        compute: Callable[[LoadedKey, ObjectVersion, Algorithm], T],
+        compute: Callable[[LoadedKey, ObjectVersion, Algorithm, bool], T],
     ) -> T:
         """Authorize and run a secure wrap or unwrap operation.
 
         The result is returned only if neither the key nor the caller's roles changed while the operation ran.
+        The last argument of ``compute`` says whether the caller may read the key's release policy.
         """
         serving = self._partition.serving()
         replica = serving.replica
 
-        def decide(view: View) -> ObjectVersion:
+        def decide(view: View) -> tuple[ObjectVersion, bool]:
             version = named_objects.active_version(call, view, use.key)
             key_use.check_use(version, operation, replica.object_time_ms())
-            return version
+            return version, may_read_policy(call, view, use.key)
 
-        def run(version: ObjectVersion) -> T:
+        def run(decided: tuple[ObjectVersion, bool]) -> T:
+            version, may_read = decided
             algorithm = algorithms.find(
                 use.algorithm, version.key.key_type, version.key.curve, version.key.size_bits, operation
             )
             call.record.key_version, call.record.algorithm = version.version_id, algorithm.name
-            return compute(serving.load_key(version), version, algorithm)
+            return compute(serving.load_key(version), version, algorithm, may_read)
 
         decision = roles.permitted(call.access_to_object(use.key), decide)
         conflict_message = "the key or the caller's roles kept changing while it was used"

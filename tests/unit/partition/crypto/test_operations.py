@@ -136,7 +136,7 @@ PUBLISHED: dict[str, tuple[set[tuple[KeyType, Curve, int]], set[KeyOperation]]] 
         for mode in ("CBC", "CBCPAD")
     },
     **{f"A{bits}KW": ({(KeyType.OCT, Curve.NONE, bits)}, {W, U, SW, SU}) for bits in (128, 192, 256)},
-    **{f"A{bits}KWPAD": ({(KeyType.OCT, Curve.NONE, bits)}, {SW, SU}) for bits in (128, 192, 256)},
+    **{f"A{bits}KWPAD": ({(KeyType.OCT, Curve.NONE, bits)}, {W, U, SW, SU}) for bits in (128, 192, 256)},
     **{name: (OCT_KINDS, {W, U, SW, SU}) for name in ("CKM_AES_KEY_WRAP", "CKM_AES_KEY_WRAP_PAD")},
     **{f"HS{bits}": (OCT_KINDS, {S, V}) for bits in (256, 384, 512)},
 }
@@ -164,7 +164,9 @@ def test_error_names_the_key_type_and_its_valid_options() -> None:
         errors.AlgorithmNotSupported, match=r"EC P-256: for sign it supports ES256, not RS256"
     ):
         algorithms.find("RS256", KeyType.EC, Curve.P256, 256, KeyOperation.SIGN)
-    with pytest.raises(errors.AlgorithmNotSupported, match=r"oct-256: for wrapKey it supports A256KW, CKM_"):
+    with pytest.raises(
+        errors.AlgorithmNotSupported, match=r"oct-256: for wrapKey it supports A256KW, A256KWPAD, CKM_"
+    ):
         algorithms.find("A128KW", KeyType.OCT, Curve.NONE, 256, KeyOperation.WRAP_KEY)
     with pytest.raises(
         errors.InvalidField, match="type oct must have one of these sizes in bits: 128, 192, 256"

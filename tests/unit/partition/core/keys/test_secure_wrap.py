@@ -41,7 +41,7 @@ from tests.support.states import MutableState
 WRAP, UNWRAP = KeyOperation.SECURE_WRAP_KEY, KeyOperation.SECURE_UNWRAP_KEY
 BOTH = (WRAP, UNWRAP)
 SIZES = {KeyType.RSA: 2048, KeyType.EC: 0, KeyType.OCT: 256, KeyType.AKP: 9_472}
-OTHERS = tuple(operation for operation in KeyOperation if operation not in BOTH)
+OTHERS = tuple(operation for operation in KeyOperation if operation not in {*BOTH, KeyOperation.WRAP_KEY})
 
 
 def secure(*, policy_: KeyReleasePolicy | None = None, **fields: object) -> object:
@@ -63,6 +63,18 @@ def test_a_key_that_wraps_securely_does_nothing_else(one: KeyOperation, other: K
         with pytest.raises(errors.InvalidField):
             run(state, update_command(2, oid("a"), key_operations=changed))
     assert newest(state).key.key_operations == BOTH
+
+
+def test_wrap_key_is_allowed_only_from_creation() -> None:
+    state = MutableState()
+    run(state, secure(key_operations=(KeyOperation.WRAP_KEY, UNWRAP)))
+    for changed in ((KeyOperation.WRAP_KEY,), (KeyOperation.WRAP_KEY, KeyOperation.UNWRAP_KEY, UNWRAP)):
+        with pytest.raises(errors.InvalidField):
+            run(state, update_command(2, oid("a"), key_operations=changed))
+    run(state, update_command(2, oid("a"), key_operations=(KeyOperation.WRAP_KEY, *BOTH)))
+    run(state, update_command(3, oid("a"), key_operations=BOTH))
+    with pytest.raises(errors.InvalidField, match="wrapKey cannot be added"):
+        run(state, update_command(4, oid("a"), key_operations=(KeyOperation.WRAP_KEY, *BOTH)))
 
 
 def test_existing_key_cannot_become_a_secure_wrap_key() -> None:
