@@ -301,3 +301,24 @@ def test_a_seed_warns_only_about_the_secrets_that_it_does_not_supply(machine):
     warnings = machine.run(*MHSM, "apply", "--baseline", "keep", seed).stderr
     assert "Absent cannot be read: the secret does not exist" in warnings
     assert "Supplied" not in warnings
+
+
+STORE_PLACEHOLDERS = """
+send() {
+    curl -sSf -X "$1" -H "Authorization: Bearer $(token "$2")" \\
+        -H 'Content-Type: application/json' "$3" -d "$4"
+}
+send PUT https://vault.azure.net 'https://opened.vault.azure.net/secrets/bus?api-version=7.5' \\
+    '{"value": "User=hunter2;Key=NotSimulated"}'
+graph=https://graph.microsoft.com
+id=$(send POST $graph $graph/v1.0/applications '{"displayName": "job"}' | sed -E 's/.*"id": "([^"]*)".*/\\1/')
+send POST $graph "$graph/v1.0/applications/$id/federatedIdentityCredentials" \\
+    '{"name": "aks", "issuer": "https://aks/ffffffff-0000-1/", "subject": "s", "audiences": ["a"]}'
+"""
+
+
+def test_a_run_names_the_secrets_and_grants_that_got_a_placeholder(machine):
+    printed = machine.run(*MHSM, "run", "sh", "-ec", TOKEN + STORE_PLACEHOLDERS).stderr
+    assert "opened: stored a placeholder in secret bus" in printed
+    assert "used a placeholder in issuer of a federated credential" in printed
+    assert "hunter2" not in printed
