@@ -61,6 +61,7 @@ class Engine:
         self.compat = compat
         self._sync_policy = sync_policy
         self._locks = Locks(documents)
+        self._admission = admission.Admission(documents)
         self._guard = ScopeGuard()
         self._types = {
             kind.name.lower(): kind for provider in (*providers, self._locks) for kind in provider.types()
@@ -132,7 +133,7 @@ class Engine:
         return call, target
 
     def check_policy(self, call: ArmCall) -> None:
-        admission.check(self._documents, call, self._type_of(call.id), report=False)
+        self._admission.check(call, self._type_of(call.id), report=False)
 
     def find(self, call: ArmCall) -> Document | None:
         find = self._type_of(call.id).find
@@ -154,7 +155,7 @@ class Engine:
     def _run(self, kind: ResourceType, handle: Handler, call: ArmCall) -> Response:
         action = f"{call.id.type}/{_VERBS.get(call.request.method, 'read')}"
         request_rules.check(call, action, Directory(self._documents))
-        admission.check(self._documents, call, kind, report=True)
+        self._admission.check(call, kind, report=True)
         return handle(call)
 
     def _type_of(self, target: ResourceId) -> ResourceType:

@@ -203,6 +203,27 @@ def test_the_limit_covers_all_assignments_and_later_edits_of_an_initiative(cloud
     assert cloud.define_shared_parameter(70).is_success
 
 
+def test_a_vault_write_does_not_decode_unchanged_assignments(cloud):
+    def reads():
+        before = cloud.documents.read_count()
+        assert cloud.put_vault(enableRbacAuthorization=True) == 200
+        return cloud.documents.read_count() - before
+
+    without_assignments = reads()
+    for name in "abc":
+        cloud.assign(name=name)
+    assert [reads(), reads()] == [without_assignments + 3, without_assignments]
+
+
+def test_a_reset_replaces_the_decoded_assignments(cloud):
+    cloud.assign()
+    cloud.documents.set_baseline()
+    cloud.assign(parameters=effect("Audit"))
+    assert cloud.put_vault() == 200
+    cloud.documents.reset("next")
+    assert cloud.put_vault() == DENIED
+
+
 def test_assignments_from_before_the_limit_work_but_cannot_grow(cloud, monkeypatch):
     cloud.define_shared_parameter(3)
     cloud.assign(INITIATIVE, name="large", parameters={})

@@ -9,14 +9,23 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Iterator
-from typing import Final
+from dataclasses import replace
+from typing import Final, NamedTuple
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.policy import assignments
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.common import arm_json, compat_rules
-from hsm_pool.common.azure_policy.model import Effect, ResourceFacts, Target, Violation, evaluate
+from hsm_pool.common.azure_policy.model import (
+    AssignedRule,
+    Effect,
+    ResourceFacts,
+    Target,
+    Violation,
+    evaluate,
+)
+from hsm_pool.common.azure_policy.pool_policy import ScopedRules
 from hsm_pool.common.azure_policy.resource_rules import CONNECTIONS
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, ResourceId
@@ -26,48 +35,76 @@ TARGETS: Final = {target.lower(): target for target in (Target.VAULT, Target.HSM
 """By lowercase resource type."""
 
 
-def check(documents: DocumentStore, call: ArmCall, kind: ResourceType, *, report: bool) -> None:
-    """Raise ApiError if a rule denies the request.
-
-    If ``report`` is true, record a finding for each rule that would deny it if it were enforced.
-    """
-    if call.request.method not in {"PUT", "PATCH"} or call.id.type.lower() not in TARGETS:
-        return
-    violations = list(_violations(documents, call, kind))
-    if denials := [(violation, message) for violation, message in violations if violation.rule.denies]:
-        # The pool has not authorized a vault's request yet, and the denial reveals assignments.
-        call.permissions.require(
-            f"{call.id.type}/write", _stored_id(call, call.engine.find(call.to(call.id)))
-        )
-        raise _denial(call.id, denials)
-    for violation, _ in violations if report else ():
-        message = f"wrote the resource '{call.id.name}'. {violation}"
-        call.report(compat_rules.AZURE_POLICY, message.removesuffix("."))
+class _DenyRule(NamedTuple):
+    assignment: ScopedRules
+    """Only its scopes."""
+    rule: AssignedRule
+    message: str
 
 
-def _violations(
-    documents: DocumentStore, call: ArmCall, kind: ResourceType
-) -> Iterator[tuple[Violation, str]]:
-    """Yield each violation of a rule with the effect Deny, and the assignment's message for it."""
-    target = TARGETS[call.id.type.lower()]
-    rules = [
-        (scoped, rule, entry["message"])
-        for assignment in documents.below(SUBSCRIPTION_KEY, assignments.TYPE)
-        for scoped in [assignments.scoped_rules(assignment)]
-        for rule, entry in zip(scoped.rules, assignment[assignments.RULES], strict=True)
-        if rule.definition.target is target and rule.effect is Effect.DENY
-    ]
-    if not rules or call.id.is_collection:
-        return
-    stored = call.engine.find(call.to(call.id))
-    properties = _properties(call, kind, stored)
-    if properties is None:
-        return
-    facts = ResourceFacts(target, properties, call.request.query["api-version"])
-    keys = {call.id.key, _stored_id(call, stored).key}
-    for scoped, rule, message in rules:
-        if any(map(scoped.applies_to, keys)):
-            yield from ((found, message) for found in evaluate([rule], facts, time.time_ns() // 1_000_000))
+class Admission:
+    """Thread-safe."""
+
+    def __init__(self, documents: DocumentStore) -> None:
+        self._documents = documents
+        self._cache: dict[bytes, list[_DenyRule]] = {}
+        """The rules of each stored assignment by its version, so that it is decoded only once."""
+
+    def check(self, call: ArmCall, kind: ResourceType, *, report: bool) -> None:
+        """Raise ApiError if a rule denies the request.
+
+        If ``report`` is true, record a finding for each rule that would deny it if it were enforced.
+        """
+        if call.request.method not in {"PUT", "PATCH"} or call.id.type.lower() not in TARGETS:
+            return
+        violations = list(self._violations(call, kind))
+        if denials := [(violation, message) for violation, message in violations if violation.rule.denies]:
+            # The pool has not authorized a vault's request yet, and the denial reveals assignments.
+            call.permissions.require(
+                f"{call.id.type}/write", _stored_id(call, call.engine.find(call.to(call.id)))
+            )
+            raise _denial(call.id, denials)
+        for violation, _ in violations if report else ():
+            message = f"wrote the resource '{call.id.name}'. {violation}"
+            call.report(compat_rules.AZURE_POLICY, message.removesuffix("."))
+
+    def _violations(self, call: ArmCall, kind: ResourceType) -> Iterator[tuple[Violation, str]]:
+        """Yield each violation of a rule with the effect Deny, and the assignment's message for it."""
+        target = TARGETS[call.id.type.lower()]
+        rules = [entry for entry in self._rules() if entry.rule.definition.target is target]
+        if not rules or call.id.is_collection:
+            return
+        stored = call.engine.find(call.to(call.id))
+        properties = _properties(call, kind, stored)
+        if properties is None:
+            return
+        facts = ResourceFacts(target, properties, call.request.query["api-version"])
+        keys = {call.id.key, _stored_id(call, stored).key}
+        for scoped, rule, message in rules:
+            if any(map(scoped.applies_to, keys)):
+                for violation in evaluate([rule], facts, time.time_ns() // 1_000_000):
+                    yield violation, message
+
+    def _rules(self) -> list[_DenyRule]:
+        with self._documents.transaction():  # also guards the cache
+            current = {}
+            for key, version in self._documents.versions(SUBSCRIPTION_KEY, assignments.TYPE).items():
+                if version in self._cache:
+                    current[version] = self._cache[version]
+                else:
+                    current[version] = self._decode(key)
+            self._cache = current
+        return [entry for entries in current.values() for entry in entries]
+
+    def _decode(self, key: str) -> list[_DenyRule]:
+        assignment = self._documents.get(key)
+        assert assignment
+        scoped = assignments.scoped_rules(assignment)
+        return [
+            _DenyRule(replace(scoped, rules=()), rule, entry["message"])
+            for rule, entry in zip(scoped.rules, assignment[assignments.RULES], strict=True)
+            if rule.effect is Effect.DENY and not rule.definition.target.is_data_plane
+        ]
 
 
 def _stored_id(call: ArmCall, stored: Document | None) -> ResourceId:
