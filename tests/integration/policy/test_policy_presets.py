@@ -32,7 +32,6 @@ from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.client import CloudClient, CloudError
 from hsm_pool.errors import DisallowedByPolicy
-from hsm_pool.seed.policies import SeededPolicies
 
 def assert_denied(pool, vault="kv1"):
     with pool.client() as client, pytest.raises(DisallowedByPolicy, match="Enforce-GR-KeyVault"):
@@ -49,13 +48,6 @@ def test_only_the_seed_is_exempt(managed_hsm, key_vault):
     assert [change.action for change in applied.changes] == ["unchanged", "created", "created"]
     assert "content type" in applied.warnings[0]
     assert_denied(managed_hsm, key_vault.name)
-
-def test_the_next_seed_ends_an_interrupted_exemption(managed_hsm):
-    policies = SeededPolicies(managed_hsm.connection, seed.load({}))
-    with policies.excluding(["kv1"], ""):
-        policies._remove_exclusions = lambda: None
-    seed.apply(managed_hsm, {}, baseline="keep")
-    assert_denied(managed_hsm)
 
 def test_templates_are_checked(mhsm_seed):
     with pytest.raises(CloudError, match="RequestDisallowedByPolicy"):
@@ -122,9 +114,20 @@ def test_one_audit_run_lists_the_denials_of_the_seed_and_the_program(tmp_path):
     (tmp_path / "seed.yaml").write_text(
         "deployments: [unprotected.json]\nvaults: {kv1: {secrets: {untyped: x}}}"
     )
-    options = ["--temporary", "--strict", "--azure-policy=landing-zone-audit", "--seed-file=seed.yaml"]
+    options = [
+        "--temporary",
+        "--name=first",
+        "--strict",
+        "--azure-policy=landing-zone-audit",
+        "--seed-file=seed.yaml",
+    ]
     program = [sys.executable, "-m", "hsm_pool.cli", "key", "create", "permanent", "--type", "EC"]
     output = run_module(tmp_path, "hsm_pool.cli", "run", *options, "--", *program)
 
-    for name in ("unprotected", "untyped", "permanent"):
-        assert any(name in line and "Enforce-GR-KeyVault" in line for line in output.splitlines()), name
+    for text in (
+        "the seed wrote the resource 'unprotected'",
+        "1x kv1: the seed wrote secret untyped",
+        "1x first: wrote key permanent",
+    ):
+        assert any(text in line and "Enforce-GR-KeyVault" in line for line in output.splitlines()), output
+    assert "kv1: wrote secret untyped" not in output

@@ -1,20 +1,28 @@
 """``mhsm policy report``, and the lists of facts that it reads."""
 
 import json
+import signal
+import subprocess
+import sys
 
 import pytest
 
 from hsm_pool import limits, seed
+from hsm_pool.client import audit_calls, data_directory, tokens
+from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.client import CloudClient
 from hsm_pool.common.azure_policy.model import DEFINITIONS_PATH, FACTS_PATH
-from hsm_pool.errors import DisallowedByPolicy
+from hsm_pool.errors import DisallowedByPolicy, VersionsDiffer
+from hsm_pool.seed.policies import SeededPolicies
+from mhsm.audit.v1 import audit_pb2
 from tests.support.rest_client import RestClient
-from tests.support.running_pool import mhsm
+from tests.support.running_pool import mhsm, until
 from tests.support.second_hsm import SECOND
 from tests.support.vault_client import VaultClient
 
 DAY_MS = 86_400_000
 CRYPTO_USER = "21dbd100-6940-42c2-9190-5d6cb909625b"
+SECRET_EXPIRY = "98728c90-32c7-4049-8429-847dc0f4fe37"
 SECRETS = {f"s{index:02}": "hunter2" for index in range(limits.PAGE_SIZE_MAX + 1)}
 SEED = {
     "keys": {"signer": "EC"},
@@ -64,8 +72,11 @@ class Governance:
             "parameters": {name: {"value": value} for name, value in values.items()},
             "notScopes": [f"{self.cloud.subscription}/resourceGroups/{group}" for group in excluded],
         }
+        return self.cloud.call("PUT", self.target(definition), {"properties": properties})
+
+    def target(self, definition):
         path = f"{self.cloud.subscription}/providers/Microsoft.Authorization/policyAssignments/{definition}"
-        self.cloud.call("PUT", f"{path}?api-version=2023-04-01", {"properties": properties})
+        return f"{path}?api-version=2023-04-01"
 
     def report(self, *options):
         """Return the names that violate a rule, and those that were not checked."""
@@ -105,6 +116,99 @@ def test_a_deny_assignment_rejects_new_keys_and_reports_existing_ones(testing_po
     with testing_pool.client() as user, pytest.raises(DisallowedByPolicy):
         user.create_key("lasting", key_type="EC", curve="P-256")
     assert governance.report("--deny-only") == (["managedHSMs/first/keys/signer"], [])
+
+
+@pytest.mark.pool
+@pytest.mark.slow
+def test_only_the_seeds_own_requests_are_exempt_and_they_are_audited(testing_pool):
+    governance = Governance(testing_pool)
+    assignment = governance.assign(SECRET_EXPIRY, effect="Deny")
+    denied_meanwhile = []
+
+    def write_as_other_callers(*_):
+        owner = tokens.development_token(testing_pool.connection, "development")["access_token"]
+        for options in ({}, {"token": owner}):
+            with Pool(testing_pool.connection, **options) as other, pytest.raises(DisallowedByPolicy):
+                other.set_secret("vaults/kv1/secrets/other", "x")
+        denied_meanwhile.append(governance.cloud.call("GET", governance.target(SECRET_EXPIRY)))
+
+    content = {"vaults": {"kv1": {"secrets": {"exempted": "x", "batched": "y"}}}}
+    applied = seed.apply(testing_pool.directory, content, baseline="keep", progress=write_as_other_callers)
+    assert [change.action for change in applied.changes] == ["unchanged", "created", "created"]
+    assert "The seed was exempted" in applied.warnings[0]
+    assert denied_meanwhile == [assignment] * 2
+
+    query = audit_calls.query_records(
+        audit_pb2.QueryRecordsRequest(operation_name="SecretSet", page_size=1000)
+    )
+    with testing_pool.client("administrator") as administrator:
+        records = [json.loads(record.json) for record in administrator.call(query, 0).records]
+    exempted = [record["properties"] for record in records if "policyExemptions" in record["properties"]]
+    assert [entry["exemptedAssignments"] for entry in exempted] == [assignment["id"]] * 2
+
+
+@pytest.mark.full
+@pytest.mark.pool
+@pytest.mark.slow
+def test_a_partition_that_ignores_the_exemption_is_named_as_the_cause(testing_pool):
+    Governance(testing_pool).assign(SECRET_EXPIRY, effect="Deny")
+    exemption = SeededPolicies(testing_pool.connection, seed.load({})).exemption("Denied.")
+    with pytest.raises(VersionsDiffer, match="upgrade it first"), exemption, testing_pool.client() as user:
+        user.set_secret("vaults/kv1/secrets/other", "x")  # without the token, as release 1.1 treats it
+
+
+@pytest.mark.full
+@pytest.mark.pool
+@pytest.mark.slow
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP, signal.SIGKILL])
+def test_an_interrupted_seed_leaves_the_policy_in_force(testing_pool, tmp_path, number):
+    governance = Governance(testing_pool)
+    governance.assign(SECRET_EXPIRY, effect="Deny")
+    file = tmp_path / "seed.json"
+    file.write_text(json.dumps({"vaults": {"kv1": {"secrets": {f"n{index}": "v" for index in range(3000)}}}}))
+    command = [sys.executable, "-m", "hsm_pool.cli", "apply", file, "--baseline=keep", governance.directory]
+    with testing_pool.client() as user, subprocess.Popen(command, stdout=subprocess.DEVNULL) as applying:
+        until(
+            lambda: len(list(user.list_secrets("kv1"))) > len(SEED["vaults"]["kv1"]["secrets"]) + 1,
+            30,
+            "a write",
+        )
+        applying.send_signal(number)
+        assert applying.wait(60) == (-number if number == signal.SIGKILL else 130)
+        with pytest.raises(DisallowedByPolicy):
+            user.set_secret("vaults/kv1/secrets/other", "x")
+
+
+@pytest.mark.full
+@pytest.mark.pool
+@pytest.mark.slow
+def test_a_start_removes_only_the_exclusions_that_release_1_1_left(testing_pool):
+    governance = Governance(testing_pool)
+    assignment = governance.assign(SECRET_EXPIRY, ["own", "mhsm"], effect="Deny")
+    own, leftover = assignment["properties"]["notScopes"]
+    journal = testing_pool.directory / data_directory.SEED_EXCLUSIONS
+    journal.write_text(json.dumps({assignment["id"]: [leftover], f"{assignment['id']}-deleted": [leftover]}))
+    violations, gaps = governance.report()
+    assert (violations, len(gaps)) == ([], 1)
+
+    mhsm("up", governance.directory)
+    assert governance.cloud.call("GET", governance.target(SECRET_EXPIRY))["properties"]["notScopes"] == [own]
+    assert not journal.exists()
+    with testing_pool.client() as user, pytest.raises(DisallowedByPolicy):
+        user.set_secret("vaults/kv1/secrets/other", "x")
+
+
+@pytest.mark.full
+@pytest.mark.pool
+@pytest.mark.slow
+def test_a_report_that_checks_nothing_says_so(testing_pool):
+    governance = Governance(testing_pool)
+    text = mhsm("policy", "report", governance.directory).stdout
+    assert text.startswith("not checked: ")
+    assert "0 violations" not in text
+    assert mhsm("policy", "report", "-g", "typo", governance.directory, check=False).returncode == 1
+    governance.assign(SECRET_EXPIRY)
+    assert mhsm("policy", "report", "-g", "typo", governance.directory, check=False).returncode == 1
 
 
 @pytest.mark.full

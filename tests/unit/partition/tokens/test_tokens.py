@@ -611,3 +611,7 @@ def test_the_token_cache_is_bounded(harness: Harness, monkeypatch: pytest.Monkey
     for token in tokens:
         harness.verifier.verify(token)
     assert 1 <= sum(harness.verifier.known(token_digest(token)) is not None for token in tokens) <= 2
+
+
+def test_a_configured_issuer_cannot_exempt_a_caller_from_azure_policy(harness: Harness) -> None:
+    assert not harness.verifier.verify(signed(mhsm_policy_exempt=True)).policy_exempt
