@@ -72,7 +72,7 @@ def apply(
     This function is idempotent. It does not change or delete anything that the seed does not declare.
 
     The requests are sent as the pool's built-in clients, ``administrator`` and ``application``. Templates
-    are deployed first, by the development client.
+    are deployed first, by the development client, which also writes the objects that Azure Policy denies.
 
     Args:
         pool: A data directory, a Connection, or an object with a ``connection``, such as a Pool.

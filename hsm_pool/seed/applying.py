@@ -97,8 +97,8 @@ def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[in
         try:
             changes += _objects(application, seed, contents, progress)
         except DisallowedByPolicy as denial:
-            with policies.excluding({item.entry.vault for item in seed.objects}, denial.message):
-                changes += _resume_objects(application, seed, contents, progress)
+            with policies.exemption(denial.message) as token, Pool(connection, token=token) as exempt:
+                changes += _resume_objects(exempt, seed, contents, progress)
         for assignment in seed.role_assignments:
             with _located(assignment.where):
                 action = _role_assignment(administrator, assignment)

@@ -1,14 +1,12 @@
 """Creates a seed's policy assignments, and lets the seed write objects that they deny.
 
-Partitions exempt no caller. After a denial, the seed therefore acts as a subscription owner would: it adds
-its vaults to the assignments' ``notScopes``, writes, and removes them again.
+After a denial, the seed sends its remaining writes with a token that exempts them. No assignment changes.
 """
 
 from __future__ import annotations
 
 import json
-import time
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cached_property
 from http import HTTPStatus
@@ -21,21 +19,15 @@ from hsm_pool.client.connection import Connection
 from hsm_pool.client.data_directory import ADMISSION_POLICY, SEED_EXCLUSIONS
 from hsm_pool.cloud.client import CloudClient, CloudError, Document
 from hsm_pool.cloud.deploying import QUERY
-from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.azure_policy import pool_policy
 from hsm_pool.common.file_locks import try_lock
-from hsm_pool.common.resource_ids import ResourceId, contains
 from hsm_pool.errors import DisallowedByPolicy, VersionsDiffer
 from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
 from hsm_pool.seed.model import Action, Change, InvalidSeed, PolicyAssignment, PolicyMember, Seed
 
 _AUTHORIZATION: Final = "providers/Microsoft.Authorization"
 _KEY_VAULT: Final = "providers/Microsoft.KeyVault"
-_JOURNAL: Final = "seed-policy-exclusions.json"
-"""The scopes that were added to each assignment. If the process is killed, the next seed removes them."""
 _DENIAL: Final = "was disallowed by policy"
-_LOCK_SECONDS: Final = 120.0
-_POLL_SECONDS: Final = 0.05
 
 
 class SeededPolicies:
@@ -51,7 +43,6 @@ class SeededPolicies:
         self._connection = connection
         self._seed = seed
         self._actions: dict[str, Action] = {}
-        self._journal = Path(connection.data_directory) / _JOURNAL
 
     @property
     def changes(self) -> list[Change]:
@@ -59,36 +50,13 @@ class SeededPolicies:
 
     def converge(self, *, final: bool = False) -> None:
         """Write the assignments whose scope exists. If ``final`` is true, every scope must exist."""
-        if not (self._seed.policies or self._journal.exists()):
-            return
-        with self._locked():
-            for assignment in self._seed.policies:
-                try:
-                    self._assign(assignment)
-                except CloudError as error:
-                    if final or error.status not in {HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST}:
-                        error.args = (f"{assignment.where}: {error}",)
-                        raise
-
-    @contextmanager
-    def excluding(self, vaults: Collection[str], denial: str) -> Iterator[None]:
-        """Exclude vaults from all assignments during the block. "" stands for the Managed HSM."""
-        with self._locked():
-            scopes = [self._resolve(f"/vaults/{name}") if name else self._hsm_id() for name in sorted(vaults)]
-            added: dict[str, list[str]] = {}
+        for assignment in self._seed.policies:
             try:
-                for assignment in self._list(f"{_AUTHORIZATION}/policyAssignments"):
-                    outer = ResourceId.parse(assignment["id"]).parent.key
-                    current = assignment["properties"].get("notScopes", [])
-                    inside = [scope for scope in scopes if contains(outer, ResourceId.parse(scope).key)]
-                    if new := [scope for scope in inside if scope not in current]:
-                        added[assignment["id"]] = new
-                        write_atomically(self._journal, json.dumps(added).encode())
-                        self._set_not_scopes(assignment["id"], [*current, *new])
-                yield
-            finally:
-                self._remove_exclusions()
-        self.warnings.append(f"{denial} The seed was exempted; mhsm policy report lists all violations.")
+                self._assign(assignment)
+            except CloudError as error:
+                if final or error.status not in {HTTPStatus.NOT_FOUND, HTTPStatus.BAD_REQUEST}:
+                    error.args = (f"{assignment.where}: {error}",)
+                    raise
 
     @contextmanager
     def exemption(self, denial: str) -> Iterator[str]:
@@ -155,40 +123,6 @@ class SeededPolicies:
         ids: Iterator[str] = (vault["id"] for vault in self._list(f"{_KEY_VAULT}/vaults"))
         default = f"{self._client.subscription}/resourceGroups/{DEFAULT_GROUP}/{_KEY_VAULT}{scope}"
         return next((vault_id for vault_id in ids if vault_id.lower().endswith(scope)), default)
-
-    def _hsm_id(self) -> str:
-        name = self._client.gateway.hsm_name.lower()
-        return next(
-            str(hsm["id"]) for hsm in self._list(f"{_KEY_VAULT}/managedHSMs") if hsm["name"].lower() == name
-        )
-
-    def _remove_exclusions(self) -> None:
-        if not self._journal.exists():
-            return
-        for assignment_id, added in json.loads(self._journal.read_bytes()).items():
-            if stored := self._get(assignment_id):
-                current = stored["properties"].get("notScopes", [])
-                self._set_not_scopes(assignment_id, [scope for scope in current if scope not in added])
-        self._journal.unlink()
-
-    def _set_not_scopes(self, assignment_id: str, scopes: list[str]) -> None:
-        self._client.call("PATCH", quote(assignment_id) + QUERY, {"properties": {"notScopes": scopes}})
-
-    @contextmanager
-    def _locked(self) -> Iterator[None]:
-        """Wait for the seeds of other processes, such as pytest-xdist workers that share the pool."""
-        deadline = time.monotonic() + _LOCK_SECONDS
-        lock = self._journal.with_suffix(".lock")
-        lock.touch()
-        while True:
-            with try_lock(lock) as descriptor:
-                if descriptor is not None:
-                    self._remove_exclusions()
-                    yield
-                    return
-            if time.monotonic() > deadline:
-                raise CloudError(f"another seed has held the policy assignments for {_LOCK_SECONDS:g} s")
-            time.sleep(_POLL_SECONDS)
 
     def _get(self, resource_id: str) -> Document:
         return self._client.find(quote(resource_id) + QUERY)

@@ -4,6 +4,7 @@ import json
 import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -13,6 +14,8 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.cloud.client import CloudClient
 from hsm_pool.common.azure_policy.model import DEFINITIONS_PATH, FACTS_PATH
 from hsm_pool.errors import DisallowedByPolicy, VersionsDiffer
+from hsm_pool.partition.audit.record import timestamp
+from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
 from hsm_pool.seed.policies import SeededPolicies
 from mhsm.audit.v1 import audit_pb2
 from tests.support.rest_client import RestClient
@@ -124,6 +127,8 @@ def test_only_the_seeds_own_requests_are_exempt_and_they_are_audited(testing_poo
     governance = Governance(testing_pool)
     assignment = governance.assign(SECRET_EXPIRY, effect="Deny")
     denied_meanwhile = []
+    began = timestamp(time.time_ns() // 1_000_000)
+    request = audit_pb2.QueryRecordsRequest(operation_name="SecretSet", from_time=began)
 
     def write_as_other_callers(*_):
         owner = tokens.development_token(testing_pool.connection, "development")["access_token"]
@@ -138,9 +143,7 @@ def test_only_the_seeds_own_requests_are_exempt_and_they_are_audited(testing_poo
     assert "The seed was exempted" in applied.warnings[0]
     assert denied_meanwhile == [assignment] * 2
 
-    query = audit_calls.query_records(
-        audit_pb2.QueryRecordsRequest(operation_name="SecretSet", page_size=1000)
-    )
+    query = audit_calls.query_records(request)
     with testing_pool.client("administrator") as administrator:
         records = [json.loads(record.json) for record in administrator.call(query, 0).records]
     exempted = [record["properties"] for record in records if "policyExemptions" in record["properties"]]
@@ -184,7 +187,7 @@ def test_an_interrupted_seed_leaves_the_policy_in_force(testing_pool, tmp_path, 
 @pytest.mark.slow
 def test_a_start_removes_only_the_exclusions_that_release_1_1_left(testing_pool):
     governance = Governance(testing_pool)
-    assignment = governance.assign(SECRET_EXPIRY, ["own", "mhsm"], effect="Deny")
+    assignment = governance.assign(SECRET_EXPIRY, ["own", DEFAULT_GROUP], effect="Deny")
     own, leftover = assignment["properties"]["notScopes"]
     journal = testing_pool.directory / data_directory.SEED_EXCLUSIONS
     journal.write_text(json.dumps({assignment["id"]: [leftover], f"{assignment['id']}-deleted": [leftover]}))
