@@ -19,7 +19,7 @@ from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from hsm_pool.cli.common.suggestions import firewall_hints, print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from hsm_pool.common.audit_record import AuditRecord
 
 _FINDINGS_TIMEOUT_SECONDS: Final = 3.0
+_FETCH_ERRORS: Final = (tokens.NoIssuer, OSError, ValueError, http.client.HTTPException)
 _FINDINGS_ATTEMPTS_MAX: Final = 2
 """An incomplete report is requested again, because a busy partition may have missed the short timeout."""
 _FINDINGS_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -68,36 +69,55 @@ def warn_of_dropped_selector(connection: Connection, since_ms: int, run_id: str)
             echo(_SELECTOR_HINT, err=True)
 
 
+def _fetch_findings(connection: Connection, since_ms: int, run_id: str) -> dict[str, Any]:
+    assert connection.rest
+    token = tokens.development_token(connection, "administrator")["access_token"]
+    request = urllib.request.Request(  # noqa: S310 - the pool's https URL
+        f"{connection.rest.url}/_mhsm/compat/findings?since={since_ms}&run={run_id}",
+        headers={"Authorization": f"Bearer {token}"},
+    )
+    opener = issuer_server.opener(connection.rest.ca_file)
+    for _ in range(_FINDINGS_ATTEMPTS_MAX):
+        with opener.open(request, timeout=_FINDINGS_TIMEOUT_SECONDS) as response:
+            report: dict[str, Any] = json.loads(response.read(_FINDINGS_BYTES_MAX))
+        if not report["missing_partitions"]:
+            break
+    return report
+
+
+def findings_so_far(connection: Connection) -> list[Mapping[str, object]]:
+    """Return a new pool's findings before its program starts, which are those of its seed."""
+    try:
+        return list(_fetch_findings(connection, 0, "")["findings"])
+    except _FETCH_ERRORS:
+        echo(f"{POLICY_GAP}: the pool did not return those of the seed", err=True)
+        return []
+
+
 def summarize_findings(
-    connection: Connection, since_ms: int, run_id: str = "", earlier: Sequence[Mapping[str, object]] = ()
+    connection: Connection,
+    since_ms: int,
+    run_id: str = "",
+    seed_findings: Sequence[Mapping[str, object]] = (),
 ) -> list[str]:
     """Return lines of text that summarize the recent requests that Azure would have rejected.
 
     Only requests since ``since_ms`` (Unix time in milliseconds) are included, except those that are tagged
     with another run. The last lines say why findings may be missing.
 
-    ``earlier`` has further findings, which the pool no longer stores.
+    ``seed_findings`` are added, and labeled as the seed's.
     """
     if connection.rest is None:
         return []
     try:
-        token = tokens.development_token(connection, "administrator")["access_token"]
-        request = urllib.request.Request(  # noqa: S310 - the pool's https URL
-            f"{connection.rest.url}/_mhsm/compat/findings?since={since_ms}&run={run_id}",
-            headers={"Authorization": f"Bearer {token}"},
-        )
-        opener = issuer_server.opener(connection.rest.ca_file)
-        for _ in range(_FINDINGS_ATTEMPTS_MAX):
-            with opener.open(request, timeout=_FINDINGS_TIMEOUT_SECONDS) as response:
-                report = json.loads(response.read(_FINDINGS_BYTES_MAX))
-            if not report["missing_partitions"]:
-                break
-    except (tokens.NoIssuer, OSError, ValueError, http.client.HTTPException):
+        report = _fetch_findings(connection, since_ms, run_id)
+    except _FETCH_ERRORS:
         from hsm_pool.seed.policies import has_had_assignments  # slow to import
 
         gap = POLICY_GAP if has_had_assignments(connection) else "compatibility findings were not checked"
         return [f"{gap}: the pool did not return them"]
-    findings: list[Finding] = [SimpleNamespace(**finding) for finding in (*earlier, *report["findings"])]
+    labeled = [{**finding, "message": f"the seed {finding['message']}"} for finding in seed_findings]
+    findings: list[Finding] = [SimpleNamespace(**finding) for finding in (*labeled, *report["findings"])]
     gaps = policy_overflow(findings, report["discarded"])
     if hosted_directory(Path(connection.data_directory), "").exists():
         from hsm_pool.tools import hosted_findings  # slow to import

@@ -18,6 +18,7 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.progress import progress_bars
 from hsm_pool.cli.pool import cloud_options
 from hsm_pool.cli.pool.network_options import network_option, origin_of, own_gateway
+from hsm_pool.client.data_directory import SEED_EXCLUSIONS
 from hsm_pool.cloud.client import CloudClient, CloudError
 from hsm_pool.common.azure_policy.model import AssignedRule, Effect
 from hsm_pool.tools import policy_report
@@ -70,6 +71,8 @@ def report_command(
             report = policy_report.create(client_for, group, include, partial(progress, "vaults and HSMs"))
         except CloudError as error:
             fail(f"cannot read the assignments: {error}", _HELP, FAILED if error.status else UNREACHABLE)
+    if (directory / SEED_EXCLUSIONS).exists():
+        report.gaps.append("the vaults that an interrupted seed excluded: mhsm up includes them again")
     output.report(report.to_json(), as_json=as_json, text=list(_lines(report)))
     if report.gaps:
         advice = f"the caller needs list rights, and --network for a vault behind a firewall\n{_HELP}"

@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 
 from hsm_pool import limits
-from hsm_pool.common import compat_rules, run_tags
+from hsm_pool.common import cloud_identity, compat_rules, run_tags
 from hsm_pool.common.azure_policy.model import Violation
 from hsm_pool.common.compat_rules import CompatRule
 from hsm_pool.errors import InvalidField, PermissionDenied
@@ -73,6 +73,8 @@ class Compatibility:
         self._peers = PeerBroadcast(settings)
         self._findings = FindingLog()
         self.strict_rules = compat_rules.enforced(strict=settings.strict, exceptions=settings.strict_except)
+        cloud = cloud_identity.load(settings)
+        self._hsm_name = cloud.hsm_name.lower() if cloud else ""
         self.tenant_id = str(uuid.UUID(settings.pool_id))
         self._reporter = str(uuid.uuid5(uuid.UUID(settings.pool_id), compat_rules.REPORTER))
         self.budgets = Budgets()
@@ -101,7 +103,7 @@ class Compatibility:
             (written.label, written.vault) if written else (compat_rules.VAULT_SETTINGS, operation.vault)
         )
         message = f"wrote {label}. {violation}".removesuffix(".")[: limits.FINDING_MESSAGE_LENGTH_MAX]
-        self.record(compat_rules.AZURE_POLICY, vault, message, operation.http.user_agent)
+        self.record(compat_rules.AZURE_POLICY, vault or self._hsm_name, message, operation.http.user_agent)
 
     def require_reporter(self, call: Call) -> None:
         """Raise PermissionDenied unless the caller is the cloud process, which records its findings here."""
