@@ -12,7 +12,7 @@ from typing import Any, Final, cast
 
 from hsm_pool import __version__, limits
 from hsm_pool.common.guids import GUID
-from hsm_pool.partition.api.rest.call import API_VERSION, API_VERSION_OPTIONAL, Response, RestCall, Route
+from hsm_pool.partition.api.rest.call import API_VERSION, Response, RestCall, Route, requires_api_version
 from hsm_pool.partition.api.rest.certificate_routes import CertificateRoutes
 from hsm_pool.partition.api.rest.secret_routes import SecretRoutes
 from hsm_pool.partition.api.rest.server import all_routes
@@ -119,7 +119,7 @@ def _operation(route: Route, exchange: Exchange, first_path: str) -> dict[str, A
         "security": [{"token": [action.full_name for action in rule.actions]}],
         "parameters": [
             *(_parameter(name, "path", required=True) for name in names),
-            _parameter("api-version", "query", required=route.path not in API_VERSION_OPTIONAL),
+            _parameter("api-version", "query", required=requires_api_version(route.path, in_vault=False)),
             *(_parameter(name, "query", required=False) for name in exchange.query),
         ],
         "responses": {

@@ -29,14 +29,15 @@ from security_domain.errors import InvalidFile
 
 API_VERSION: Final = re.compile(r"7\.\d(-preview(\.\d)?)?|20\d\d-\d\d-\d\d(-preview)?", re.ASCII)
 """Matches every API version that Managed HSM clients send. All versions have the same routes here."""
-API_VERSION_OPTIONAL: Final = frozenset(
-    {"/securitydomain/download/pending", "/securitydomain/upload/pending"}
-)
-"""Routes whose api-version parameter is optional, because older generated clients, such as the one in
-Terraform's azurerm provider, omit it.
-"""
 OWN_ROUTES: Final = "/_mhsm/"
-"""Prefix of the simulator's own routes, which need no api-version."""
+"""Prefix of the simulator's own routes."""
+_API_VERSION_OPTIONAL: Final = (
+    OWN_ROUTES,
+    "/keys/<name>",  # Microsoft's OpenSSL engine and provider omit it
+    "/securitydomain/download/pending",  # Terraform's azurerm provider omits it
+    "/securitydomain/upload/pending",
+)
+"""Prefixes of the Managed HSM's routes that need no api-version."""
 _DEFAULT_API_VERSION: Final = "7.4"
 _BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 _DIGITS_MAX: Final = 9
@@ -84,8 +85,9 @@ class RestCall:
         self._route_path = route_path
         self.call = call
         self.names = names
-        optional = route_path in API_VERSION_OPTIONAL or route_path.startswith(OWN_ROUTES)
-        default = _DEFAULT_API_VERSION if optional else ""
+        default = ""
+        if not requires_api_version(route_path, in_vault=bool(call.vault)):
+            default = _DEFAULT_API_VERSION
         self.api_version = request.query.get("api-version", default)
         if not _is_version(self.api_version):
             raise InvalidField(
@@ -237,6 +239,10 @@ class RestCall:
         if not isinstance(value, dict):
             raise InvalidField("the request body must be a JSON object", field="")
         return value
+
+
+def requires_api_version(route_path: str, *, in_vault: bool) -> bool:
+    return in_vault or not route_path.startswith(_API_VERSION_OPTIONAL)
 
 
 @lru_cache(maxsize=64)
