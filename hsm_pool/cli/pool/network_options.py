@@ -14,7 +14,7 @@ import click
 from hsm_pool import limits
 from hsm_pool.cloud import routes
 from hsm_pool.cloud.private_network import Origin, credential_file
-from hsm_pool.node.supervision.processes import with_parent_death_signal
+from hsm_pool.node.supervision.processes import bound_to_parent
 
 
 def _validate_network(_context: click.Context, _option: click.Parameter, value: str) -> str:
@@ -52,9 +52,7 @@ def own_gateway(directory: Path, allowed_hosts: tuple[str, ...], origin: Origin 
     with socket.create_server(("127.0.0.1", 0), backlog=limits.GATEWAY_TUNNELS_MAX) as listener:
         url = f"http://127.0.0.1:{listener.getsockname()[1]}"
         process = subprocess.Popen(
-            with_parent_death_signal(
-                routes.gateway_command(listener, directory / routes.FILE, allowed_hosts, origin)
-            ),
+            bound_to_parent(routes.gateway_command(listener, directory / routes.FILE, allowed_hosts, origin)),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

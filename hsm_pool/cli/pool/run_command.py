@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import ctypes
 import os
 import shutil
 import signal
+import subprocess
 import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
@@ -40,6 +42,7 @@ _FORWARDED: Final = frozenset(
 _AZ_SIGN_IN_FILES: Final = ("config", "azureProfile.json", "service_principal_entries.json")
 _NOT_EXECUTABLE, _NOT_FOUND, _SIGNALED = 126, 127, 128
 """The exit codes that a shell uses for a command that cannot be run."""
+_PR_SET_PDEATHSIG: Final = 1
 
 
 @click.command("run", context_settings={"allow_interspersed_args": False})
@@ -279,19 +282,33 @@ def _warn(message: str) -> None:
 
 def _run(command: Sequence[str], variables: Mapping[str, str], mask: set[signal.Signals]) -> int:
     """Run a command with the given signal mask, forward signals to it, and return its exit code."""
-    arguments = with_parent_death_signal(command)
+    parent = os.getpid()
+    prctl = ctypes.CDLL(None).prctl
+
+    def prepare_child() -> None:
+        # setpriv asks for this signal too late if mhsm run is killed while setpriv starts. The supervisor's
+        # guard cannot be used, because its shell would drop variables with names such as Logging:Level.
+        prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
+        if os.getppid() != parent:
+            os._exit(_NOT_EXECUTABLE)
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # an ignored SIGCHLD would discard the exit code
-    ignored_by_python = (signal.SIGPIPE, signal.SIGXFSZ)
-    child = os.posix_spawnp(arguments[0], arguments, variables, setsigmask=mask, setsigdef=ignored_by_python)
+    child = subprocess.Popen(
+        with_parent_death_signal(command),
+        executable=shutil.which("setpriv"),  # an app's settings may replace PATH
+        env=variables,
+        close_fds=False,
+        preexec_fn=prepare_child,  # noqa: PLW1509 - it takes no lock that another thread could hold
+    )
     while True:
         received = signal.sigwaitinfo({*_FORWARDED, signal.SIGCHLD})
         if received.si_signo == signal.SIGCHLD:
-            ended, status = os.waitpid(child, os.WNOHANG)
-            if ended:
-                code = os.waitstatus_to_exitcode(status)
+            code = child.poll()
+            if code is not None:
                 return code if code >= 0 else _SIGNALED - code
         elif not _reached_the_child(received):
-            os.kill(child, received.si_signo)
+            os.kill(child.pid, received.si_signo)
 
 
 def _reached_the_child(received: signal.struct_siginfo) -> bool:
