@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import secrets
 import signal
 import subprocess
@@ -13,6 +14,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from hsm_pool import limits
 from hsm_pool.client import azure_environment, development_client, tokens
 from hsm_pool.client.command_failures import ETCD_UNUSABLE, reason_in
 from hsm_pool.client.connection import Connection, RestConnection, load_connection
@@ -263,7 +265,7 @@ class Chaos:
     ) -> Iterator[list[FaultRecord]]:
         """Repeatedly inject faults and undo them, in the background, while the ``with`` block runs.
 
-        When the block ends, return the pool to a healthy state.
+        When the block ends, return the pool to a healthy state, and check that it lost no acknowledged write.
 
         Args:
             faults: Names that ``mhsm chaos --list`` prints; if none are given, the default set.
@@ -274,6 +276,7 @@ class Chaos:
             The faults injected so far.
 
         Raises:
+            AssertionError: The pool lost an acknowledged write.
             PlanRefused: A fault is unknown or does not apply to this pool.
             RecoveryTimeout: The pool did not recover.
         """
@@ -299,7 +302,10 @@ class Chaos:
 def _mhsm(*arguments: str) -> str:
     # -P keeps modules in the tests' directory from being imported.
     command = [sys.executable, "-P", "-m", "hsm_pool.cli", *arguments, "--json"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=_COMMAND_SECONDS, check=False)
+    timeout = _COMMAND_SECONDS
+    if os.environ.get("MHSM_START_TIMEOUT"):  # mhsm up validates it, and may wait that long several times
+        timeout += 3 * limits.START_SECONDS_MAX
+    done = subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
     if done.returncode:
         try:
             error = json.loads(done.stderr.splitlines()[-1])["error"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -18,10 +18,11 @@ class _StillStarting(RuntimeError):
     """``mhsm up`` stopped waiting before the pool was ready. The pool is still starting in the background."""
 
 
-def mhsm(*arguments: str) -> dict[str, Any]:
+def mhsm(*arguments: str, warn: Callable[[str], None] = lambda _: None) -> dict[str, Any]:
     """Run an mhsm command and return its JSON output. If interrupted, stop the command and wait for it.
 
-    The command is retried once if it cannot reach the pool, which can happen on a busy machine.
+    The command is retried once if it cannot reach the pool, which can happen on a busy machine. Its
+    warnings are passed to ``warn``.
 
     Raises:
         RuntimeError: The command failed. The message includes its error output.
@@ -31,7 +32,13 @@ def mhsm(*arguments: str) -> dict[str, Any]:
         code, output, errors = _run(arguments)
     if code:
         failure = _StillStarting if reason_in(errors) == STILL_STARTING else RuntimeError
+        with suppress(ValueError, LookupError):
+            error = json.loads(errors.splitlines()[-1])["error"]
+            errors = "; ".join([error["message"], *error["next"], *error["hints"]])
         raise failure(f"mhsm {' '.join(arguments[:2])}: {errors.strip()}")
+    for line in errors.splitlines():
+        if line.startswith("warning: "):
+            warn(line)
     result: dict[str, Any] = json.loads(output)
     return result
 

@@ -44,6 +44,16 @@ MUTANTS: tuple[Mutant, ...] = (
         (_KILLS,),
     ),
     Mutant(
+        "chaos detects that a new version replaces the earlier ones",
+        "G1",
+        "hsm_pool/partition/core/objects/lifecycle.py",
+        "version_ids=(*record.version_ids, version.version_id))\n",
+        "version_ids=(version.version_id,))\n",
+        (
+            "tests/unit/tools/chaos/test_lost_writes.py::test_the_program_sees_nothing_of_the_checker_and_nothing_remains",
+        ),
+    ),
+    Mutant(
         "chaos detects that imported key bytes are logged",
         "G3",
         "hsm_pool/partition/services/keys/key_creation.py",

@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+from click.core import ParameterSource
 
 from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, NO_VERDICT, UNKNOWN, USAGE, Failure, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, json_option
 from hsm_pool.cli.common.runner import failure_of, typed_errors
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import prerequisites
+from hsm_pool.cli.pool import cloud_options, prerequisites
 from hsm_pool.client.data_directory import DirectoryRefused
 
 if TYPE_CHECKING:
@@ -107,6 +108,17 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
 @click.option(
     "--hosts", is_flag=True, help="Run the temporary pool on three simulated hosts with separate networks."
 )
+@click.option("--name", callback=cloud_options.validate_hsm_name, help="The temporary Managed HSM's name.")
+@click.option(
+    "--seed-file",
+    type=EXISTING_FILE,
+    help="YAML or JSON file to apply to the temporary pool (mhsm help seed).",
+)
+@cloud_options.principal_option
+@click.option(
+    "--isolate", is_flag=True, help="Run the program in its own network, as mhsm run --isolate does."
+)
+@cloud_options.allow_host_option("Needs --isolate.")
 @click.option("--output", type=click.Path(path_type=Path), help="New directory for the report.")
 @click.option("--list", "listed", is_flag=True, help="List the workloads and faults.")
 @click.option("--judge", type=EXISTING_FILE, help="Only check the recorded history of an earlier run.")
@@ -124,6 +136,11 @@ def chaos(
     seed: int | None,
     data_dir: Path | None,
     hosts: bool,
+    name: str | None,
+    seed_file: Path | None,
+    principal: str,
+    isolate: bool,
+    allowed_hosts: tuple[str, ...],
     output: Path | None,
     listed: bool,
     judge: Path | None,
@@ -139,6 +156,12 @@ def chaos(
     from hsm_pool.tools.chaos.hosts import NoHosts
     from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, DEFAULT_WORKLOADS, Plan, PlanRefused
 
+    if click.get_current_context().get_parameter_source("principal") is ParameterSource.DEFAULT:
+        principal = ""
+    if (listed or judge) and any((name, seed_file, principal, isolate, allowed_hosts)):
+        raise click.UsageError(
+            "--name, --seed-file, --as, --isolate and --allow-host need a run; omit --list and --judge"
+        )
     if listed:
         _list(as_json=as_json)
         return
@@ -151,7 +174,22 @@ def chaos(
     clients += ("program",) if program and "program" not in clients else ()
     named = () if wanted == ("none",) else wanted
     try:
-        plan = Plan(clients, named, seconds, every, rate, run_seed, program, hosts, idle)
+        plan = Plan(
+            workloads=clients,
+            faults=named,
+            seconds=seconds,
+            every_seconds=every,
+            rate=rate,
+            seed=run_seed,
+            program=program,
+            hosts=hosts,
+            idle_seconds=idle,
+            name=name or "",
+            seed_file=seed_file,
+            principal=principal,
+            isolate=isolate,
+            allowed_hosts=allowed_hosts,
+        )
         if data_dir is None:
             prerequisites.check_temporary_pool()
         if hosts:
@@ -185,7 +223,9 @@ def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: boo
     began = time.monotonic()
 
     def log(text: str) -> None:
-        if not as_json:
+        if text.startswith("warning: "):
+            echo(text, err=True)
+        elif not as_json:
             echo(f"[{time.monotonic() - began:6.1f} s] {text}")
 
     log(f"seed {plan.seed}; the report will be in {directory}")
@@ -196,10 +236,14 @@ def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: boo
         cleanup = "the injected faults were undone" if data_dir else "the temporary pool was removed"
         raise Failure(
             f"interrupted; {cleanup}",
-            plan.command(),
+            plan.command(data_dir),
             INTERRUPTED,
         ) from None
+    except ChildProcessError as error:
+        fail(str(error))
     except RuntimeError as error:
+        if plan.seed_file:
+            fail(str(error), "mhsm help seed")
         fail(str(error), "mhsm setup")
     finally:
         if not any(directory.iterdir()):
@@ -228,10 +272,15 @@ def _new_directory(given: Path | None, seed: int) -> Path:
 
 
 def _summary_lines(document: dict[str, object], result: Result) -> list[str]:
+    from hsm_pool.tools.chaos.result import count_text, others_not_checked
+
+    shown = ("acknowledged_writes_lost", "stale_operations")
+    counts = [f"{name.replace('_', ' ')}: {count_text(document, name)}" for name in shown]
+    if others := others_not_checked(document, shown):
+        counts.append(f"not checked: {others}")
     return [
         f"{document['verdict']}: {result.counted}",
-        f"acknowledged writes lost: {document['acknowledged_writes_lost']}",
-        f"stale operations: {document['stale_operations']}",
+        *counts,
         *(line for reason in result.reasons for line in reason.split("\n")),
         *(f"wrote {name}" for name in result.files),
         f"to reproduce: {document['replay']}",

@@ -1,19 +1,26 @@
-"""Injects faults in the background while a program or test runs."""
+"""Injects faults in the background while a test runs, and checks that the pool loses no write."""
 
 from __future__ import annotations
 
 import random
 import threading
+import warnings
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Final
 
+from hsm_pool.errors import AccessError, StateError
 from hsm_pool.tools.chaos.faults import FAULTS
+from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.injector import FaultInjector
+from hsm_pool.tools.chaos.lost_writes import LostWrites
 from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, Plan, PlanRefused
 from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
+
+_LINES_MAX: Final = 20
 
 
 @contextmanager
@@ -34,10 +41,22 @@ def inject_faults(
         while not injector.wait(every_seconds):
             injector.inject()
 
-    with ThreadPoolExecutor(1, "chaos") as executor:
-        injecting = executor.submit(work)
+    with LostWrites(pool, Gate()) as writes:
+        with ThreadPoolExecutor(1, "chaos") as executor:
+            injecting = executor.submit(work)
+            try:
+                yield injector.injected
+            finally:
+                stop.set()
+        injecting.result()
         try:
-            yield injector.injected
-        finally:
-            stop.set()
-    injecting.result()
+            lost = writes.check()
+        except (AccessError, StateError) as error:  # the test may have revoked a role or filled the pool
+            warnings.warn(f"chaos: lost writes were not checked: {error}", stacklevel=1)
+            return
+    if lost:
+        raise AssertionError("\n".join([f"acknowledged writes lost: {len(lost)}", *lost[:_LINES_MAX]]))
+    if "acknowledged_writes_lost" in writes.not_checked:
+        warnings.warn("chaos: lost writes were not checked: no audit log is complete", stacklevel=1)
+    elif writes.not_checked:
+        print(f"chaos: not checked: {', '.join(writes.not_checked)}")

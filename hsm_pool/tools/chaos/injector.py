@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
-from hsm_pool.tools.chaos.result import FaultRecord
+from hsm_pool.tools.chaos.result import NO_VICTIMS, FaultRecord
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
 _DURATION_SECONDS: Final = (0.5, 5.0)
@@ -62,7 +62,7 @@ class FaultInjector:
             fault = self._order.pop()
             if not (why := fault.missing(self._pool)):
                 return fault
-        return Fault(fault.name, fault.description, lambda *_: ActiveFault(f"nothing: {why}"))
+        return Fault(fault.name, fault.description, lambda *_: ActiveFault(f"{NO_VICTIMS}{why}"))
 
     def inject(self) -> FaultRecord:
         """Inject and revert the next fault, then wait for the pool to recover.

@@ -34,15 +34,20 @@ _SECRET_FILES: Final = (".key",)
 class Invariants:
     """Checks a pool's invariants after a chaos run.
 
-    Create this object at the start of the run. It then imports a key whose bytes are known, so that the final
-    check can search the pool's files for those bytes to detect a leak.
+    ``not_checked`` names those that the run gave nothing to check with.
     """
 
     def __init__(self, pool: PoolUnderTest, findings: Findings) -> None:
         self._pool, self._findings = pool, findings
-        self._canary = os.urandom(32)
-        with pool.client() as client:
-            client.import_key(f"{_KNOWN_KEY}-{self._canary[:4].hex()[::-1]}", key_bytes=self._canary)
+        self._canaries: dict[str, bytes] = {}
+        self.not_checked: list[str] = []
+
+    def import_known_key(self) -> None:
+        """Import a key whose bytes are known, so that the final check can search files for them."""
+        canary = os.urandom(32)
+        with self._pool.client() as client:
+            client.import_key(f"{_KNOWN_KEY}-{canary[:4].hex()[::-1]}", key_bytes=canary)
+        self._canaries["the known key"] = canary
 
     def check(self, workloads: Sequence[Workload]) -> None:
         """Check all invariants. The pool must be healthy and idle."""
@@ -74,6 +79,7 @@ class Invariants:
             self._findings.add("broken invariant", str(error))
         writes = next((workload for workload in workloads if isinstance(workload, Writes)), None)
         if writes is None:
+            self.not_checked.append("missing audit records")
             return
         for entry, refused in zip(self._pool.connection.partitions, writes.refused, strict=True):
             recorded = set()
@@ -87,9 +93,12 @@ class Invariants:
 
     def _check_secrecy(self, workloads: Sequence[Workload]) -> None:
         """Check that no file or log contains a test secret in any encoding (guarantee G3, key secrecy)."""
-        canaries = {"the known key": self._canary}
+        canaries = dict(self._canaries)
         for workload in workloads:
             canaries.update(workload.canaries())
+        if not canaries:
+            self.not_checked.append("leaked secrets")
+            return
         scanner, leaks = Scanner(canaries), Counter[str]()
         for path in files_under(self._pool.files):
             if path.suffix in _SECRET_FILES:

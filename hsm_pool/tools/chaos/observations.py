@@ -15,6 +15,8 @@ from hsm_pool.errors import MHSMError
 
 T = TypeVar("T")
 Kind = Literal["cryptography", "write", "read", "rest", "program"]
+GAP_KINDS: Final[tuple[Kind, ...]] = ("cryptography", "write")
+"""The kinds of operation whose outage is reported for each fault."""
 FindingKind = Literal[
     "lost write",
     "stale operation",
@@ -130,6 +132,10 @@ class Observations:
                 self._gaps[kind].append((last - self.began, ended - self.began))
             self._last[kind] = ended
 
+    def has_succeeded(self, kind: Kind) -> bool:
+        """Return whether any operation of this kind succeeded. If none did, its gaps are not measured."""
+        return kind in self._last
+
     def count(self) -> int:
         return self._succeeded.total()
 
@@ -137,10 +143,15 @@ class Observations:
         """Return the longest time between two successful operations of this kind, in milliseconds.
 
         Only gaps that overlap the interval from ``since`` to ``until`` are considered. Gaps of 0.1 seconds or
-        less are ignored.
+        less are ignored. An outage that has not ended counts until now, or until the end of the load.
         """
         with self._lock:
             gaps = list(self._gaps[kind])
+            if kind in self._last and self._paused_at is None:
+                last = self._last[kind] - self.began
+                end = min(self.now(), self.load_ended)
+                if end - last > _GAP_SECONDS:
+                    gaps.append((last, end))
         return round(1000 * max((b - a for a, b in gaps if b > since and a < until), default=0.0))
 
     def availability(self, kind: Kind) -> dict[int, bool]:
@@ -156,6 +167,8 @@ class Observations:
         with self._lock:
             good = {second for second, seen in self.seconds[kind].items() if seen.milliseconds}
         last = int(min(max(good, default=-1), self.load_ended))
+        if good and self.load_ended < math.inf:  # an outage may have lasted until the end
+            last = max(last, int(self.load_ended) - 1)
         loaded = range(min(good, default=0), last + 1)
         return {second: second in good for second in loaded if second not in self._paused_seconds}
 

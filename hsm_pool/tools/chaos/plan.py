@@ -6,6 +6,7 @@ import random
 import shlex
 from collections.abc import Collection
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final
 
 from hsm_pool.tools.chaos.faults import FAULTS
@@ -55,9 +56,15 @@ class Plan:
             and a process that has not used gRPC yet.
         idle_seconds: If not 0, the run alternates between injecting faults under load and pausing the load.
             Each pause lasts 1 to 3 times this many seconds.
+        name: The name of a new pool's Managed HSM.
+        seed_file: A seed file to apply to a new pool.
+        principal: The principal that the program signs in as. It then gets exactly the variables of
+            ``mhsm run``.
+        isolate: Whether the program runs in its own network, as with ``mhsm run --isolate``.
+        allowed_hosts: Patterns of the other hosts that an isolated program may reach.
 
     Raises:
-        PlanRefused: A name is unknown or a number is out of range.
+        PlanRefused: A name is unknown, a number is out of range, or an option does not apply.
     """
 
     workloads: tuple[str, ...] = DEFAULT_WORKLOADS
@@ -69,6 +76,11 @@ class Plan:
     program: str = ""
     hosts: bool = False
     idle_seconds: float = 0.0
+    name: str = ""
+    seed_file: Path | None = None
+    principal: str = ""
+    isolate: bool = False
+    allowed_hosts: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
         _check_names("workload", self.workloads, WORKLOADS)
@@ -80,6 +92,12 @@ class Plan:
             raise PlanRefused("the 'events' workload needs Resource Manager, so it cannot run with --hosts")
         if ("program" in self.workloads) != bool(self.program):
             raise PlanRefused("the 'program' workload and a program to run must be given together")
+        if (self.principal or self.isolate) and not self.program:
+            raise PlanRefused("--as and --isolate need --program")
+        if self.allowed_hosts and not self.isolate:
+            raise PlanRefused("--allow-host needs --isolate; without it, the program reaches all other hosts")
+        if self.hosts and (self.pool_options() or self.program_options()):
+            raise PlanRefused("--name, --seed-file, --as and --isolate cannot be combined with --hosts")
         for name, value, maximum in (
             ("seconds", self.seconds, SECONDS_MAX),
             ("every_seconds", self.every_seconds, SECONDS_MAX),
@@ -95,11 +113,33 @@ class Plan:
         """Return the selected fault names, with ``all`` expanded."""
         return tuple(FAULTS) if self.faults == (ALL,) else self.faults
 
-    def command(self) -> str:
+    def pool_options(self) -> list[str]:
+        """Return the options that are passed to ``mhsm up``."""
+        options = []
+        if self.name:
+            options.append(f"--name={self.name}")
+        if self.seed_file:
+            options.append(f"--seed-file={self.seed_file}")
+        return options
+
+    def program_options(self) -> list[str]:
+        """Return the options that are passed to ``mhsm run``."""
+        options = [f"--allow-host={pattern}" for pattern in self.allowed_hosts]
+        if self.principal:
+            options.append(f"--as={self.principal}")
+        if self.isolate:
+            options.append("--isolate")
+        return options
+
+    def command(self, pool: Path | None = None) -> str:
+        """Return the command that repeats the run, on the pool in the data directory ``pool`` if given."""
         names = [part for name in self.workloads for part in ("--workload", name)]
         names += [part for name in self.faults or ("none",) for part in ("--faults", name)]
         names += ["--program", self.program] if self.program else []
         names += ["--hosts"] if self.hosts else []
+        names += [*self.pool_options(), *self.program_options()]
+        if pool:
+            names.append(f"--data-dir={pool}")
         numbers = [f"--time={self.seconds:g}", f"--every={self.every_seconds:g}", f"--rate={self.rate:g}"]
         numbers += [f"--idle={self.idle_seconds:g}"] if self.idle_seconds else []
         return shlex.join(["mhsm", "chaos", *names, *numbers, f"--seed={self.seed}"])

@@ -9,13 +9,15 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Result
+from hsm_pool.tools.chaos.observations import GAP_KINDS
+from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Result, count_text, others_not_checked
 from hsm_pool.tools.chaos.timeline import timeline
 
 PAGE: Final = "report.html"
 DOCUMENT: Final = "report.json"
 
 _TONES: Final = {"valid": "good", "invalid": "bad", "unknown": "warn"}
+_FIGURES: Final = ("acknowledged_writes_lost", "stale_operations", "wrong_answers")
 _STYLE: Final = """
 main { display: grid; grid-template-columns: minmax(0, 1fr); gap: 1rem }
 main { max-width: 70rem; margin: 0 auto; padding: 1.5rem 1rem }
@@ -91,10 +93,12 @@ def page(result: Result) -> str:
     reasons = "".join(
         f'<pre class="reason {_TONES[verdict]}">{escape(text)}</pre>' for text in result.reasons
     )
+    not_checked = escape(others_not_checked(document, _FIGURES))
     parts = [
         f'<h1>{title} <span class="badge {_TONES[verdict]}">{verdict}</span></h1>',
         _figures(document),
         _card("Findings", f'<div class="body">{reasons}</div>') if reasons else "",
+        _card("Not checked", f'<div class="body">{not_checked}</div>') if not_checked else "",
         _card(
             "Timeline",
             f'<div class="body scroll" tabindex="0">{timeline(result)}</div>',
@@ -126,17 +130,24 @@ def _figures(document: dict[str, Any]) -> str:
     If the run included a user's program, another card shows how many of the program's runs succeeded.
     """
     figures = [
-        (name.replace("_", " ").capitalize(), f"{document[name]:,}", document[name])
-        for name in ("acknowledged_writes_lost", "stale_operations", "wrong_answers")
+        (name.replace("_", " ").capitalize(), count_text(document, name), _tone(document, name))
+        for name in _FIGURES
     ]
     if runs := document["workloads"].get("program", {}).get("runs", 0):
-        failed = document["failed_programs"]
-        figures.append(("Program runs with exit code 0", f"{runs - failed} of {runs}", failed))
+        passed = f"{runs - document['failed_programs']} of {runs}"
+        figures.append(("Program runs with exit code 0", passed, _tone(document, "failed_programs")))
     cards = "".join(
-        f'<div class="card {"bad" if failures else "good"}"><dt>{name}</dt><dd>{text}</dd></div>'
-        for name, text, failures in figures
+        f'<div class="card {tone}"><dt>{name}</dt><dd>{text}</dd></div>' for name, text, tone in figures
     )
     return f'<dl class="figures">{cards}</dl>'
+
+
+def _tone(document: dict[str, Any], name: str) -> str:
+    if document[name]:
+        return "bad"
+    if name in document["not_checked"]:
+        return "warn"
+    return "good"
 
 
 def _table(headings: list[str], rows: list[list[str]], text_columns: int) -> str:
@@ -183,7 +194,9 @@ def _fault_table(result: Result) -> str:
     seen, rows = result.observations, []
     for number, fault in enumerate(result.faults, start=1):
         until = fault.recovered or math.inf
-        gaps = [seen.longest_gap_ms(kind, fault.began, until) / 1000 for kind in ("cryptography", "write")]
+        gaps = dict.fromkeys(GAP_KINDS, "not checked")
+        for kind in filter(seen.has_succeeded, GAP_KINDS):
+            gaps[kind] = f"{seen.longest_gap_ms(kind, fault.began, until) / 1000:.1f}"
         began, recovered = result.start_seconds + fault.began, result.start_seconds + fault.recovered
         recovery = (
             [f"{recovered:.1f}", f"{fault.recovered - fault.began:.1f}"] if fault.recovered else ["never", ""]
@@ -195,7 +208,7 @@ def _fault_table(result: Result) -> str:
                 fault.victims,
                 f"{began:.1f}",
                 *recovery,
-                *(f"{gap:.1f}" for gap in gaps),
+                *gaps.values(),
             ]
         )
     headings = [

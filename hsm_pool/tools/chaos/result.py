@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from pathlib import Path
+from typing import Any, Final, Literal
 
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.observations import Observations, percentile
@@ -11,6 +13,20 @@ from hsm_pool.tools.chaos.plan import Plan
 
 Timing = Literal["before", "during", "end"]
 """When a fault begins, relative to an idle period."""
+
+NO_VICTIMS: Final = "nothing: "
+"""Begins the victims of a fault that could not be injected when its turn came."""
+
+_VAULT_WORKLOADS: Final = ("secrets", "certificates")
+_STATEFUL_WORKLOADS: Final = ("keys", "writes", "changes", "roles", *_VAULT_WORKLOADS)
+_CHECKED_BY: Final = {
+    "acknowledged_writes_lost": {"writes", "events", "rest", "program", *_VAULT_WORKLOADS},
+    "stale_operations": {*_STATEFUL_WORKLOADS},
+    "wrong_answers": {"writes", "cryptography", "certificates", "events", "rest", "backups"},
+    "unexpected_refusals": {"cryptography", "events", "rest", "backups", *_STATEFUL_WORKLOADS},
+    "failed_programs": {"program"},
+}
+"""For each count of the report, the workloads that can raise it."""
 
 
 @dataclass(slots=True)
@@ -88,6 +104,24 @@ class Result:
     The report adds this offset, so that its times match those of the progress messages.
     """
     idle_periods: list[IdleRecord] = field(default_factory=list)
+    incomplete: list[str] = field(default_factory=list)
+    """The checks that the plan includes but that did not run."""
+    pool: Path | None = None
+    """The data directory of the pool, unless it was temporary."""
+
+    @property
+    def faults_injected(self) -> int:
+        return sum(not fault.victims.startswith(NO_VICTIMS) for fault in self.faults)
+
+    @property
+    def not_checked(self) -> list[str]:
+        """What the run did not check: the names of the report's counts, and descriptions of other checks."""
+        names = [name for name, workloads in _CHECKED_BY.items() if workloads.isdisjoint(self.plan.workloads)]
+        if self.idle_periods and all(period.asleep is None for period in self.idle_periods):
+            names.append("idle_periods_asleep")
+        if not self.faults_injected:
+            names.append("recovery from faults")
+        return list(dict.fromkeys([*names, *self.incomplete]))
 
     @property
     def periods_asleep(self) -> int:
@@ -97,9 +131,15 @@ class Result:
     @property
     def counted(self) -> str:
         """A short text that says how many operations ran and how many faults were injected."""
-        what = "runs of the program" if self.plan.workloads == ("program",) else "operations"
-        idle = f", {len(self.idle_periods)} idle periods ({self.periods_asleep} asleep)"
-        return f"{self.operations:,} {what}, {len(self.faults)} faults{idle if self.idle_periods else ''}"
+        load = f"{self.operations:,} operations"
+        if self.plan.workloads == ("program",):
+            load = f"{self.details['program']['runs']:,} runs of the program"
+        text = f"{load}, {self.faults_injected} faults"
+        if "idle_periods_asleep" in self.not_checked:
+            return f"{text}, {len(self.idle_periods)} idle periods (sleep not checked)"
+        if self.idle_periods:
+            return f"{text}, {len(self.idle_periods)} idle periods ({self.periods_asleep} asleep)"
+        return text
 
     def as_document(self) -> dict[str, Any]:
         """Return the run's summary as a dict, which ``mhsm chaos --json`` prints as its last line."""
@@ -108,7 +148,7 @@ class Result:
         return {
             "verdict": self.verdict.value,
             "operations": self.operations,
-            "faults": len(self.faults),
+            "faults": self.faults_injected,
             "idle_periods": len(self.idle_periods),
             "idle_periods_asleep": self.periods_asleep,
             "acknowledged_writes_lost": self.findings.get("lost write", 0),
@@ -117,10 +157,11 @@ class Result:
             "unexpected_refusals": self.findings.get("unexpected refusal", 0),
             "broken_invariants": self.findings.get("broken invariant", 0),
             "failed_programs": self.findings.get("failed program", 0),
+            "not_checked": self.not_checked,
             "reasons": self.reasons,
             "seconds": round(seen.now(), 1),
             "seed": self.plan.seed,
-            "replay": self.plan.command(),
+            "replay": self.plan.command(self.pool),
             "latency_ms": {
                 kind: {
                     "count": len(ordered),
@@ -141,3 +182,17 @@ class Result:
             "skipped_faults": self.skipped,
             "files": self.files,
         }
+
+
+def count_text(document: Mapping[str, Any], name: str) -> str:
+    """Return a count of a run's summary as text, or "not checked" if nothing could have raised it."""
+    if name in document["not_checked"] and not document[name]:
+        return "not checked"
+    return f"{document[name]:,}"
+
+
+def others_not_checked(document: Mapping[str, Any], shown: Collection[str]) -> str:
+    """Return what a run did not check as text, without the counts that are ``shown`` separately."""
+    omitted = {*shown, "failed_programs"}  # only a run with a program is expected to check this
+    names = [name for name in document["not_checked"] if name not in omitted and not document.get(name)]
+    return ", ".join(names).replace("_", " ")

@@ -10,7 +10,8 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -24,8 +25,9 @@ from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.idle import IdlePeriods, LoadNotPaused
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.invariants import Invariants
+from hsm_pool.tools.chaos.lost_writes import LostWrites
 from hsm_pool.tools.chaos.moved_clock import CLOCK_DIRECTORY, moved_clock
-from hsm_pool.tools.chaos.observations import Findings, Kind, Observations
+from hsm_pool.tools.chaos.observations import GAP_KINDS, Findings, Observations
 from hsm_pool.tools.chaos.on_hosts import pool_on_hosts
 from hsm_pool.tools.chaos.own_disk import OwnDisk
 from hsm_pool.tools.chaos.plan import ALL, Plan, PlanRefused
@@ -35,7 +37,9 @@ from hsm_pool.tools.chaos.watch import Watch
 from hsm_pool.tools.chaos.workloads import WORKLOADS
 from hsm_pool.tools.chaos.workloads.recorded import RecordedWorkload
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext, is_rejection
+from hsm_pool.tools.chaos.workloads.writes import Writes
 from hsm_pool.tools.operator_command import down, mhsm
+from hsm_pool.tools.temporary_data import cleanup_process
 
 Say = Callable[[str], None]
 
@@ -47,6 +51,7 @@ _BEHIND_SECONDS: Final = 1.0
 _LOAD_MAX: Final = 10
 """Load average per CPU above which a recovery timeout is inconclusive rather than a failure."""
 _JOIN_SECONDS: Final = 300.0
+_KEY_WRITE_STEPS: Final = 60
 
 
 class _TooLittleLoad(Exception):
@@ -70,12 +75,14 @@ def run(
         began: The monotonic time from which the report counts; by default the start of the load.
 
     Raises:
-        PlanRefused: A fault named in the plan cannot be injected into this pool.
+        PlanRefused: A fault or an option of the plan does not apply to this pool.
     """
     plan = plan or Plan()
+    if pool and (plan.pool_options() or plan.hosts):
+        raise PlanRefused("--name, --seed-file and --hosts need a temporary pool, so omit --data-dir")
     with ExitStack() as stack:
         target = PoolUnderTest(pool) if pool else stack.enter_context(_temporary_pool(plan, say))
-        result = _Run(plan, target, say).result(output)
+        result = _Run(plan, target, say, pool).result(output)
     if began is not None:
         result.start_seconds = result.observations.began - began
     if output:
@@ -100,10 +107,18 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
             directory = disk.directory
         data = directory / "data"
         try:
-            with moved_clock(directory / CLOCK_DIRECTORY):
+            with moved_clock(directory / CLOCK_DIRECTORY), cleanup_process(Path(temporary), data):
                 began = time.monotonic()
                 try:  # an interruption may come as soon as the pool serves
-                    mhsm("up", "--ignore-env", "--activate", "--data-dir", str(data))
+                    mhsm(
+                        "up",
+                        "--ignore-env",
+                        "--activate",
+                        "--data-dir",
+                        str(data),
+                        *plan.pool_options(),
+                        warn=say,
+                    )
                     say(f"a new pool serves after {time.monotonic() - began:.1f} s")
                     yield PoolUnderTest(data)
                 finally:
@@ -116,12 +131,27 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
 class _Run:
     """Runs one plan: starts the workers, injects the faults, and collects the findings."""
 
-    def __init__(self, plan: Plan, pool: PoolUnderTest, say: Say) -> None:
+    def __init__(self, plan: Plan, pool: PoolUnderTest, say: Say, existing: Path | None = None) -> None:
         self._plan, self._pool, self._say = plan, pool, say
+        self._existing = existing
+        """The pool's data directory, unless the pool is temporary."""
+        self._is_program_only = plan.workloads == ("program",)
+        """Whether the program has the pool to itself, and so must not see any object of a checker."""
+        run_options = plan.program_options()
+        if not plan.isolate:
+            run_options.append("--allow-host=*")
         self._stop = threading.Event()
         self._observations, self._findings = Observations(), Findings(self._stop)
         self._context = WorkloadContext(
-            pool, self._observations, self._findings, plan.seed, plan.command(), plan.program, self._stop
+            pool=pool,
+            observations=self._observations,
+            findings=self._findings,
+            seed=plan.seed,
+            replay_command=plan.command(existing),
+            program=plan.program,
+            stop=self._stop,
+            principal=plan.principal,
+            run_options=run_options,
         )
         self._workloads = [WORKLOADS[name](self._context) for name in plan.workloads]
         self._recorded = [workload for workload in self._workloads if isinstance(workload, RecordedWorkload)]
@@ -136,24 +166,38 @@ class _Run:
         self._inconclusive: list[str] = []
         """Reasons why the run is inconclusive."""
         self._is_left_broken = False
+        self._lost_writes = LostWrites(pool, self._gate)
+        self._incomplete = ["acknowledged_writes_lost", "stale_operations", "broken_invariants"]
+        """The checks that did not run. These three are complete only after the final checks."""
 
     def result(self, output: Path | None) -> Result:
         """Run the workloads and faults, then the final checks."""
         faults = self._usable_faults()
-        try:
+        if self._plan.program and not self._pool.connection.gateway:
+            if self._plan.program_options():
+                raise PlanRefused("--as and --isolate need a pool with a gateway (mhsm help gateway)")
+            self._say("warning: this pool has no gateway, so the program's production URLs go to Azure")
+        with ExitStack() as stack:
+            for workload in self._workloads:
+                stack.callback(workload.close)
             self._pool.wait_until_healthy()
             invariants = Invariants(self._pool, self._findings)
+            if not self._is_program_only:
+                invariants.import_known_key()
             for workload in self._workloads:
                 workload.prepare()
+            if self._plan.program:
+                stack.enter_context(self._lost_writes)
             with Watch(self._pool, self._observations, self._findings, self._gate) as watch:
                 self._under_load(faults)
                 if not self._is_left_broken:
                     self._finish(invariants)
             self._worker_errors += watch.errors
-        finally:
-            for workload in self._workloads:
-                workload.close()
         details = {workload.name: workload.report() for workload in self._workloads}
+        if self._plan.program:
+            details["program"].update(self._lost_writes.report())
+            if not details["program"]["runs"]:
+                self._inconclusive.append("the program did not run")
         files = self._write_histories(output) if output else []
         verdict = self._verdict()
         return Result(
@@ -169,6 +213,8 @@ class _Run:
             self._skipped,
             files,
             idle_periods=self._idle.records,
+            incomplete=self._incomplete,
+            pool=self._existing,
         )
 
     def _write_histories(self, directory: Path) -> list[str]:
@@ -286,7 +332,7 @@ class _Run:
 
         Return immediately if the only workload is the one that runs a user's program.
         """
-        if self._plan.workloads == ("program",):
+        if self._is_program_only:
             return
         until = time.monotonic() + _LOAD_SECONDS
         while self._observations.count() < enough and not self._stop.wait(0.02):
@@ -310,10 +356,10 @@ class _Run:
             self._findings.add("broken invariant", str(error))
 
     def _report_fault(self, fault: FaultRecord) -> None:
-        kinds: tuple[Kind, ...] = ("cryptography", "write")
+        kinds = filter(self._observations.has_succeeded, GAP_KINDS)
         gaps = {kind: self._observations.longest_gap_ms(kind, fault.began) / 1000 for kind in kinds}
         waits = ", ".join(f"no {kind} for {gap:.1f} s" for kind, gap in gaps.items() if gap)
-        if not waits and self._plan.workloads != ("program",):  # a program's calls are not observed
+        if gaps and not waits:  # the calls of some workloads, such as a program, are not observed
             waits = "no client waited"
         seconds = fault.recovered - fault.began
         self._say(
@@ -323,13 +369,38 @@ class _Run:
         )
 
     def _finish(self, invariants: Invariants) -> None:
-        self._say(f"{self._observations.count()} operations; running the final checks")
+        self._say("running the final checks")
         try:
             self._pool.wait_until_healthy()
             for workload in self._workloads:
                 workload.finish()
+            if self._plan.program:
+                for text in self._lost_writes.check():
+                    self._findings.add("lost write", text)
+            if self._is_program_only and not self._existing:
+                self._write_keys(invariants)
             invariants.check(self._workloads)
+            self._incomplete = [*self._lost_writes.not_checked, *invariants.not_checked]
         except RecoveryTimeout as error:
             self._record_recovery_timeout(error)
         except MHSMError as error:
             self._inconclusive.append(f"the final checks failed: {error!r}")
+
+    def _write_keys(self, invariants: Invariants) -> None:
+        """Check the attributes and secrecy of keys, now that the program can no longer see such keys.
+
+        Only lost writes count: the program or its seed may have left a policy that rejects these requests.
+        """
+        findings = Findings(threading.Event())
+        context = replace(self._context, observations=Observations(), findings=findings)
+        rng = random.Random(0)  # noqa: S311 - fixed, so that it always includes each kind of write
+        with suppress(MHSMError):
+            invariants.import_known_key()
+        with closing(Writes(context)) as writes, suppress(MHSMError):
+            writes.prepare()
+            for _ in range(_KEY_WRITE_STEPS):
+                writes.step(0, rng)
+            writes.finish()
+        for text in findings.texts:
+            if text.startswith("lost write: "):
+                self._findings.add("lost write", text.removeprefix("lost write: "))

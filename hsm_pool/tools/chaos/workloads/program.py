@@ -2,25 +2,28 @@
 
 from __future__ import annotations
 
-import os
+import json
 import random
-import signal
 import subprocess
+import sys
 import time
+from contextlib import suppress
 from typing import Final
 
 from hsm_pool.client import azure_environment
+from hsm_pool.node.supervision.processes import with_parent_death_signal
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
-_TIMEOUT_SECONDS: Final = 300.0
-_LINES: Final = 40
-"""Number of output lines included in a finding."""
+_EXIT_SECONDS: Final = 30.0
+_CA_BUNDLES: Final = ("REQUESTS_CA_BUNDLE", "SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS")
+"""The bundle that ``mhsm run`` names in these variables adds the gateway's CAs to those of ``mhsm env``."""
 
 
 class Program(Workload):
-    """Workload that repeatedly runs a user's command, which must exit with code 0.
+    """Workload that repeatedly runs a user's command under ``mhsm run``. It must exit with code 0.
 
-    The command's environment includes MHSM_DATA_DIR and the variables that ``mhsm env`` prints.
+    Unless a principal is chosen, the variables of ``mhsm env`` take precedence. They name the pool's own
+    URLs, so a client that reads them reaches the pool even if it ignores the proxy.
     """
 
     name = "program"
@@ -29,40 +32,63 @@ class Program(Workload):
 
     def __init__(self, context: WorkloadContext) -> None:
         super().__init__(context)
-        self._environment: dict[str, str] = {}
+        self._runner: subprocess.Popen[str] | None = None
+        self._changes: dict[str, str | None] = {"MHSM_DATA_DIR": str(context.pool.directory)}
         self._runs = 0
 
     def prepare(self) -> None:
-        """Build the program's environment."""
-        connection = self.context.pool.connection
-        variables = azure_environment.variables(connection, connection.rest) if connection.rest else {}
-        self._environment = {**os.environ, **variables, "MHSM_DATA_DIR": str(self.context.pool.directory)}
+        """Start the process that runs the program. It is killed when the calling thread exits."""
+        context = self.context
+        connection = context.pool.connection
+        if connection.rest and not context.principal:
+            self._changes.update(azure_environment.variables(connection, connection.rest))
+            self._changes["AZURE_FEDERATED_TOKEN_FILE"] = None  # the pool's own authority rejects that token
+        command = [sys.executable, "-P", "-m", "hsm_pool.tools.program_runner"]
+        if connection.gateway:
+            run = [sys.executable, "-P", "-m", "hsm_pool.cli", "run", f"--data-dir={context.pool.directory}"]
+            command = [*run, *context.run_options, "--", *command]
+            for name in _CA_BUNDLES:
+                self._changes.pop(name, None)
+        self._runner = subprocess.Popen(
+            with_parent_death_signal(command),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            process_group=0,  # Ctrl-C lets the current run finish
+        )
+        self._read_response()
+
+    def _read_response(self) -> str:
+        assert self._runner and self._runner.stdout, "the workload has been prepared"
+        response: str = self._runner.stdout.readline()
+        if not response:
+            raise ChildProcessError("the program could not be run")  # the cause is on standard error
+        return response
 
     def step(self, _worker: int, _rng: random.Random) -> None:
         """Run the program once."""
+        assert self._runner, "the workload has been prepared"
         started = time.monotonic()
-        with subprocess.Popen(
-            ["/bin/sh", "-c", self.context.program],
-            env=self._environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            errors="replace",
-            process_group=0,
-        ) as running:
-            try:
-                output, _ = running.communicate(timeout=_TIMEOUT_SECONDS)
-            except subprocess.TimeoutExpired:
-                os.killpg(running.pid, signal.SIGKILL)
-                output = f"the program did not exit within {_TIMEOUT_SECONDS:.0f} s"
+        print(json.dumps([self.context.program, self._changes]), file=self._runner.stdin, flush=True)
+        code, output = json.loads(self._read_response())
         self._runs += 1
-        if running.returncode == 0:
+        if code == 0:
             self.context.observations.record_success("program", started)
             return
-        end = "\n".join(output.strip().splitlines()[-_LINES:])
-        self.context.observations.record_failure("program", f"exit code {running.returncode}")
-        self.context.findings.add("failed program", f"exit code {running.returncode}\n{end}")
+        self.context.observations.record_failure("program", f"exit code {code}")
+        self.context.findings.add("failed program", f"exit code {code}\n{output}")
+
+    def close(self) -> None:
+        """End the runner. ``mhsm run`` then prints its findings and hints to standard error."""
+        if self._runner and self._runner.returncode is None:
+            with suppress(subprocess.TimeoutExpired):
+                self._runner.communicate(timeout=_EXIT_SECONDS)
+            self._runner.kill()
+            self._runner.wait()
+
+    def finish(self) -> None:
+        """End the runner, so that its findings do not include the requests of the final checks."""
+        self.close()
 
     def report(self) -> dict[str, object]:
         return {"runs": self._runs}

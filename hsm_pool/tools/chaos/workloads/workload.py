@@ -6,7 +6,7 @@ import random
 import threading
 import time
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final, TypeVar
 
@@ -33,6 +33,10 @@ class WorkloadContext:
     """Set when the load ends."""
     healing: threading.Event = field(default_factory=threading.Event)
     """Set between the end of a fault and the pool's recovery."""
+    principal: str = ""
+    """The principal that the program signs in as, if one was chosen."""
+    run_options: Sequence[str] = ()
+    """The options of the ``mhsm run`` that runs the program."""
 
 
 class Workload:

@@ -13,7 +13,7 @@ from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.chaos.watch import Watch
 
 
-def test_an_error_of_the_injector_reaches_the_test(tmp_path, monkeypatch):
+def test_an_error_of_the_injector_reaches_the_test(target, monkeypatch):
     attempted = threading.Event()
 
     def fail(_):
@@ -21,7 +21,7 @@ def test_an_error_of_the_injector_reaches_the_test(tmp_path, monkeypatch):
         raise PermissionError
 
     monkeypatch.setattr(FaultInjector, "inject", fail)
-    with pytest.raises(PermissionError), inject_faults(tmp_path, ["kill-partition"], 0.1, 1):
+    with pytest.raises(PermissionError), inject_faults(target.directory, ["kill-partition"], 0.1, 1):
         assert attempted.wait(60)
 
 

@@ -73,3 +73,16 @@ def test_a_band_has_its_name_if_there_is_room_and_otherwise_its_number(result: R
 
 def test_availability_is_the_share_of_loaded_seconds_with_a_success(result: Result) -> None:
     assert result.as_document()["availability"] == {"cryptography": 1.0, "write": 0.8}
+
+
+def test_an_outage_that_never_ends_is_a_gap_and_lowers_availability(monkeypatch: pytest.MonkeyPatch) -> None:
+    now = 0.0
+    monkeypatch.setattr(time, "monotonic", lambda: now)
+    seen = Observations()
+    seen.record_success("write", now)
+    now = 3.0
+    assert seen.longest_gap_ms("write") == 3000
+    seen.load_ended = 4.5
+    now = 9.0
+    assert seen.longest_gap_ms("write") == 4500
+    assert seen.availability("write") == {0: True, 1: False, 2: False, 3: False}
