@@ -178,6 +178,7 @@ _KEYS: Final = {
                     {
                         "key_ops": schemas.KEY_OPERATIONS,
                         "crv": text("Curve of an EC key"),
+                        "key_size": number("Must be the key's size in bits"),
                         **{
                             name: base64url("Key component")
                             for name in ("n", "e", "d", "p", "q", "dp", "dq", "qi", "x", "y")
