@@ -69,6 +69,13 @@ def test_a_computed_property_is_a_stable_placeholder_in_every_response(cloud):
     }
 
 
+def test_the_default_attestation_provider_is_the_development_authority(cloud):
+    subscription = GROUP.lower().partition("/resourcegroups")[0]
+    path = f"{subscription}/providers/Microsoft.Attestation/Locations/uksouth/defaultProvider"
+    assert get(cloud, path)["attestUri"] == "https://development-attestation.invalid"
+    assert cloud.call("PUT", path, {"properties": {"attestUri": "https://other.invalid"}}).status == 405
+
+
 def test_a_container_app_has_a_host_only_with_ingress_and_lists_its_secrets(cloud):
     app, secrets = f"{P}App/containerApps/api", [{"name": "db", "value": "hunter2"}]
     assert put(cloud, app, configuration={"ingress": {}})["configuration"]["ingress"]["fqdn"].startswith(

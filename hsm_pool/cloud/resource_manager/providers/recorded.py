@@ -36,6 +36,7 @@ from hsm_pool.cloud.resource_manager.providers.cluster_identities import (
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.subscription import register_action
 from hsm_pool.cloud.resource_manager.stored import StoredResources, returned_fields
+from hsm_pool.common import development_authority
 from hsm_pool.common.arm_json import field_at, spelling
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.resource_ids import SUBSCRIPTION_KEY, SUBSCRIPTION_TYPE, ResourceId
@@ -65,6 +66,7 @@ PARTLY_RECORDED_TYPES: Final = (
 )
 """The types whose provider simulates only existence and encryption, and records the other fields."""
 _ASSOCIATION_TYPE: Final = "microsoft.network/networksecurityperimeters/resourceassociations"
+_DEFAULT_ATTESTATION_TYPE: Final = "microsoft.attestation/locations/defaultprovider"
 _CONTAINER_APPS: Final = "microsoft.app/"
 
 
@@ -136,6 +138,10 @@ class RecordedTypes:
         name, row = target.type, recorded_types.row(target)
         if name.lower().endswith("/checknameavailability"):
             return ResourceType(name, post=self._check_name, access=Access.EVERYONE)
+        if name.lower() == _DEFAULT_ATTESTATION_TYPE:
+            return ResourceType(
+                name, _default_attestation_provider, is_singleton=True, access=Access.EVERYONE
+            )
         if row.singleton:
             return ResourceType(name, self._find_singleton, put=self._put_singleton, is_singleton=True)
         kind = self._identities.add_to(self._resources.type(name))
@@ -240,6 +246,17 @@ def companion_ids(documents: DocumentStore, target: ResourceId) -> list[Resource
     if target.type.lower() == CLUSTER_TYPE:
         return created_ids(documents.get(target.key))
     return web_apps.config_ids(target)
+
+
+def _default_attestation_provider(call: ArmCall) -> Document:
+    """Return a region's shared provider. az makes its URI the authority of a default release policy."""
+    return {
+        "id": str(call.id),
+        "name": "shared",
+        "type": "Microsoft.Attestation/attestationProviders",
+        "location": call.id.parent.name,
+        "properties": {"attestUri": development_authority.NAME, "trustModel": "AAD", "status": "Ready"},
+    }
 
 
 def _with_status(handle: Handler, call: ArmCall) -> Response:
