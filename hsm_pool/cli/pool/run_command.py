@@ -175,16 +175,17 @@ def run(
             _isolate(stack, directory, gateway.proxy_url, allowed_hosts, origin)
         else:
             _watch_gateway(stack, gateway.proxy_url)
+        if not (seed_file and (azure_policy or _has_policies(connection))):
+            seed_findings = ()
+        elif not reuse:
+            seed_findings = run_report.findings_so_far(connection)
         began_ms = time.time_ns() // 1_000_000
         run_id = run_tags.new_id()
         code = _run(command, run_tags.tagged(variables, run_id), {signal.Signals(number) for number in mask})
         cloud_options.report_recorded_types(connection, began_ms)
         if (principal, credential) == (development_client.NAME, "all") and not (identity or app):
             run_report.warn_of_dropped_selector(connection, began_ms, run_id)
-        since_ms = 0 if seed_file and (azure_policy or _has_policies(connection)) else began_ms
-        _print_findings(
-            run_report.summarize_findings(connection, since_ms, run_id, () if since_ms else seed_findings)
-        )
+        _print_findings(run_report.summarize_findings(connection, began_ms, run_id, seed_findings))
         if 0 < code < _SIGNALED:
             run_report.explain_denials(connection, began_ms, run_id, network, temporary=temporary)
         if delivery:
