@@ -9,6 +9,8 @@ from dataclasses import replace
 
 import pytest
 
+from hsm_pool.client import backups
+from hsm_pool.client.locations import open_location
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.errors import RoleAssignmentNotFound
 from hsm_pool.partition.core import dispatch
@@ -113,6 +115,21 @@ def test_a_program_that_removes_everything_causes_no_finding(target, administrat
         await_more(writes)
         assert writes.check() == []
     assert writes.not_checked == []
+
+
+def test_a_program_that_restores_a_backup_causes_no_finding(target, administrator, program, tmp_path):
+    assignments = {item.name for item in administrator.list_role_assignments("")}
+    location = open_location(str(tmp_path / "backup"))
+    with writing(target) as writes:
+        program.create_key("saved", key_type="EC", curve="P-256")
+        backups.take(administrator, location, lambda *_: None)
+        program.delete_key("keys/saved")
+        program.create_key("later", key_type="EC", curve="P-256")
+        await_more(writes)
+        backups.restore(administrator, location, lambda *_: None)
+        await_more(writes)
+        assert writes.check() == []
+    assert {item.name for item in administrator.list_role_assignments("")} == assignments
 
 
 @pytest.mark.parametrize(
