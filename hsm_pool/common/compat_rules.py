@@ -93,6 +93,12 @@ VAULT_KEY_TYPES: Final = CompatRule(
     "key material as a secret.",
     f"{_DOCUMENTATION} on key types.",
 )
+VAULT_SECURE_WRAP: Final = CompatRule(
+    "vault-secure-wrap",
+    "Azure rejects a vault key with the operation secureUnwrapKey.",
+    "Create the key in a Managed HSM.",
+    "The instructions of Microsoft's key release application for confidential virtual machines.",
+)
 TOKEN_AUDIENCE: Final = CompatRule(
     "token-audience",
     "Azure returns 401 (AKV10022) for a token that was issued for another resource.",

@@ -36,8 +36,10 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from hsm_pool.client.pool import Pool
+from security_domain.encoding import encode
 from tests.in_process.pool import InProcessPool
 from tests.support import transfer_blobs
+from tests.support.released_keys import policy as release_policy
 
 VALUE = "correct-horse-battery"
 POLL = {"_polling_interval": 0.02}
@@ -187,6 +189,18 @@ def hsm_key_in_a_standard_vault(azure: Azure, correct: bool) -> None:
 @case("vault-key-types", 400)
 def software_aes_key(azure: Azure, correct: bool) -> None:
     azure.keys().create_oct_key("sealer", hardware_protected=correct)
+
+
+@case("vault-secure-wrap", 400)
+def secure_unwrap_in_a_vault(azure: Azure, correct: bool) -> None:
+    key: dict[str, Any] = {"kty": "EC"}
+    if not correct:
+        key = {
+            "kty": "RSA",
+            "key_ops": ["secureUnwrapKey"],
+            "release_policy": {"data": encode(release_policy().data)},
+        }
+    azure.send("POST", "/keys/wrapping/create", key)
 
 
 @case("token-audience", 401, "AKV10022")

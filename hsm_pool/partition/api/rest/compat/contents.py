@@ -59,6 +59,8 @@ def check_vault_key(compatibility: Compatibility, key: ObjectId, body: JsonField
     elif key_type in {"OCT", "AKP"}:
         message = f"created {key.label} as a software key of type {'oct' if key_type == 'OCT' else key_type}"
         yield Violation(compat_rules.VAULT_KEY_TYPES, message)
+    if KeyOperation.SECURE_UNWRAP_KEY in key_documents.key_operations(body):
+        yield Violation(compat_rules.VAULT_SECURE_WRAP, f"created {key.label} with secureUnwrapKey")
     if body.nested("attributes").flag("exportable") and _is_standard(compatibility, key.vault):
         message = f"created {key.label} as exportable in a standard vault"
         yield Violation(compat_rules.STANDARD_SKU, message, azure_text=_RELEASE_ERROR)
