@@ -16,7 +16,7 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from hsm_pool.cli.audit.audit_commands import _show
+from hsm_pool.cli.audit.audit_commands import Entry, _show
 from hsm_pool.cli.common import plain_table
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.options import CommonOptions
@@ -24,6 +24,7 @@ from hsm_pool.cli.common.output import report
 from hsm_pool.cli.keys.key_output import show_keys
 from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool import pools_command, setup_command, status_command
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.node.etcd import etcd_binary
 from mhsm.keys.v1 import keys_pb2
 
@@ -109,12 +110,11 @@ def test_audit_output_shows_certificate_and_token_callers(
 ) -> None:
     record: dict[str, Any] = {
         "time": datetime.now(UTC).isoformat(),
-        "index": 1,
         "operationName": "KeySign",
         "identity": identity,
-        "resultType": "Success",
+        "resultSignature": "OK",
     }
-    _show(0, record, as_json=False)
+    _show(Entry(0, 1, AuditRecord(record)), as_json=False)
     assert capsys.readouterr().out.split()[4] == shown
 
 

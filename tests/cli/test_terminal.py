@@ -16,6 +16,7 @@ from hsm_pool.cli.audit import audit_commands
 from hsm_pool.cli.common.terminal import escape
 from hsm_pool.cli.main import main
 from hsm_pool.cli.pool import status_command
+from hsm_pool.common.audit_record import AuditRecord
 from tests.in_process.pool import InProcessPool
 from tests.support.running_pool import ROOT
 
@@ -107,8 +108,9 @@ def test_a_file_name_cannot_add_a_line_or_a_suggested_command(run: Run, tmp_path
 
 
 def test_audit_records_and_status_cells_are_escaped(capsys: pytest.CaptureFixture[str]) -> None:
-    record = {"time": "", "index": 1, "operationName": "KeyGet", "resultType": "Failed"}
-    audit_commands._show(0, {**record, "identity": TEXT, "resultDescription": TEXT}, as_json=False)
+    record = {"time": "", "operationName": "KeyGet", "resultSignature": "NOT_FOUND"}
+    entry = audit_commands.Entry(0, 1, AuditRecord({**record, "identity": TEXT, "resultDescription": TEXT}))
+    audit_commands._show(entry, as_json=False)
     assert_escaped(capsys.readouterr().out)
     console = Console(width=2000)
     row = {field: TEXT for _, field in status_command.COLUMNS} | {"process_ids": {}}

@@ -94,7 +94,7 @@ def tail(lines: int, follow: bool, partition: int | None, common: CommonOptions)
             next_indexes[index] = request.start_index
         entries.sort(key=lambda entry: entry.record.time)
         for entry in entries[len(entries) - min(lines, len(entries)) :]:
-            echo(_line(entry, as_json=common.as_json))
+            _show(entry, as_json=common.as_json)
         while follow:
             time.sleep(_POLL_SECONDS)
             for index in next_indexes:
@@ -113,7 +113,7 @@ def _follow(pool: Pool, index: int, next_indexes: dict[int, int], *, as_json: bo
     for entry in entries:
         # Skip the records caused by our own polling, which would never end.
         if entry.record.operation != "QueryRecords":
-            echo(_line(entry, as_json=as_json))
+            _show(entry, as_json=as_json)
 
 
 @audit_group.command("query")
@@ -453,6 +453,10 @@ def read_entries(pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest)
         if not request.page_token:
             request.start_index = page.next_index
             return
+
+
+def _show(entry: Entry, *, as_json: bool) -> None:
+    echo(_line(entry, as_json=as_json))
 
 
 def _line(entry: Entry, *, as_json: bool) -> str:
