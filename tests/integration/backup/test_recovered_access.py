@@ -178,3 +178,13 @@ def test_a_pool_in_the_cloud_of_the_backups_pool_keeps_the_ids(
     name = principal_name(principal(lost, "development"))
     assert new.records()[name] == lost.records()[name]
     assert access(new, "development") == set()
+
+
+@pytest.mark.parametrize(
+    "options",
+    ["", "--security-domain {file}", "--security-domain {file} --attempt-output new --restore-blob {file}"],
+)
+def test_an_upload_needs_one_pair_of_options(lost: InProcessPool, files: Path, options: str) -> None:
+    file = shlex.quote(str(files / "sd.json"))
+    rejected = run(lost, f"security-domain upload {options.format(file=file)}", code=2)
+    assert "give --security-domain and --attempt-output, or --restore-blob and --attempt" in rejected.stderr
