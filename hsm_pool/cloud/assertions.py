@@ -30,6 +30,7 @@ from hsm_pool.common import azure_hosts
 
 _TOKEN_ENDPOINT: Final = re.compile(
     r"https://login\.microsoftonline\.com(:443)?/[a-z0-9.-]{1,253}/(oauth2/v2\.0/token|oauth2/token|v2\.0)"
+    r"(\?[!-~]{0,512})?"  # ADAL for Go uses the whole token URL, with its api-version
 )
 _QUOTED_LENGTH_MAX: Final = 600
 

@@ -137,6 +137,14 @@ def test_a_certificate_signs_in(tenant):
         assert claims(with_certificate(tenant, application, **options))["oid"] == principal["id"]
 
 
+def test_the_audience_of_an_assertion_may_have_a_query(tenant):
+    application, principal = tenant.application(keyCredentials=[key_credential(CERTIFICATE)])
+    audience = "https://login.microsoftonline.com/contoso/oauth2/token?api-version=1.0"
+    assert claims(with_certificate(tenant, application, {"aud": audience}))["oid"] == principal["id"]
+    for other in (audience.replace("/token", "/other"), f"https://example.com/?{audience}"):
+        assert error_number(with_certificate(tenant, application, {"aud": other})) == 700023
+
+
 def test_a_certificates_assertion_is_verified(tenant):
     credential = key_credential(CERTIFICATE, endDateTime="2200-01-01T00:00:00Z")
     (application, _), (other, _) = (
