@@ -6,10 +6,11 @@ from dataclasses import replace
 
 from hsm_pool.cloud import credentials
 from hsm_pool.cloud.assertions import Assertion
-from hsm_pool.cloud.directory import SERVICE_PRINCIPAL, Principal, is_generated
+from hsm_pool.cloud.directory import SERVICE_PRINCIPAL, Principal
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.oauth_errors import InvalidClient, OAuthError
 from hsm_pool.cloud.principals import Principals
+from hsm_pool.common.directory_ids import is_generated
 
 
 def by_secret(principals: Principals, client_id: str, secret: str) -> Principal:

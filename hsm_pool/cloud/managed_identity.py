@@ -13,7 +13,7 @@ from typing import Final
 from hsm_pool.client import development_client
 from hsm_pool.cloud import entra
 from hsm_pool.cloud.app_settings import AppSettings
-from hsm_pool.cloud.directory import Principal, is_generated
+from hsm_pool.cloud.directory import Principal
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import Request, Response
 from hsm_pool.cloud.principals import Principals
@@ -22,6 +22,7 @@ from hsm_pool.cloud.resource_manager.apps import App, key_of
 from hsm_pool.cloud.resource_manager.providers import identities
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import ATTACHED, system_identity_id
 from hsm_pool.cloud.routes import MANAGED_IDENTITY_PATH
+from hsm_pool.common.directory_ids import is_generated
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.resource_ids import ResourceId
 

@@ -10,11 +10,12 @@ from typing import Final
 
 from hsm_pool.client import development_client
 from hsm_pool.cloud import credentials
-from hsm_pool.cloud.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL, Principal, is_generated
+from hsm_pool.cloud.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL, Principal
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.graph.lists import Filter
 from hsm_pool.cloud.messages import ApiError, Request
 from hsm_pool.cloud.principals import Principals
+from hsm_pool.common.directory_ids import is_generated
 from hsm_pool.common.guids import GUID
 
 USER: Final = "user"

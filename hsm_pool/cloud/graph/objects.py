@@ -11,12 +11,13 @@ from typing import Final
 from hsm_pool import limits
 from hsm_pool.cloud import credentials
 from hsm_pool.cloud.credentials import CERTIFICATES, PASSWORDS
-from hsm_pool.cloud.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL, new_id
+from hsm_pool.cloud.directory import APPLICATION, GROUP, SERVICE_PRINCIPAL
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.graph.lookups import OWNERS, Lookups, not_found
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.principals import Principals
 from hsm_pool.common import timestamps
+from hsm_pool.common.directory_ids import new_application_id, new_id
 from hsm_pool.common.json_fields import JsonFields
 
 _NAME_LENGTH_MAX: Final = 256
@@ -58,7 +59,8 @@ class Objects:
         else:
             document |= {PASSWORDS: [], CERTIFICATES: [], "appRoles": [], "tags": []}
         if kind == APPLICATION:
-            document |= {"appId": new_id(), "identifierUris": [], "requiredResourceAccess": []}
+            document |= {"id": new_application_id(), "appId": new_application_id()}
+            document |= {"identifierUris": [], "requiredResourceAccess": []}
         elif kind == SERVICE_PRINCIPAL:
             document |= self._service_principal_for(body.string("appId"))
         if kind != APPLICATION:

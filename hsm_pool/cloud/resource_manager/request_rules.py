@@ -8,13 +8,14 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
-from hsm_pool.cloud.directory import APPLICATION, GROUP, Directory, is_generated
+from hsm_pool.cloud.directory import APPLICATION, GROUP, Directory
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.deployments import access
 from hsm_pool.cloud.resource_manager.provider import ArmCall
-from hsm_pool.common import action_patterns, compat_rules
+from hsm_pool.common import action_patterns, compat_rules, microsoft_applications
 from hsm_pool.common.arm_json import folded, lowercase
 from hsm_pool.common.compat_rules import CompatRule
+from hsm_pool.common.directory_ids import is_generated
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.errors import InvalidField
@@ -118,9 +119,11 @@ def _role_principal(properties: JsonFields, directory: Directory) -> Iterator[_V
 
 
 def _mistaken_id(guid: str, directory: Directory) -> str:
-    """Describe an id that is in the directory but is not a principal's object id; otherwise return ""."""
+    """Describe an id that the tenant knows but that is not a principal's object id; otherwise return ""."""
     if directory.by_object_id(guid):
         return ""
+    if microsoft := microsoft_applications.BY_ID.get(guid.lower()):
+        return f"the application ID of {microsoft.name} instead of its object ID"
     if principal := directory.by_client_id(guid):
         return f"the client ID of {principal.display_name}, whose object ID is {principal.object_id}"
     if application := directory.application(guid) or directory.get(APPLICATION, guid):

@@ -10,6 +10,7 @@ from hsm_pool.cloud import directory
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.common import placeholder_text
 from hsm_pool.common.compat_rules import RULES
+from hsm_pool.common.directory_ids import new_id
 from tests.unit.cloud.resource_manager import APPLICATION, GROUP, VAULT_ID, Cloud
 
 LOCATION = {"location": "westeurope"}
@@ -32,10 +33,10 @@ def ids(cloud):
     ids["deleted"] = cloud.call("PUT", IDENTITY + "2", LOCATION).value["properties"]["principalId"]
     cloud.call("DELETE", IDENTITY + "2")
     for kind in (directory.APPLICATION, directory.GROUP):
-        ids[kind] = directory.new_id()
-        document = {"id": ids[kind], "appId": directory.new_id(), "displayName": "portal"}
+        ids[kind] = new_id()
+        document = {"id": ids[kind], "appId": new_id(), "displayName": "portal"}
         directory.Directory(cloud.documents).put(kind, document)
-    return ids | {"foreign": str(uuid.UUID(int=2))}
+    return ids | {"foreign": str(uuid.UUID(int=2)), "cosmos": "a232010e-820c-4083-83bb-3ace5fc29d0b"}
 
 
 def check(cloud, path, body, rule="", code="", method="PUT", **options):
@@ -63,6 +64,8 @@ def test_the_principal_of_a_role_assignment(cloud, ids):
         ("deleted", None, "role-principal", "PrincipalNotFound"),
         ("application", None, "role-principal", "PrincipalTypeNotSupported"),
         ("clientId", "ServicePrincipal", "object-id"),
+        ("cosmos", None, "role-principal", "PrincipalNotFound"),
+        ("cosmos", "ServicePrincipal", "object-id"),
     ]:
         properties = {"PrincipalId": ids[name].upper(), "principalType": declared}
         check(cloud, ASSIGNMENT, {"properties": properties}, *expected)
@@ -83,6 +86,7 @@ def test_an_access_policy_for_a_client_id(cloud, ids):
     check(cloud, f"{VAULT_ID}/accessPolicies/remove", policy("clientId"))
     check(cloud, f"{VAULT_ID}/accessPolicies/add", policy("clientId"), "object-id")
     assert ids["principalId"] in cloud.findings[0][1]
+    check(cloud, f"{VAULT_ID}/accessPolicies/add", policy("cosmos"), "object-id")
 
 
 def test_tag_names(cloud):

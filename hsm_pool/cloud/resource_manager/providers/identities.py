@@ -12,12 +12,12 @@ from dataclasses import replace
 from typing import Final
 
 from hsm_pool import limits
-from hsm_pool.cloud.directory import new_id
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.fields import location_of
 from hsm_pool.cloud.resource_manager.provider import ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.stored import StoredResources
+from hsm_pool.common.directory_ids import new_application_id, new_id
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema, Unsupported
 from hsm_pool.common.resource_ids import GROUP_TYPE
@@ -85,7 +85,7 @@ class Identities:
 
 def new_principal(tenant_id: str) -> Document:
     """Return the ``properties`` of a new managed identity. As in Azure, its two ids differ."""
-    return {"tenantId": tenant_id, "principalId": new_id(), "clientId": new_id()}
+    return {"tenantId": tenant_id, "principalId": new_id(), "clientId": new_application_id()}
 
 
 def aliases(identity: Document) -> list[str]:
