@@ -137,10 +137,10 @@ exponents it allows, but its SDK tests use 17.
 OCT_SIZES_BITS = (128, 192, 256)
 AKP_SIZES_BITS = tuple(algorithm.size_bits for algorithm in ALGORITHMS if algorithm.key_type is KeyType.AKP)
 
-_SIZES_BITS = {KeyType.RSA: RSA_SIZES_BITS, KeyType.OCT: OCT_SIZES_BITS, KeyType.AKP: AKP_SIZES_BITS}
+DERIVING_TYPES = frozenset({KeyType.EC, KeyType.OCT})
+"""The key types for which a Managed HSM lists the operation deriveKey."""
 
-_NOT_BY_DEFAULT = {KeyType.OCT: _SIGN | _SECURE, KeyType.RSA: _SECURE}
-"""Operations that a key allows only if its creator requests them, as in Azure Managed HSM."""
+_SIZES_BITS = {KeyType.RSA: RSA_SIZES_BITS, KeyType.OCT: OCT_SIZES_BITS, KeyType.AKP: AKP_SIZES_BITS}
 
 _BY_NAME = {algorithm.name: algorithm for algorithm in ALGORITHMS}
 
@@ -221,9 +221,7 @@ def _supported_operations(key_type: KeyType, size_bits: int) -> frozenset[KeyOpe
 
 def default_key_operations(key_type: KeyType, size_bits: int) -> tuple[KeyOperation, ...]:
     """Return the operations that a key allows if its creator specifies none, as in Azure Managed HSM."""
-    return tuple(
-        sorted(_supported_operations(key_type, size_bits) - _NOT_BY_DEFAULT.get(key_type, frozenset()))
-    )
+    return tuple(sorted(_supported_operations(key_type, size_bits) - _SECURE))
 
 
 def check_key_operations(key_type: KeyType, size_bits: int, operations: Iterable[KeyOperation]) -> None:
@@ -247,6 +245,11 @@ def check_key_operations(key_type: KeyType, size_bits: int, operations: Iterable
         if operation not in possible:
             text = f"{contract_name(operation)} is not supported by a key of type {contract_name(key_type)}"
             raise InvalidField(enum_message(text), field="key_operations")
+
+
+def check_derive_key(key_type: KeyType) -> None:
+    if key_type not in DERIVING_TYPES:
+        raise InvalidField("deriveKey is supported only by EC and oct keys", field="key_operations")
 
 
 def check_key_size(key_type: KeyType, curve: Curve, size_bits: int) -> None:

@@ -254,6 +254,12 @@ DATA_ACTION: Final = CompatRule(
     "Issues 27911 and 15844 of azure-powershell, and the permissions in Key Vault's REST reference. Azure's "
     "responses for pending operations and deleted secrets have not been checked.",
 )
+CBC_IV: Final = CompatRule(
+    "cbc-iv",
+    "Azure rejects AES-CBC encryption without an initialization vector; it generates one only for AES-GCM.",
+    "Send 16 random bytes as iv.",
+    "Issue 16175 of azure-sdk-for-net. Azure's response has not been checked.",
+)
 BLOB_ACTIONS: Final = CompatRule(
     "blob-actions",
     "Azure returns 403: container ACLs, index tags and account information need their own actions, which "

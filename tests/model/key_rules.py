@@ -18,7 +18,7 @@ from tests.model.reference import Policy, ReleaseRule, Version
 PAST = int(datetime(2020, 1, 1, tzinfo=UTC).timestamp()) * 1000
 FUTURE = int(datetime(2200, 1, 1, tzinfo=UTC).timestamp()) * 1000
 EC_OPERATIONS = frozenset({"SIGN", "VERIFY"})
-OCT_OPERATIONS = frozenset({"ENCRYPT", "DECRYPT", "WRAP_KEY", "UNWRAP_KEY"})
+OCT_OPERATIONS = frozenset({"ENCRYPT", "DECRYPT", "SIGN", "VERIFY", "WRAP_KEY", "UNWRAP_KEY"})
 LEVELS = (1, 2)
 
 keys = st.sampled_from(["a", "a", "b"])

@@ -78,6 +78,8 @@ class KeyChange:
 
     key_operations: tuple[KeyOperation, ...] | None = None
     release_policy: KeyReleasePolicy | None = None
+    derive_key: bool = False
+    """The new ``KeyPayload.derive_key``. It applies only together with ``key_operations``."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -203,6 +203,9 @@ class KeyPayload:
     """Whether a vault key was requested without -HSM. This affects its reported type, not its storage."""
     keep_order: bool = False
     """If the key belongs to a certificate, a copy of :attr:`CertificatePayload.keep_order`."""
+    derive_key: bool = False
+    """Whether REST lists the operation deriveKey, which no request uses. It is not a ``KeyOperation``,
+    because older partitions and clients fail on an unknown one."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -654,6 +654,7 @@ def _payload_fields(payload: Payload) -> dict[str, Any]:
             fields["exportable"] = payload.exportable
             fields["external_key_id"] = payload.external_key_id
             fields["software"] = payload.software
+            fields["derive_key"] = payload.derive_key
             if policy := payload.release_policy:
                 fields["release_policy"] = record_pb2.ReleasePolicyRecord(
                     data=policy.data, immutable=policy.immutable
@@ -712,6 +713,7 @@ def _decode_payload(kind: ObjectKind, message: record_pb2.KeyVersionRecord) -> P
                 origin=origin,
                 external_key_id=message.external_key_id,
                 software=message.software,
+                derive_key=message.derive_key,
                 keep_order=message.keep_order,
             )
         case ObjectKind.SECRET:

@@ -10,7 +10,7 @@ from hsm_pool.common.algorithms import ALGORITHMS
 from hsm_pool.common.request_schema import Field, Fields
 from hsm_pool.partition.core.access.roles import WHOLE_POOL, DataAction
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
-from hsm_pool.partition.services.keys.azure_fields import RELEASE_POLICY_CONTENT_TYPE
+from hsm_pool.partition.services.keys.azure_fields import DERIVE_KEY, RELEASE_POLICY_CONTENT_TYPE
 from security_domain.officers import OFFICERS_MAX
 
 Schema = Mapping[str, Any]
@@ -92,7 +92,9 @@ def _declared_field(field: Field) -> Schema:
 
 CURVES: Final = one_of("Curve of an EC key", [curve.azure_name for curve in Curve if curve is not Curve.NONE])
 KEY_OPERATIONS: Final = items(
-    one_of("What the key may be used for", [operation.azure_name for operation in KeyOperation])
+    one_of(
+        "What the key may be used for", [*(operation.azure_name for operation in KeyOperation), DERIVE_KEY]
+    )
 )
 IN_A_URL: Final = {"maxLength": limits.STORAGE_TEXT_LENGTH_MAX, "pattern": "^[ -~]*$"}
 KEY_TYPES: Final = [key_type.azure_name for key_type in KeyType]

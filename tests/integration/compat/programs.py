@@ -373,3 +373,12 @@ def read_contacts_as_a_reader(azure: Azure, correct: bool) -> None:
     reader, officer = "21090545-7ca7-4776-b22c-e363652d74d2", "a4417e6f-fecd-4de8-b567-7b0420556985"
     azure.administrator.create_role_assignment(own.principal_id, officer if correct else reader, scope)
     azure.certificates(1).get_contacts()
+
+
+@case("cbc-iv", 400, "without an iv")
+def encrypt_with_cbc(azure: Azure, correct: bool) -> None:
+    azure.send("POST", "/keys/aes/create", {"kty": "oct-HSM"})
+    body = {"alg": "A256CBCPAD", "value": "dGV4dA"}
+    if correct:
+        body["iv"] = "A" * 22
+    azure.send("POST", "/keys/aes/encrypt", body)

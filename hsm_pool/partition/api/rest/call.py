@@ -36,6 +36,8 @@ _API_VERSION_OPTIONAL: Final = (
     "/keys/<name>",  # Microsoft's OpenSSL engine and provider omit it
     "/securitydomain/download/pending",  # Terraform's azurerm provider omits it
     "/securitydomain/upload/pending",
+    "/backup/<job>/pending",  # Azure's polling URLs omit it
+    "/restore/<job>/pending",
 )
 """Prefixes of the Managed HSM's routes that need no api-version."""
 _DEFAULT_API_VERSION: Final = "7.4"

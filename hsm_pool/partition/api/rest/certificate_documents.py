@@ -84,7 +84,9 @@ def bundle(request: RestCall, found: FoundCertificate) -> dict[str, Any]:
     return document
 
 
-def item(request: RestCall, found: CertificateVersion, *, with_version: bool) -> dict[str, Any]:
+def item(
+    request: RestCall, found: CertificateVersion, *, with_version: bool, is_deleted: bool
+) -> dict[str, Any]:
     """Build a CertificateItem for a list response.
 
     The item's ID includes the certificate version only if ``with_version`` is true.
@@ -92,7 +94,8 @@ def item(request: RestCall, found: CertificateVersion, *, with_version: bool) ->
     version = found.version
     name = version.object_id.name
     attributes = azure_fields.common_attributes(version, found.retention)
-    del attributes["recoveryLevel"], attributes["recoverableDays"]
+    if not is_deleted:
+        del attributes["recoveryLevel"], attributes["recoverableDays"]
     document: dict[str, Any] = {
         "id": request.resource(f"/certificates/{name}" + (f"/{version.version_id}" if with_version else "")),
         "attributes": attributes,

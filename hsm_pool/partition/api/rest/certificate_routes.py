@@ -72,7 +72,8 @@ class CertificateRoutes(ObjectRoutes):
         pending = not with_version and request.parameter("includePending").lower() == "true"
         if not (certificate.chain or pending):
             return None
-        return documents.item(request, certificate, with_version=with_version)
+        is_deleted = isinstance(found, DeletedObjectReply)
+        return documents.item(request, certificate, with_version=with_version, is_deleted=is_deleted)
 
     # -- reading -------------------------------------------------------------------------
 

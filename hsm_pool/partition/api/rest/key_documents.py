@@ -79,17 +79,26 @@ def size_bits(body: JsonFields, key_type: KeyType) -> int:
     return size or _SIZES_BITS.get(key_type, 0)
 
 
-def key_operations(body: JsonFields) -> tuple[KeyOperation, ...]:
-    """Parse ``key_ops``, keeping the request's order. Return an empty tuple if it is absent."""
-    names = body.strings("key_ops") or ()
+def key_operations(body: JsonFields, *, in_vault: bool) -> tuple[KeyOperation, ...]:
+    """Parse ``key_ops`` except for deriveKey, keeping the order. Return an empty tuple if it is absent."""
+    names = body.strings("key_ops") or []
+    if lists_derive_key(body) and not in_vault:
+        names = [name for name in names if name != azure_fields.DERIVE_KEY]
+        if not names:  # an empty tuple would select the default operations
+            raise body.field_error("must contain another operation besides deriveKey", "key_ops")
     return tuple(dict.fromkeys(_parse_choice(_OPERATIONS, name, body, "key_ops") for name in names))
 
 
-def new_version(key: ObjectReference, body: JsonFields, operations: tuple[KeyOperation, ...]) -> NewKey:
-    """Parse the attributes, tags and release policy of the key version to create or import."""
+def lists_derive_key(body: JsonFields) -> bool:
+    return azure_fields.DERIVE_KEY in (body.strings("key_ops") or ())
+
+
+def new_version(key: ObjectReference, body: JsonFields, usage: JsonFields) -> NewKey:
+    """Parse the options of the key version to create or import. ``usage`` is the object with ``key_ops``."""
     return NewKey(
         key=key,
-        key_operations=operations,
+        key_operations=key_operations(usage, in_vault=bool(key.object_id.vault)),
+        derive_key=lists_derive_key(usage),
         attributes=parse_attributes(body, ObjectKind.KEY),
         exportable=body.nested("attributes").flag("exportable") or False,
         release_policy=release_policy(body),
@@ -163,7 +172,7 @@ def bundle(request: RestCall, found: VersionReply | DeletedObjectReply) -> dict[
         "attributes": _attributes(found),
         "key": {
             **public,
-            "key_ops": [operation.azure_name for operation in version.key.key_operations],
+            "key_ops": azure_fields.key_operations(version),
             "kid": key_url(request, version),
             "kty": public["kty"] + ("" if version.key.software else _HSM),
         },

@@ -101,13 +101,13 @@ class KeyRoutes(ObjectRoutes):
     def _create(self, request: RestCall) -> Response:
         body = request.fields(restrictions.CREATE_KEY)
         if documents.external_key_id(body):
-            new = documents.new_version(request.select_object(), body, documents.key_operations(body))
+            new = documents.new_version(request.select_object(), body, usage=body)
             return Response(self._external_keys.create(request.call, new, self._mutation(request)))
         key_type = documents.key_type(body)
         curve = documents.curve(body, key_type)
         size_bits = documents.size_bits(body, key_type)
         kind = key_creation.KeyKind(key_type, curve, size_bits, body.number("public_exponent"))
-        new = documents.new_version(request.select_object(), body, documents.key_operations(body))
+        new = documents.new_version(request.select_object(), body, usage=body)
         new = with_import_key_expiry(new, self._compatibility)
         return Response(self._creation.create(request.call, new, kind, self._mutation(request)))
 
@@ -121,7 +121,7 @@ class KeyRoutes(ObjectRoutes):
         form, material = (
             (key_creation.Form.KEY_TRANSFER_BLOB, blob) if blob else key_creation.material_of_jwk(key.value)
         )
-        new = documents.new_version(request.select_object(), body, documents.key_operations(key))
+        new = documents.new_version(request.select_object(), body, usage=key)
         check = partial(check_declared_type, request, self._compatibility, key) if blob else None
         mutation = self._mutation(request)
         return Response(
@@ -145,8 +145,13 @@ class KeyRoutes(ObjectRoutes):
         body = request.fields(restrictions.UPDATE_KEY)
         documents.reject_external_key(body)
         attributes = parse_attributes(body, ObjectKind.KEY)
-        change = KeyChange(documents.key_operations(body) or None, documents.release_policy(body))
-        key, exportable = request.select_object(), body.nested("attributes").flag("exportable")
+        key = request.select_object()
+        change = KeyChange(
+            key_operations=documents.key_operations(body, in_vault=bool(request.call.vault)) or None,
+            release_policy=documents.release_policy(body),
+            derive_key=documents.lists_derive_key(body),
+        )
+        exportable = body.nested("attributes").flag("exportable")
         if exportable is not None:
             version = self._objects.get(request.call, key).version
             if version.key.exportable != exportable:

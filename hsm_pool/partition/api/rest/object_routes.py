@@ -99,8 +99,6 @@ class ObjectRoutes(ABC):
                 request.call, target, request.page_size(), request.position(), by_id=by_id
             )
         except KeyNotFound:
-            if not request.call.vault:
-                raise
             return request.page("", [], "")  # Azure also returns an empty list, and clients rely on it
         items = [self._item(request, found, with_version=True) for found in page.items]
         path = f"/{self._kind.value}/{request.names['name']}/versions"

@@ -192,7 +192,7 @@ class ResourceChildRoutes:
             kind = KeyKind(
                 key_type, key_documents.curve(body, key_type), key_documents.size_bits(body, key_type)
             )
-            new = key_documents.new_version(key, body, key_documents.key_operations(body))
+            new = key_documents.new_version(key, body, usage=body)
         policy = documents.rotation_policy(body, in_vault=bool(call.vault))
         new = replace(with_import_key_expiry(new, compatibility), must_not_exist=True, rotation_policy=policy)
         if policy:

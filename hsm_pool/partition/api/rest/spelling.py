@@ -17,6 +17,7 @@ from hsm_pool.partition.core.certificates import certificate_policy
 from hsm_pool.partition.core.model import Curve, KeyOperation
 from hsm_pool.partition.services.keys.azure_fields import (
     ALGORITHM_NAMES,
+    DERIVE_KEY,
     KEY_TRANSPORT_NAMES,
     RELEASE_POLICY_CONTENT_TYPE,
 )
@@ -38,7 +39,7 @@ _ENUMERATIONS: Final = {
     "alg": _by_lower(ALGORITHM_NAMES),
     "enc": _by_lower(KEY_TRANSPORT_NAMES),
     "crv": _by_lower(curve.azure_name for curve in Curve if curve is not Curve.NONE),
-    "key_ops": _by_lower(operation.azure_name for operation in KeyOperation),
+    "key_ops": _by_lower((*(operation.azure_name for operation in KeyOperation), DERIVE_KEY)),
     "dataactions": _DATA_ACTIONS,
     "notdataactions": _DATA_ACTIONS,
     "connectivity_mode": _by_lower(("Public", "PrivateEndpoint")),

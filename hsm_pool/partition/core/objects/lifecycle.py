@@ -299,7 +299,10 @@ def _updated_payload(command: UpdateObjectVersion, old: ObjectVersion) -> Payloa
             key_transfer.check_changed(before, operations)
             secure_wrap.check_changed(before, operations)
             external_keys.check_changed(old, operations)
-            return replace(old.key, key_operations=operations, release_policy=policy)
+            derive_key = old.key.derive_key
+            if given is not None:
+                derive_key = command.change.derive_key
+            return replace(old.key, key_operations=operations, release_policy=policy, derive_key=derive_key)
         case SecretChange(properties=properties):
             return replace(old.secret, properties=replace(old.secret.properties, **properties))
     return old.payload

@@ -19,6 +19,7 @@ ALGORITHM_NAMES: Final = frozenset(algorithm.name for algorithm in ALGORITHMS)
 KEY_TRANSPORT_NAMES: Final = ENCRYPTION_ALGORITHMS
 """The algorithm names that the ``enc`` field of a key release request accepts."""
 RELEASE_POLICY_CONTENT_TYPE: Final = "application/json; charset=utf-8"
+DERIVE_KEY: Final = "deriveKey"
 
 
 def recovery_level(retention: Retention) -> str:
@@ -45,6 +46,13 @@ def common_attributes(version: ObjectVersion, retention: Retention) -> dict[str,
     if version.not_before_ms:
         fields["nbf"] = version.not_before_ms // 1000
     return fields
+
+
+def key_operations(version: ObjectVersion) -> list[str]:
+    names = [operation.azure_name for operation in version.key.key_operations]
+    if version.key.derive_key:
+        names.append(DERIVE_KEY)
+    return names
 
 
 def release_policy(policy: KeyReleasePolicy) -> dict[str, Any]:

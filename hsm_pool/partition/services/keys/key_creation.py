@@ -68,11 +68,18 @@ class NewKey:
     """Whether this is a software key in a vault, that is, its key type was requested without the -HSM suffix.
     """
     rotation_policy: RotationPolicy | None = None
+    derive_key: bool = False
+    """Whether the caller listed deriveKey together with ``key_operations``."""
 
     def key_payload(
         self, material: KeyMaterial, operations: tuple[KeyOperation, ...], origin: KeyOrigin
     ) -> KeyPayload:
         """Build a key version's metadata from these options and the key's type, size and public key."""
+        derive_key = self.derive_key
+        if derive_key:
+            algorithms.check_derive_key(material.key_type)
+        if not (self.key_operations or self.key.object_id.vault or self.external_key_id):
+            derive_key = material.key_type in algorithms.DERIVING_TYPES
         return KeyPayload(
             key_type=material.key_type,
             curve=material.curve,
@@ -84,6 +91,7 @@ class NewKey:
             origin=origin,
             external_key_id=self.external_key_id,
             software=self.software,
+            derive_key=derive_key,
         )
 
 

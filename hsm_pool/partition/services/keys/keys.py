@@ -87,6 +87,9 @@ class Keys:
                 )
             if change.key_operations:
                 algorithms.check_key_operations(payload.key_type, payload.size_bits, change.key_operations)
+            if change.derive_key:
+                algorithms.check_derive_key(payload.key_type)
+                external_keys.check_stored_in_pool(version, "derive from")
 
         serving, needs_check = self._partition.serving(), exportable or change.key_operations
         return versions.update(

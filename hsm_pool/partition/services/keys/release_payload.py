@@ -45,7 +45,7 @@ def released_key(
     key = {
         **azure_fields.public_key(version),
         "key_hsm": key_hsm,
-        "key_ops": [operation.azure_name for operation in version.key.key_operations],
+        "key_ops": azure_fields.key_operations(version),
         "kid": name,
     }
     return {

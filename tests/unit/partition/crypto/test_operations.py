@@ -201,16 +201,15 @@ def test_functions_refuse_what_does_not_fit(keys) -> None:
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: f"{kind[0].name}-{kind[1].name}-{kind[2]}")
 def test_key_operations_by_kind(kind: tuple[KeyType, Curve, int]) -> None:
-    """Azure's defaults, which exclude HMAC; each operation alone and duplicated."""
+    """Azure's defaults; each operation alone and duplicated."""
     key_type, _, size_bits = kind
     default = {
         KeyType.RSA: {S, V, E, D, W, U},
         KeyType.EC: {S, V},
-        KeyType.OCT: {E, D, W, U},
+        KeyType.OCT: {S, V, E, D, W, U},
         KeyType.AKP: {W, U} if kind in ML_KEM_KINDS.values() else {S, V},
     }[key_type]
     allowed = default | ({SW, SU} if key_type in {KeyType.RSA, KeyType.OCT} else set())
-    allowed |= {S, V} if key_type is KeyType.OCT else set()
     assert set(algorithms.default_key_operations(key_type, size_bits)) == default
     algorithms.check_key_operations(
         key_type, size_bits, algorithms.default_key_operations(key_type, size_bits)

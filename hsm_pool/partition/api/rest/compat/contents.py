@@ -8,13 +8,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from hsm_pool.common import compat_rules
+from hsm_pool.common import algorithms, compat_rules
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.api.rest import key_documents
 from hsm_pool.partition.api.rest.call import RestCall
-from hsm_pool.partition.api.rest.compat.api_versions import check_feature
+from hsm_pool.partition.api.rest.compat.api_versions import ALGORITHMS, check_feature
 from hsm_pool.partition.api.rest.compat.violations import Violation
 from hsm_pool.partition.core.keys import key_transfer
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
@@ -32,6 +32,18 @@ may raise a RequestError; that error is ignored, because the route's handler rej
 _IMPORT_KEY_LIFETIME_MS: Final = 48 * 3600 * 1000
 _ROTATION_LEAD_DAYS_MIN: Final = 7
 _RELEASE_ERROR: Final = "AKV.SKR.1001:"
+_CBC: Final = frozenset(name for name in algorithms.names(KeyOperation.ENCRYPT) if "CBC" in name)
+CHECKED_ALGORITHMS: Final = _CBC | frozenset(ALGORITHMS)
+"""The algorithms for which ``check_algorithm`` can find a violation."""
+
+
+def check_algorithm(request: RestCall) -> Iterator[Violation]:
+    """Yield the violations of a cryptographic operation that has succeeded."""
+    algorithm = request.call.record.algorithm
+    if algorithm in ALGORITHMS:
+        yield from check_feature(request.api_version, algorithm, ALGORITHMS[algorithm])
+    if algorithm in _CBC and not request.fields().string("iv"):
+        yield Violation(compat_rules.CBC_IV, f"encrypted with {algorithm} without an iv")
 
 
 def _new_key(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
@@ -59,7 +71,7 @@ def check_vault_key(compatibility: Compatibility, key: ObjectId, body: JsonField
     elif key_type in {"OCT", "AKP"}:
         message = f"created {key.label} as a software key of type {'oct' if key_type == 'OCT' else key_type}"
         yield Violation(compat_rules.VAULT_KEY_TYPES, message)
-    if KeyOperation.SECURE_UNWRAP_KEY in key_documents.key_operations(body):
+    if KeyOperation.SECURE_UNWRAP_KEY in key_documents.key_operations(body, in_vault=True):
         yield Violation(compat_rules.VAULT_SECURE_WRAP, f"created {key.label} with secureUnwrapKey")
     if body.nested("attributes").flag("exportable") and _is_standard(compatibility, key.vault):
         message = f"created {key.label} as exportable in a standard vault"

@@ -19,7 +19,7 @@ from typing import Final
 from hsm_pool.common import compat_rules
 from hsm_pool.errors import MHSMError, PermissionDenied, RequestError
 from hsm_pool.partition.api.rest.call import FIRST_PAGE, Response, RestCall, Route
-from hsm_pool.partition.api.rest.compat import api_versions, contents, envelope, vault_resources
+from hsm_pool.partition.api.rest.compat import contents, envelope, vault_resources
 from hsm_pool.partition.api.rest.compat.in_progress import InProgress
 from hsm_pool.partition.api.rest.compat.throttling import Meter
 from hsm_pool.partition.api.rest.compat.violations import Violation
@@ -135,7 +135,7 @@ class _DataPlaneGuard(_Guard):
     def handle(self, request: RestCall) -> Response:
         violations = self._check_request(request)
         response = self._handle(request)
-        if request.call.record.algorithm in api_versions.ALGORITHMS:
+        if request.call.record.algorithm in contents.CHECKED_ALGORITHMS:
             violations += self._check_algorithm(request)
         if violations:
             self._record(request, violations)
@@ -158,13 +158,11 @@ class _DataPlaneGuard(_Guard):
         return violations
 
     def _check_algorithm(self, request: RestCall) -> tuple[Violation, ...]:
-        """Check that the request's API version supports the cryptographic algorithm that it used.
+        """Check the request's use of its cryptographic algorithm.
 
-        This check runs after the operation, so that the request body does not have to be parsed twice.
+        This check runs after the operation, so that most request bodies do not have to be parsed twice.
         """
-        algorithm = request.call.record.algorithm
-        first = api_versions.ALGORITHMS[algorithm]
-        violations = tuple(api_versions.check_feature(request.api_version, algorithm, first))
+        violations = tuple(contents.check_algorithm(request))
         self._enforce(request, violations)
         return violations
 
@@ -201,7 +199,7 @@ class _VaultGuard(_DataPlaneGuard):
             if exceeded := self._meter.charge(request):
                 self._enforce(request, exceeded)
                 violations += exceeded
-            if request.call.record.algorithm in api_versions.ALGORITHMS:
+            if request.call.record.algorithm in contents.CHECKED_ALGORITHMS:
                 violations += self._check_algorithm(request)
             if self._is_list:
                 response = self._with_empty_page(request, response)

@@ -1147,6 +1147,7 @@ class KeyVersionRecord(_message.Message):
     KEEP_ORDER_FIELD_NUMBER: _builtins.int
     EXTERNAL_KEY_ID_FIELD_NUMBER: _builtins.int
     EMPTY_TAGS_FIELD_NUMBER: _builtins.int
+    DERIVE_KEY_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
     """Key id."""
     version_id: _builtins.str
@@ -1183,6 +1184,8 @@ class KeyVersionRecord(_message.Message):
     """The key's ID at the external key manager that holds the material; empty if the pool holds it."""
     empty_tags: _builtins.bool
     """Whether a vault returns the tags even if there are none. Older versions ignore it."""
+    derive_key: _builtins.bool
+    """Whether the key's operations include deriveKey. Older versions ignore it."""
     @_builtins.property
     def key_operations(self) -> _containers.RepeatedScalarFieldContainer[_keys_pb2.KeyOperation.ValueType]:
         """Operations."""
@@ -1224,10 +1227,11 @@ class KeyVersionRecord(_message.Message):
         keep_order: _builtins.bool = ...,
         external_key_id: _builtins.str = ...,
         empty_tags: _builtins.bool = ...,
+        derive_key: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["release_policy", b"release_policy", "sealed_material", b"sealed_material"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_type", b"content_type", "created_ms", b"created_ms", "curve", b"curve", "empty_tags", b"empty_tags", "enabled", b"enabled", "expires_ms", b"expires_ms", "exportable", b"exportable", "external_key_id", b"external_key_id", "keep_order", b"keep_order", "key_id", b"key_id", "key_operations", b"key_operations", "key_type", b"key_type", "not_before_ms", b"not_before_ms", "origin", b"origin", "public_key_der", b"public_key_der", "release_policy", b"release_policy", "sealed_material", b"sealed_material", "size_bits", b"size_bits", "software", b"software", "tags", b"tags", "updated_ms", b"updated_ms", "version_id", b"version_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["content_type", b"content_type", "created_ms", b"created_ms", "curve", b"curve", "derive_key", b"derive_key", "empty_tags", b"empty_tags", "enabled", b"enabled", "expires_ms", b"expires_ms", "exportable", b"exportable", "external_key_id", b"external_key_id", "keep_order", b"keep_order", "key_id", b"key_id", "key_operations", b"key_operations", "key_type", b"key_type", "not_before_ms", b"not_before_ms", "origin", b"origin", "public_key_der", b"public_key_der", "release_policy", b"release_policy", "sealed_material", b"sealed_material", "size_bits", b"size_bits", "software", b"software", "tags", b"tags", "updated_ms", b"updated_ms", "version_id", b"version_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
