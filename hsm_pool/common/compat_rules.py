@@ -326,12 +326,22 @@ PRINCIPAL_TYPE: Final = CompatRule(
 )
 OBJECT_ID: Final = CompatRule(
     "object-id",
-    "Azure may accept any ID in an access policy, as an initial administrator, or in a role assignment with "
-    "a principalType, but only a principal's object ID grants access.",
+    "Azure may accept any ID in an access policy, as an initial administrator, in a Managed HSM's role "
+    "assignment, or in a role assignment with a principalType, but only a principal's object ID grants "
+    "access.",
     ROLE_PRINCIPAL.remedy,
     "Pull request 583 of azure-workload-identity, for access policies. Azure's responses to the other "
     "requests have not been checked, so strict mode accepts them too.",
-    service=RESOURCE_MANAGER,
+    service="Access control",
+)
+FORMER_ID: Final = CompatRule(
+    "former-id",
+    "Azure returns 403 if a Microsoft service has a role, access policy or group only under an ID that is "
+    "not its object ID, such as its application ID. Release 1.1 returned such IDs as object IDs.",
+    "Grant access to the ID that az ad sp show --id APPLICATION_ID --query id prints, and delete the old "
+    "grant.",
+    "Issues 87188 and 92147 of azure-docs.",
+    service="Access control",
 )
 READER_DEPLOYMENTS: Final = CompatRule(
     "reader-deployments",
