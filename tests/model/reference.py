@@ -278,8 +278,9 @@ class ReferencePool:
         self.assignments[name] = assignment
 
     def revoke(self, name: str, scope: str) -> None:
-        """Delete a role assignment."""
-        if name not in self.assignments or self.assignments[name].scope != scope.lower():
+        """Delete a role assignment. The scopes "/" and "/keys" share theirs."""
+        scopes = {"/", "/keys"} if scope in {"/", "/keys"} else {scope.lower()}
+        if name not in self.assignments or self.assignments[name].scope not in scopes:
             raise Refused("ROLE_ASSIGNMENT_NOT_FOUND")
         del self.assignments[name]
 
