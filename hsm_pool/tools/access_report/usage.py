@@ -106,6 +106,9 @@ class Usage:
         if not self._is_selected(principal) or not record.may_belong_to(self._run_id):
             return
         code = record.code
+        if record.properties.get("deniedBy") == "firewall":  # before any action is checked
+            self._activity(principal, Resource(MANAGED_HSM, hsm)).denied["network access"] += 1
+            return
         if not record.checked_actions:
             if code in {"OK", "NOT_FOUND"} or record.is_denial:
                 self.gaps.add(f"{hsm}: some requests were served by a version that does not record actions")

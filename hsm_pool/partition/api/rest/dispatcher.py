@@ -23,6 +23,7 @@ from hsm_pool.partition.api.rest import errors, management_actions, vault_errors
 from hsm_pool.partition.api.rest.audit_fields import http_fields
 from hsm_pool.partition.api.rest.call import OWN_ROUTES, RestCall, Route
 from hsm_pool.partition.api.rest.compat.violations import strict_response
+from hsm_pool.partition.api.rest.hsm_firewall import HsmFirewall
 from hsm_pool.partition.api.rest.role_routes import scope_error
 from hsm_pool.partition.api.rest.vault_errors import THROTTLED
 from hsm_pool.partition.api.rest.vault_hosts import vault_of
@@ -53,6 +54,7 @@ class RestDispatcher:
         routes: The routes of the Managed HSM.
         vault_routes: The routes of a vault.
         faults: Applies injected faults; None unless this is a testing pool.
+        firewall: The Managed HSM's network rules.
     """
 
     def __init__(
@@ -64,12 +66,14 @@ class RestDispatcher:
         routes: Sequence[Route],
         vault_routes: Sequence[Route] = (),
         faults: FaultInjector | None = None,
+        firewall: HsmFirewall | None = None,
     ) -> None:
         self._pipeline = pipeline
         self._observer = observer
         self._authenticator = authenticator
         self._challenge = challenge
         self._faults = faults
+        self._firewall = firewall
         self._router, self._vault_router = _router(routes), _router(vault_routes)
         self._route_cache: dict[tuple[str, str, bool, bool], tuple[Route, Mapping[str, str]]] = {}
         """A cache of route lookups for recent request targets."""
@@ -129,6 +133,8 @@ class RestDispatcher:
             incoming.http = http_fields(host, request.target, request.headers.get("user-agent", ""))
             if route.path.startswith(management_actions.ROUTES):
                 incoming.management = management_actions.of(request, route.path)
+            if self._firewall:
+                incoming.firewall_denial = self._firewall.denial(request, caller)
             response = self._pipeline.execute(
                 incoming, run, audit_batch=self._audit_batch if inline else None
             )

@@ -22,6 +22,7 @@ from hsm_pool.errors import (
     VaultNotFound,
 )
 from hsm_pool.partition.api.http.messages import error_body
+from hsm_pool.partition.api.rest.hsm_firewall import DeniedByFirewall
 from hsm_pool.partition.audit.record import http_status
 from hsm_pool.partition.core.access.azure_rbac import ManagementDenied, OvertakenByReset
 from hsm_pool.partition.core.access.azure_role_rules import ChangeRejected
@@ -62,6 +63,10 @@ def body_of(error: MHSMError, correlation_id: str, path: Sequence[str] = ()) -> 
         if is_resource and path[-2].lower() == "vaults":
             return error_body("RequestDisallowedByPolicy", message)
         return {"error": {"code": code, "message": message, "innererror": {"code": POLICY_INNER_CODE}}}
+    if isinstance(error, DeniedByFirewall):
+        return {
+            "error": {"code": "Forbidden", "message": message, "innererror": {"code": "ForbiddenByFirewall"}}
+        }
     return error_body(code, message)
 
 

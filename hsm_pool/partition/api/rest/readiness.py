@@ -7,12 +7,14 @@ from typing import Final
 
 import orjson
 
+from hsm_pool.common import firewall
 from hsm_pool.partition.api.http.http_server import Application
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse, error_body
 
 PATH: Final = "/_mhsm/ready"
-_READY: Final = HttpResponse(200, {}, b'{"ready":true}')
-_NOT_READY: Final = HttpResponse(503, {"Retry-After": "1"}, b'{"ready":false}')
+_FEATURES: Final = {firewall.SUPPORT_HEADER: "enforced"}
+_READY: Final = HttpResponse(200, _FEATURES, b'{"ready":true}')
+_NOT_READY: Final = HttpResponse(503, {"Retry-After": "1", **_FEATURES}, b'{"ready":false}')
 _NOT_ALLOWED: Final = HttpResponse(
     405,
     {"Allow": "GET, HEAD"},

@@ -10,13 +10,13 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from hsm_pool.common import arm_json
+from hsm_pool.common import arm_json, firewall, private_link
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import management_actions
 from hsm_pool.partition.api.rest.call import RestCall
 from hsm_pool.partition.audit.record import timestamp
-from hsm_pool.partition.core.access import private_endpoints, trusted_services, vault_access
+from hsm_pool.partition.core.access import vault_access, vault_networks
 from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
 from hsm_pool.partition.core.model import AccessPolicy, VaultRecord
 from hsm_pool.partition.core.objects import vaults
@@ -99,7 +99,8 @@ def _without(granted: Iterable[str], named: Iterable[str]) -> list[str]:
         if removed.isdisjoint(singles):
             remaining.append(name)
         else:
-            remaining += [single for single in singles if single not in removed]
+            # On Azure, "all" does not include purge, so spelling it out would grant more.
+            remaining += [one for one in singles if one not in removed and not one.endswith("/purge")]
     return remaining
 
 
@@ -126,14 +127,7 @@ def _distinct(permissions: Iterable[str]) -> tuple[str, ...]:
     return tuple(found.values())
 
 
-def addresses(properties: JsonFields) -> tuple[str, ...] | None:
-    """Return the networks allowed to access the vault, or None if all are allowed."""
-    rules = properties.nested("networkAcls")
-    if properties.string("publicNetworkAccess").lower() == "disabled":
-        return ()
-    if rules.string("defaultAction").lower() != "deny":
-        return None
-    return tuple(rule.string("value") for rule in rules.objects("ipRules"))
+addresses = firewall.allowed_networks
 
 
 def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None) -> str:
@@ -144,7 +138,7 @@ def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None) 
     more = ("enabledForDiskEncryption", "enabledForTemplateDeployment", TENANT_PROTECTION)
     if existing and has_tenant_protection(existing):
         properties = JsonFields({**properties.value, TENANT_PROTECTION: True})  # it cannot be disabled
-    retained = ("subscription", "group", "name", private_endpoints.FIELD)
+    retained = ("subscription", "group", "name", *private_link.FIELDS)
     return json.dumps(
         {
             **{part: source[part] for part in retained if part in source},
@@ -175,7 +169,7 @@ def reason_to_deny_deployments(vault: VaultRecord) -> str:
     stored = json.loads(vault.resource or "{}").get("properties", {})
     if str(stored.get("enabledForTemplateDeployment")).lower() != "true":
         return "enabledForTemplateDeployment must be true"
-    if vault.addresses is not None and not trusted_services.are_admitted(vault):
+    if not vault_networks.firewall_of(vault).trusted_services:
         return "networkAcls.bypass must be AzureServices"
     return ""
 
@@ -342,7 +336,7 @@ def _networks(vault: VaultRecord, stored: Mapping[str, Any]) -> Mapping[str, Any
     the vault's allowed networks are changed through another API. If they are still correct, return an empty
     mapping.
     """
-    if checked_networks(addresses(JsonFields(stored))) == vault.addresses:
+    if checked_networks(firewall.allowed_networks(JsonFields(stored))) == vault.addresses:
         return {}
     rules = {
         "bypass": "AzureServices",
@@ -355,18 +349,9 @@ def _networks(vault: VaultRecord, stored: Mapping[str, Any]) -> Mapping[str, Any
 
 def _connections(request: RestCall, vault: VaultRecord) -> Mapping[str, Any]:
     """Return the property ``privateEndpointConnections``, or nothing if the vault has none."""
-    found = [
-        {
-            "id": f"{vault_id(vault, request.names['subscription'])}/privateEndpointConnections/{name}",
-            "properties": {
-                "privateEndpoint": {"id": endpoint},
-                "privateLinkServiceConnectionState": {"status": "Approved", "actionsRequired": "None"},
-                "provisioningState": "Succeeded",
-            },
-        }
-        for endpoint, name in private_endpoints.connections(vault).items()
-    ]
-    return {"privateEndpointConnections": found} if found else {}
+    parent = vault_id(vault, request.names["subscription"])
+    found = [connection.document(parent) for connection in vault_networks.connections(vault)]
+    return {private_link.CONNECTIONS: found} if found else {}
 
 
 def _policy(policy: AccessPolicy, tenant: str) -> Mapping[str, Any]:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from hsm_pool.common import cloud_identity
+from pathlib import Path
+
+from hsm_pool.common import cloud_identity, firewall
 from hsm_pool.common.settings import (
     ISSUER_TENANT,
     PartitionSettings,
@@ -24,6 +26,7 @@ from hsm_pool.partition.api.rest.dispatcher import RestDispatcher
 from hsm_pool.partition.api.rest.event_routes import EventRoutes
 from hsm_pool.partition.api.rest.external_endpoint_routes import ExternalEndpointRoutes
 from hsm_pool.partition.api.rest.external_key_routes import ExternalKeyRoutes
+from hsm_pool.partition.api.rest.hsm_firewall import HsmFirewall
 from hsm_pool.partition.api.rest.key_routes import KeyRoutes
 from hsm_pool.partition.api.rest.policy_fact_routes import policy_fact_route
 from hsm_pool.partition.api.rest.readiness import WithReadiness
@@ -74,7 +77,14 @@ def rest_server(
     vault_routes = guard.guard_vault(services, all_vault_routes(services))
     vault_routes += [policy_fact_route(services.objects, kind) for kind in ObjectKind]
     dispatcher = RestDispatcher(
-        services.pipeline, observer, authenticator, challenge, routes, vault_routes, services.fault_injector
+        services.pipeline,
+        observer,
+        authenticator,
+        challenge,
+        routes,
+        vault_routes,
+        faults=services.fault_injector,
+        firewall=HsmFirewall(Path(settings.admission_policy_file).with_name(firewall.FILE)),
     )
     application = WithReadiness(dispatcher, services.pool_status.is_ready)
     return HttpServer(

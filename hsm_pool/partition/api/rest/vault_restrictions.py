@@ -9,9 +9,10 @@ from __future__ import annotations
 from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.common import firewall
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import resource_documents as documents
-from hsm_pool.partition.core.access import trusted_services
+from hsm_pool.partition.core.access import vault_networks
 from hsm_pool.partition.core.access.vault_access import allowed_by
 from hsm_pool.partition.core.model import VaultRecord
 from hsm_pool.partition.services.vaults.vaults import checked_networks, checked_policies, effective_policies
@@ -85,7 +86,7 @@ def check_recovery(given: JsonFields, vault: VaultRecord) -> None:
     Raises:
         InvalidField: The request asks for a restriction that the deleted vault does not have.
     """
-    networks = checked_networks(documents.addresses(given))
+    networks = checked_networks(firewall.allowed_networks(given))
     closed = given.string("publicNetworkAccess").lower() == "disabled"
     policies = documents.policies(given)
     requested = {
@@ -102,7 +103,7 @@ def check_recovery(given: JsonFields, vault: VaultRecord) -> None:
         and (vault.addresses is None or not set(vault.addresses) <= set(networks)),
         "networkAcls.bypass": networks is not None
         and given.nested("networkAcls").string("bypass").lower() == "none"
-        and trusted_services.are_admitted(vault),
+        and vault_networks.firewall_of(vault).trusted_services,
         "enablePurgeProtection": given.flag("enablePurgeProtection") and not vault.purge_protection,
         "enableRbacAuthorization": given.flag("enableRbacAuthorization") and not vault.role_based,
         documents.TENANT_PROTECTION: given.flag(documents.TENANT_PROTECTION)

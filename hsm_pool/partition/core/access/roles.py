@@ -12,8 +12,6 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
-from functools import lru_cache
-from ipaddress import ip_address, ip_network
 from typing import Final, TypeVar
 
 from hsm_pool import limits
@@ -22,11 +20,10 @@ from hsm_pool.errors import InvalidField, PermissionDenied, VaultNotFound
 from hsm_pool.partition.core.access import (
     azure_rbac,
     conditions,
-    private_endpoints,
     resource_scopes,
     role_delay,
-    trusted_services,
     vault_access,
+    vault_networks,
 )
 from hsm_pool.partition.core.access.host_access import HOST_ROLES, HostAction
 from hsm_pool.partition.core.access.vault_access import VAULT_ROLES, VaultAction
@@ -507,20 +504,12 @@ def _check_network(view: View, vault: str, access: Access) -> None:
         PermissionDenied: The address is not in an allowed network.
     """
     record = view.get(vault_name(vault))
-    if isinstance(record, VaultRecord) and record.addresses is not None:
-        if access.private_network and private_endpoints.connections(record):
-            return
-        if access.trusted_service and trusted_services.are_admitted(record):
-            return
-        address = access.address
-        client = ip_address(address)
-        if not any(client in _network(allowed) for allowed in record.addresses):
-            raise PermissionDenied(
-                f"client address {address} is not allowed to access this vault", address=address
-            )
-
-
-_network = lru_cache(maxsize=1_024)(ip_network)
+    if isinstance(record, VaultRecord) and not vault_networks.firewall_of(record).admits(
+        access.address, private_network=access.private_network, trusted_service=access.trusted_service
+    ):
+        raise PermissionDenied(
+            f"client address {access.address} is not allowed to access this vault", address=access.address
+        )
 
 
 def _allowed_by_policy(

@@ -19,7 +19,7 @@ from hsm_pool.errors import (
     VaultExists,
     VaultNotFound,
 )
-from hsm_pool.partition.core.access import private_endpoints, role_management, roles
+from hsm_pool.partition.core.access import role_management, roles, vault_networks
 from hsm_pool.partition.core.cluster import restore
 from hsm_pool.partition.core.commands import (
     AdvanceVaultPurge,
@@ -67,7 +67,7 @@ def _dispatch(command: VaultCommand, view: View) -> tuple[VaultReply, Changes]:
         case DeleteVault():
             record = vault(view, command.name)
             # Its endpoints can be deleted in the meantime, so a recovered vault has no connections.
-            record = replace(record, resource=private_endpoints.resource_with(record, {}))
+            record = replace(record, resource=vault_networks.resource_with(record, []))
             purge_ms = command.time_ms + record.recoverable_days * rotation.DAY_MS
             return _store_vault(
                 replace(record, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)

@@ -4,7 +4,8 @@ An API authenticates the caller and calls :meth:`RequestPipeline.execute`, which
 
 1. Check that the audit log is available. While it is not, only frequently polled methods, such as health
    checks, are served; they are audited only if access is denied.
-2. Look the method up in the operations table, and deny it if this kind of caller may not call it.
+2. Look the method up in the operations table, and deny it if this kind of caller may not call it, or if the
+   Managed HSM's firewall does not admit the caller.
 3. Wait for a concurrency slot (:mod:`~hsm_pool.partition.services.pipeline.admission`).
 4. Check that the caller's roles allow the method. If the request names a scope, such as a key, a role at any
    scope passes this step.
@@ -65,6 +66,8 @@ class IncomingRequest:
     management: Management | None = None
     """What the request needs in Azure RBAC, if it is a request to Resource Manager."""
     http: HttpFields = NOT_HTTP
+    firewall_denial: AccessError | None = None
+    """The error for a caller that the Managed HSM's network rules do not admit."""
 
 
 class UnreadBody(Protocol):
@@ -231,6 +234,9 @@ class RequestPipeline:
     def _authorize(self, request: IncomingRequest, rule: Rule | None, record: Operation) -> Call:
         if rule is None or not rule.polled:
             self._audit_log.check()
+        if request.firewall_denial:
+            record.details = {"deniedBy": "firewall"}
+            raise request.firewall_denial
         rule = authorize(request.caller, request.method)
         call = Call(request.caller, rule, record, request.deadline)
         call.vault, call.management = request.vault, request.management

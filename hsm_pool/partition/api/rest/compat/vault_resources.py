@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from hsm_pool.common import compat_rules
+from hsm_pool.common import compat_rules, firewall
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.partition.api.rest import resource_child_documents
@@ -22,9 +22,6 @@ from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.vaults.vaults import checked_name
 
 _BAD_REQUEST: Final = "BadRequest"
-_PRIVATE_NETWORKS: Final = tuple(
-    map(ipaddress.IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"))
-)
 
 
 def check_key(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
@@ -110,7 +107,7 @@ def _ip_rules(properties: JsonFields) -> Iterator[Violation]:
             network = ipaddress.IPv4Network(rule.string("value"), strict=False)
         except ValueError:
             continue
-        if any(map(network.subnet_of, _PRIVATE_NETWORKS)):
+        if any(map(network.subnet_of, firewall.PRIVATE_NETWORKS)):
             message = f"added the private range {network} to a vault's IP rules"
             yield Violation(compat_rules.PRIVATE_IP_RULES, message, code=_BAD_REQUEST)
 

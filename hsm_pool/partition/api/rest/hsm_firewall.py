@@ -1,0 +1,70 @@
+"""Applies a Managed HSM's network rules to the requests for its Azure host name.
+
+Requests for any other host name reach the pool's own ports, which act as a private endpoint.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.common import azure_hosts, isolated_addresses
+from hsm_pool.common.firewall import Firewall
+from hsm_pool.errors import PermissionDenied
+from hsm_pool.partition.api.http.messages import HttpRequest
+from hsm_pool.partition.api.rest.call import OWN_ROUTES
+from hsm_pool.partition.services.pipeline.authorization import Caller
+
+_FILE_BYTES_MAX: Final = 256 * 1024
+_CLOSED: Final = Firewall(networks=(), trusted_services=False)
+
+
+class DeniedByFirewall(PermissionDenied):
+    """The Managed HSM's network rules do not admit the caller."""
+
+
+class HsmFirewall:
+    """Thread-safe. ``file`` is checked for every request, so a change applies as soon as it is written."""
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._cached: tuple[object, Firewall] = (None, _CLOSED)
+
+    def denial(self, request: HttpRequest, caller: Caller) -> DeniedByFirewall | None:
+        is_public_endpoint = (
+            azure_hosts.data_plane_domain(request.headers.get("host", "")) == azure_hosts.HSM_DOMAIN
+        )
+        # Azure does not have the simulator's own routes, which also carry its logs and policy assignments.
+        if not is_public_endpoint or request.target.startswith(OWN_ROUTES):
+            return None
+        rules = self._rules()
+        address = caller.public_address or isolated_addresses.visible(request.address)
+        if rules.admits(
+            address, private_network=caller.private_network, trusted_service=caller.trusted_service
+        ):
+            return None
+        if caller.trusted_service:
+            cause = "networkAcls.bypass is not AzureServices"
+        elif caller.private_network:
+            cause = "it has no approved private endpoint"
+        elif rules.networks:
+            cause = f"its IP rules do not allow the client address {address}"
+        else:
+            cause = f"it allows no public address, and the client address is {address}"
+        return DeniedByFirewall(f"the Managed HSM's firewall denies the request: {cause}", address=address)
+
+    def _rules(self) -> Firewall:
+        try:
+            status = self._file.stat()
+            identity = status.st_ino, status.st_size, status.st_ctime_ns
+            cached_identity, rules = self._cached
+            if identity != cached_identity:
+                with self._file.open("rb") as file:
+                    rules = Firewall.from_fields(json.loads(file.read(_FILE_BYTES_MAX)))
+                self._cached = identity, rules
+        except FileNotFoundError:
+            return Firewall()
+        except (OSError, ValueError, KeyError, TypeError):
+            return _CLOSED  # the supervisor writes the file again when the pool starts
+        return rules
