@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec, rsa, utils
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa, utils
+from cryptography.x509.verification import PolicyBuilder, Store
 
 from hsm_pool.client import calls, tokens
 from hsm_pool.client.aio import AsyncPool
@@ -33,6 +34,7 @@ from hsm_pool.partition.core.model import KeyOperation
 from mhsm.keys.v1 import keys_pb2
 from security_domain.encoding import decode, encode
 from tests.support.released_keys import unwrap_released_key
+from tests.support.rest_client import RestClient
 from tests.support.running_pool import SECONDS_MIN, RunningPool, mhsm
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow]
@@ -157,6 +159,30 @@ def test_a_generated_key_is_released_with_its_private_and_public_parts(
     )
     assert public == created.public_key_der, "out of date, and released all the same"
     assert "d" not in response["response"]["key"]["key"]
+
+
+def test_a_release_over_rest_is_signed_for_the_host_name(pool: RunningPool) -> None:
+    """Microsoft's sidecar verifies the signer like a TLS server, and requires an RSA key."""
+    with pool.client() as client:
+        release_policy = calls.release_policy(policy(pool))
+        client.import_key("rest", octets=SECRET, key_attributes=EXPORTABLE, release_policy=release_policy)
+    rest = RestClient(pool, name="development")
+    jws = rest.call("POST", "/keys/rest/release", {"target": attestation(pool)}).value["value"]
+    header, payload, signature = jws.split(".")
+    fields = json.loads(decode(header))
+    leaf, root = (x509.load_der_x509_certificate(base64.b64decode(entry)) for entry in fields["x5c"])
+    trusted = x509.load_pem_x509_certificate((pool.directory / "pki/cloud-ca.crt").read_bytes())
+    assert (fields["alg"], root) == ("RS256", trusted)
+    for host in ("mhsm.managedhsm.azure.net", "shop.vault.azure.net"):
+        PolicyBuilder().store(Store([trusted])).build_server_verifier(x509.DNSName(host)).verify(leaf, [])
+    public = leaf.public_key()
+    assert isinstance(public, rsa.RSAPublicKey)
+    public.verify(decode(signature), f"{header}.{payload}".encode(), padding.PKCS1v15(), hashes.SHA256())
+    assert material_of(json.loads(decode(payload))) == SECRET
+    signer, tls = (
+        (pool.directory / "nodes/0/pki" / name).stat() for name in ("cloud-release.pem", "cloud.pem")
+    )
+    assert (signer.st_uid, signer.st_mode) == (tls.st_uid, tls.st_mode)
 
 
 def refused(client: Pool, name: str, token: str) -> tuple[str, str]:
