@@ -864,7 +864,11 @@ MUTANTS: tuple[Mutant, ...] = (
         "G3",
         "hsm_pool/partition/services/keys/secure_wrap.py",
         "            key_release.check_target(\n"
-        "                policy, target.authority, target.claims, self._verifier.resolve_authority\n"
+        "                policy,\n"
+        "                target.authority,\n"
+        "                target.claims,\n"
+        "                self._verifier.resolve_authority,\n"
+        "                name_claim=name_claim,\n"
         "            )\n",
         "",
         (

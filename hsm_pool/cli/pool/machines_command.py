@@ -25,6 +25,7 @@ _NEW_POOL_OPTIONS: Final = {
     "purge_protection",
     "strict",
     "strict_except",
+    "rest_formats",
     "testing",
     "keys_max",
     "versions_per_key_max",

@@ -13,12 +13,13 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.suggestions import command_line_with
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import start_failures, strict_options
+from hsm_pool.cli.pool import rest_format_options, start_failures, strict_options
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
 from hsm_pool.cli.pool.up_options import PaymentOptions, PoolOptions
 from hsm_pool.client import data_directory
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.common import rest_formats
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.common.settings import (
@@ -29,7 +30,7 @@ from hsm_pool.common.settings import (
 )
 from hsm_pool.limits import ATTESTATION_AUTHORITIES_MAX, PARTITIONS, STORE_QUOTA_BYTES_NEEDED
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.provisioning import ports
+from hsm_pool.node.provisioning import ports, stored_rest_formats
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 if TYPE_CHECKING:
@@ -68,6 +69,7 @@ def new_pool(options: PoolOptions, *, find_etcd: bool) -> layout.NewPool:
         rest_port=options.rest_port,
         strict=strict_options.is_strict(options.strict, options.strict_except),
         strict_except=tuple(sorted(set(options.strict_except))),
+        rest_formats=options.rest_formats or rest_formats.AZURE,
         pool_id=options.pool_id,
         etcd_binary=usable_etcd(options.etcd_binary) if find_etcd and not options.external_store else "",
     )
@@ -96,6 +98,8 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
                     "everything else in it can be recreated",
                 )
     rest_port = _changed_rest_port(directory, options.rest_port)
+    if options.rest_formats is None:
+        rest_format_options.notify_if_unset(directory)
     if not explicit:
         return
     from hsm_pool.node.provisioning import stored_options  # slow: it imports the X.509 library
@@ -105,6 +109,9 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
         files = stored_options.changed_files(directory, wanted, explicit)
     except stored_options.ImmutableOption as fixed:
         fail(str(fixed), "omit the option, or choose another --data-dir")
+    if options.rest_formats and options.rest_formats != stored_rest_formats.load(directory):
+        require_stopped(directory)
+        stored_rest_formats.store(directory, options.rest_formats)
     if not files and not rest_port:
         return
     require_stopped(directory)

@@ -16,7 +16,7 @@ import click
 from click.core import ParameterSource
 
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
-from hsm_pool.cli.pool import cloud_options, strict_options
+from hsm_pool.cli.pool import cloud_options, rest_format_options, strict_options
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.limits import (
     FIRST_USER_ID,
@@ -65,6 +65,7 @@ class PoolOptions:
     rest_port: int | None = None
     strict: bool | None = None
     strict_except: tuple[str, ...] = ()
+    rest_formats: str | None = None
     pool_id: str | None = None
 
 
@@ -274,6 +275,7 @@ options: Final = combine(
         "chooses a free port and keeps it.",
     ),
     strict_options.options,
+    rest_format_options.option,
     click.option(
         "--name",
         callback=cloud_options.validate_hsm_name,

@@ -80,9 +80,11 @@ def _issue_for_partitions(first_pool: Path, directory: Path, hsm_name: str, host
         "hsm_name": hsm_name,
         "keys": [signing_key.as_dict(private=False)],
     }
+    release_signer = authority.issue_release_signer(hosts, SHORT_VALIDITY)  # one, because RSA keys are slow
     for index in range(PARTITIONS):
         pki = directory / "nodes" / str(index) / "pki"
         if pki.is_dir():  # the other partitions serve without a node that has lost its files
             certificate = authority.issue_for_hosts(hosts, SHORT_VALIDITY)
             write_atomically(pki / cloud_identity.CERTIFICATE_FILE, certificate)
+            write_atomically(pki / cloud_identity.RELEASE_SIGNER_FILE, release_signer)
             write_atomically(pki / cloud_identity.SETTINGS_FILE, json.dumps(identity).encode())
