@@ -107,14 +107,16 @@ class CryptoService:
     def SecureUnwrapKey(
         self, request: crypto_pb2.SecureUnwrapKeyRequest, call: Call
     ) -> crypto_pb2.SecureUnwrapKeyResponse:
-        version, value = self._secure_wraps.unwrap(
+        unwrapped = self._secure_wraps.unwrap(
             call,
             _use(call, request),
             request.wrapped_key,
             request.target_attestation_token,
             convert.RELEASE_FORMAT,
         )
-        return crypto_pb2.SecureUnwrapKeyResponse(name=convert.version_path(version), value=value)
+        return crypto_pb2.SecureUnwrapKeyResponse(
+            name=convert.version_path(unwrapped.version), value=unwrapped.jws
+        )
 
     def GetRandomBytes(
         self, request: crypto_pb2.GetRandomBytesRequest, call: Call
