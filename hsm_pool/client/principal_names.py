@@ -13,6 +13,7 @@ from typing import Final
 
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import FILE, Connection
+from hsm_pool.common import microsoft_applications
 from hsm_pool.common.atomic_write import write_atomically
 
 NAMES_MAX: Final = 2_000
@@ -28,6 +29,8 @@ def record(connection: Connection, name: str, declared_id: str = "") -> None:
     ``declared_id`` is the ID that a seed gives the name, and replaces an earlier one. Without it, a new name
     gets its ID at the built-in token issuer.
     """
+    if application := microsoft_applications.BY_ID.get(name):
+        declared_id = application.object_id(connection.pool_id)
     home = Path(connection.data_directory)
     file = home / _DIRECTORY / name
     if not development_client.PRINCIPAL_NAME.fullmatch(name) or (name in BUILT_IN and not declared_id):

@@ -10,6 +10,7 @@ from hsm_pool.cloud.directory import SERVICE_PRINCIPAL, Principal
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.oauth_errors import InvalidClient, OAuthError
 from hsm_pool.cloud.principals import Principals
+from hsm_pool.common import microsoft_applications
 from hsm_pool.common.directory_ids import is_generated
 
 
@@ -77,6 +78,9 @@ def _find_credentials(
             "It has been deleted, or this is an object id rather than a client id."
         )
         raise OAuthError(400, "unauthorized_client", 700016, message)
+    if client_id.lower() in microsoft_applications.BY_ID and not principals.microsoft.may_sign_in(client_id):
+        message = f"The service principal of application '{client_id}' is deleted or disabled."
+        raise OAuthError(400, "unauthorized_client", 7000112, message)
     if not (application and service_principal):
         return principal, []
     if application["isDisabled"] or not service_principal["accountEnabled"]:

@@ -1,8 +1,8 @@
 """Issues credentials and access tokens for the principals of the simulated Entra ID tenant.
 
 A *named* principal does not have to be created: any name can be used. Its object id and secret are derived
-from its name, and its client id equals its object id, so nothing is stored for it. All other principals are
-in the directory, and have random ids.
+from its name, and its client id equals its object id, so nothing is stored for it. Microsoft's applications
+are named principals with a fixed client id. All other principals are in the directory, and have random ids.
 """
 
 from __future__ import annotations
@@ -21,7 +21,8 @@ from joserfc.jwk import ECKey
 from hsm_pool import limits
 from hsm_pool.client import development_client
 from hsm_pool.cloud.directory import Directory, Principal
-from hsm_pool.common import azure_hosts
+from hsm_pool.cloud.microsoft_principals import MicrosoftPrincipals
+from hsm_pool.common import azure_hosts, microsoft_applications
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.settings import POLICY_EXEMPT_CLAIM, PRIVATE_NETWORK_CLAIM, TRUSTED_SERVICE_CLAIM
 
@@ -95,13 +96,16 @@ class Principals:
         self.now = now
         self.development_client_id = development_client_id
         self.directory = directory
+        self.microsoft = MicrosoftPrincipals(self.tenant_id, directory)
 
     def object_id(self, name: str) -> str:
         """Return the object id of the named principal. The same GUID is also its client id."""
         return development_client.object_id(self._pool_id, name)
 
     def named(self, name: str) -> Principal:
-        """Return the principal that exists by this name alone."""
+        """Return the principal that exists by this name alone, or that of one of Microsoft's applications."""
+        if application := microsoft_applications.find(name):
+            return Principal(self.object_id(application.name), application.application_id, application.name)
         return Principal(self.object_id(name), self.object_id(name), name)
 
     def has_client_id(self, principal: Principal, client_id: str) -> bool:
@@ -120,6 +124,8 @@ class Principals:
         that can also select a managed identity; see ``default_sign_in``.
         """
         subject = _IDENTITY_PREFIX + principal.object_id if principal.resource_id else principal.display_name
+        if principal.client_id in microsoft_applications.BY_ID:
+            subject = principal.client_id  # its name may have spaces and periods
         claims = {"iss": _FEDERATION_ISSUER, "aud": _FEDERATION_AUDIENCE, "sub": subject}
         return {
             "client_id": principal.client_id,
@@ -213,7 +219,7 @@ class Principals:
         return Caller(claims["oid"], name in OWNERS, name, claims["tid"])
 
     def _group_claims(self, object_id: str) -> dict[str, Any]:
-        groups = self.directory.groups(object_id)
+        groups = self.microsoft.groups(object_id)
         if len(groups) <= limits.TOKEN_GROUPS_MAX:
             return {"groups": groups} if groups else {}
         endpoint = f"https://{azure_hosts.GRAPH}/v1.0/directoryObjects/{object_id}/getMemberGroups"
@@ -222,6 +228,8 @@ class Principals:
     def _by_subject(self, subject: str) -> Principal | None:
         if subject.startswith(_IDENTITY_PREFIX):
             return self.directory.by_object_id(subject.removeprefix(_IDENTITY_PREFIX))
+        if not self.microsoft.may_sign_in(subject):
+            return None
         return self.named(subject)
 
     def _secret(self, subject: str) -> str:

@@ -16,7 +16,7 @@ from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.client import development_client, principal_names
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import durations
+from hsm_pool.common import durations, microsoft_applications
 from hsm_pool.common.guids import GUID
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.core.access import azure_roles, resource_scopes
@@ -274,6 +274,9 @@ def definitions(pool: Pool) -> list[roles_pb2.RoleDefinition]:
 
 def _resolve_principal(connection: Connection, assignee: str) -> str:
     """Replace a name at the development token issuer with its object ID. The pool validates other values."""
+    application = microsoft_applications.find(assignee)
+    if application and connection.token_issuer and not development_client.PRINCIPAL_NAME.fullmatch(assignee):
+        return application.object_id(connection.pool_id)  # a URL or a name of several words
     is_name = development_client.PRINCIPAL_NAME.fullmatch(assignee) and not _GUID_START.match(assignee)
     if not (is_name and connection.token_issuer):
         return assignee

@@ -22,6 +22,7 @@ from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection, GatewayConnection, NotAClientDirectory, load_running
 from hsm_pool.cloud import routes
 from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.common import microsoft_applications
 
 if TYPE_CHECKING:
     from hsm_pool.cloud.environment import Environment
@@ -88,9 +89,12 @@ def validate_hsm_name(_context: click.Context, _parameter: click.Parameter, name
 
 
 def _validate_principal(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
+    if application := microsoft_applications.find(name):
+        return application.application_id
     if not development_client.PRINCIPAL_NAME.fullmatch(name):
         raise click.BadParameter(
             "the principal's name must have 1 to 64 letters, digits and hyphens, and not start with a hyphen"
+            "; for Microsoft's applications, see mhsm help microsoft-services"
         )
     return name
 
@@ -102,8 +106,8 @@ principal_option = click.option(
     default=development_client.NAME,
     show_default=True,
     callback=_validate_principal,
-    help="Sign in as this principal. A principal other than the default has only the roles that "
-    "you assign to it.",
+    help="Sign in as this principal, or as one of Microsoft's applications. A principal other than the "
+    "default has only the roles that you assign to it.",
 )
 
 

@@ -1,7 +1,8 @@
 """Finds directory objects, in the form that Graph's responses have.
 
 If no stored object matches, a lookup of any name or GUID returns a *derived* object: the principal of
-``mhsm run --as NAME``, or the group of ``mhsm token --group NAME``. Applications are never derived.
+``mhsm run --as NAME``, or the group of ``mhsm token --group NAME``. Applications are never derived. The ids,
+URL and name of one of Microsoft's applications all find its service principal.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.graph.lists import Filter
 from hsm_pool.cloud.messages import ApiError, Request
 from hsm_pool.cloud.principals import Principals
+from hsm_pool.common import microsoft_applications
 from hsm_pool.common.directory_ids import is_generated
 from hsm_pool.common.guids import GUID
 
@@ -64,6 +66,9 @@ class Lookups:
         """Return the object of any kind that has an id. An unknown GUID counts as a service principal."""
         if not GUID.fullmatch(object_id):
             return None
+        if object_id.lower() in microsoft_applications.BY_ID:
+            # A grant or membership that is stored under an application id must be listed with that id.
+            return self._derive(SERVICE_PRINCIPAL, object_id)
         stored = (self._find_stored(kind, object_id) for kind in (SERVICE_PRINCIPAL, GROUP, APPLICATION))
         return next(filter(None, stored), None) or self._find_derived(SERVICE_PRINCIPAL, object_id)
 
@@ -82,6 +87,8 @@ class Lookups:
         if kind == SERVICE_PRINCIPAL:
             application = self._directory.application(stored["appId"]) or {}
             shown["servicePrincipalNames"] = [stored["appId"], *application.get("identifierUris", [])]
+            if microsoft := microsoft_applications.BY_ID.get(stored["appId"]):
+                shown["servicePrincipalNames"] += microsoft.urls
         return shown
 
     def _find_stored(self, kind: str, object_id: str) -> Document | None:
@@ -93,6 +100,14 @@ class Lookups:
     def _find_derived(self, kind: str, name: str) -> Document | None:
         if kind == APPLICATION or is_generated(name):
             return None
+        if kind == SERVICE_PRINCIPAL and (application := self._principals.microsoft.application(name)):
+            principal = self._principals.microsoft.get(application)
+            if principal is None:
+                return None
+            return self.render(kind, principal)
+        return self._derive(kind, name)
+
+    def _derive(self, kind: str, name: str) -> Document:
         derived_from = f"group/{name}" if kind == GROUP else name
         object_id = name.lower() if GUID.fullmatch(name) else self._principals.object_id(derived_from)
         document = {**_type(kind), "id": object_id, "displayName": name}

@@ -16,7 +16,7 @@ from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.graph.lookups import OWNERS, Lookups, not_found
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.principals import Principals
-from hsm_pool.common import timestamps
+from hsm_pool.common import microsoft_applications, timestamps
 from hsm_pool.common.directory_ids import new_application_id, new_id
 from hsm_pool.common.json_fields import JsonFields
 
@@ -39,6 +39,11 @@ class Objects:
         """Return an object that is to be changed."""
         if found := self._directory.get(kind, object_id):
             return found
+        application = self._principals.microsoft.application(object_id)
+        if kind == SERVICE_PRINCIPAL and application:
+            principal = self._principals.microsoft.get(application)
+            if principal and principal["id"] == object_id.lower():
+                return principal
         self._lookups.get(kind, object_id)
         raise bad_request(
             f"'{object_id}' cannot be changed here: it is a managed identity, or exists only by name. "
@@ -84,6 +89,7 @@ class Objects:
         if kind == APPLICATION and (principal := self._directory.by_client_id(document["appId"])):
             self._directory.delete(SERVICE_PRINCIPAL, principal.object_id)
         self._directory.delete(kind, object_id)
+        self._principals.microsoft.record_deletion(document["id"])
 
     def add_password(self, kind: str, object_id: str, fields: JsonFields) -> Document:
         """Generate a password, and return its credential with the password."""
@@ -137,11 +143,14 @@ class Objects:
 
     def _service_principal_for(self, client_id: str) -> Document:
         application = self._directory.application(client_id)
-        if application is None:
-            raise bad_request(f"appId must be the client id of an application, got '{client_id}'.")
-        if self._directory.by_client_id(client_id):
+        microsoft = microsoft_applications.BY_ID.get(client_id.lower())
+        if (application or microsoft) and self._directory.by_client_id(client_id):
             message = f"The application '{client_id}' already has a service principal."
             raise ApiError(409, "Request_MultipleObjectsWithSameKeyValue", message)
+        if microsoft:
+            return self._principals.microsoft.initial(microsoft)
+        if application is None:
+            raise bad_request(f"appId must be the client id of an application, got '{client_id}'.")
         return {
             "appId": application["appId"],
             **dict.fromkeys(("displayName", "appDisplayName"), application["displayName"]),
@@ -190,6 +199,9 @@ class Objects:
             raise body.field_error("must be URIs that no other application has", "identifierUris")
 
     def _put(self, kind: str, document: Document) -> None:
+        is_microsoft = document.get("appId") in microsoft_applications.BY_ID
+        if is_microsoft and (document[PASSWORDS] or document[CERTIFICATES]):
+            raise bad_request("Microsoft's service principals cannot have credentials. Use mhsm run --as.")
         if len(json.dumps(document)) > limits.DIRECTORY_OBJECT_BYTES_MAX:
             maximum = limits.DIRECTORY_OBJECT_BYTES_MAX
             raise bad_request(f"An object, with its credentials, must have at most {maximum} bytes.")
