@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -60,7 +61,8 @@ def check_caller(
 
 def _allows(compatibility: Compatibility, call: Call, target: ObjectReference | None) -> bool:
     try:
-        compatibility.authorize(call, target)
+        # With a copy of the audit record, so that it names only the scopes that the operation checks.
+        compatibility.authorize(replace(call, record=copy.copy(call.record)), target)
     except PermissionDenied:
         return False
     return True
