@@ -249,7 +249,8 @@ DATA_ACTION: Final = CompatRule(
     "Azure returns 403 if the caller lacks the permission that the operation requires. Reading certificate "
     "contacts requires certificatecontacts/write, and deleting a pending certificate operation requires "
     "certificates/update. In an access policy, getting a deleted secret requires get, and all does not "
-    "include purge.",
+    "include purge. A Managed HSM's external key manager requires the role EKM Administrator, or a custom "
+    "role whose ekm data actions end in /action.",
     "Grant the data action or permission that the finding names. mhsm access report suggests a role.",
     "Issues 27911 and 15844 of azure-powershell, and the permissions in Key Vault's REST reference. Azure's "
     "responses for pending operations and deleted secrets have not been checked.",
@@ -259,6 +260,14 @@ CBC_IV: Final = CompatRule(
     "Azure rejects AES-CBC encryption without an initialization vector; it generates one only for AES-GCM.",
     "Send 16 random bytes as iv.",
     "Issue 16175 of azure-sdk-for-net. Azure's response has not been checked.",
+)
+ASSIGNMENT_EXISTS: Final = CompatRule(
+    "assignment-exists",
+    "A Managed HSM returns 400 (RoleAssignmentExists) if a role assignment is created again, even with the "
+    "same name and body.",
+    "List the assignments first, or handle RoleAssignmentExists.",
+    f"{_RECORDINGS}.",
+    service="Managed HSM",
 )
 BLOB_ACTIONS: Final = CompatRule(
     "blob-actions",

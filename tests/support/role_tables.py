@@ -9,50 +9,50 @@ from __future__ import annotations
 
 _COLUMNS = ("Administrator", "Crypto Officer", "Crypto User", "Policy Administrator")
 _COLUMNS += ("Crypto Service Encryption User", "Backup User", "Crypto Auditor")
-_COLUMNS += ("Crypto Service Release User", "Restore User")
+_COLUMNS += ("Crypto Service Release User", "Restore User", "EKM Administrator")
 
 _TABLE = """
-securitydomain/download/action   x . . . . . . . .
-securitydomain/download/read     x . . . . . . . .
-securitydomain/upload/action     x . . . . . . . .
-securitydomain/upload/read       x . . . . . . . .
-securitydomain/transferkey/read  x . . . . . . . .
-keys/read/action                 . . x . x . x . .
-keys/write/action                . . x . . . . . .
-keys/rotate/action               . . x . . . . . .
-keys/create                      . . x . . . . . .
-keys/delete                      . . x . . . . . .
-keys/deletedKeys/read/action     . x . . . . x . .
-keys/deletedKeys/recover/action  . x . . . . . . .
-keys/deletedKeys/delete          . x . . . . . . .
-keys/backup/action               . . x . . x . . .
-keys/restore/action              . . x . . . . . x
-keys/release/action              . . x . . . . x .
-keys/import/action               . . x . . . . . .
-keys/export/action               . x . . . . . . .
-keys/encrypt/action              . . x . . . . . .
-keys/decrypt/action              . . x . . . . . .
-keys/wrap/action                 . . x . x . . . .
-keys/unwrap/action               . . x . x . . . .
-keys/sign/action                 . . x . . . . . .
-keys/verify/action               . . x . . . . . .
-keys/derive/action               . . x . . . . . .
-rng/action                       . . x . . . . . .
-roleAssignments/read/action      x x x x . . x . .
-roleAssignments/write/action     x x . x . . . . .
-roleAssignments/delete/action    x x . x . . . . .
-roleDefinitions/read/action      x x x x . . x . .
-roleDefinitions/write/action     x x . x . . . . .
-roleDefinitions/delete/action    x x . x . . . . .
-backup/start/action              x . . . . x . . .
-backup/status/action             x . . . . x . . .
-restore/start/action             x . . . . . . . x
-restore/status/action            x . . . . . . . x
-settings/read/action             x . . . . . . . .
-settings/write/action            x . . . . . . . .
-ekm/read                         x . . . . . . . .
-ekm/write                        x . . . . . . . .
-ekm/delete                       x . . . . . . . .
+securitydomain/download/action   x . . . . . . . . .
+securitydomain/download/read     x . . . . . . . . .
+securitydomain/upload/action     x . . . . . . . . .
+securitydomain/upload/read       x . . . . . . . . .
+securitydomain/transferkey/read  x . . . . . . . . .
+keys/read/action                 . . x . x . x . . .
+keys/write/action                . . x . . . . . . .
+keys/rotate/action               . . x . . . . . . .
+keys/create                      . . x . . . . . . .
+keys/delete                      . . x . . . . . . .
+keys/deletedKeys/read/action     . x . . . . x . . .
+keys/deletedKeys/recover/action  . x . . . . . . . .
+keys/deletedKeys/delete          . x . . . . . . . .
+keys/backup/action               . . x . . x . . . .
+keys/restore/action              . . x . . . . . x .
+keys/release/action              . . x . . . . x . .
+keys/import/action               . . x . . . . . . .
+keys/export/action               . x . . . . . . . .
+keys/encrypt/action              . . x . . . . . . .
+keys/decrypt/action              . . x . . . . . . .
+keys/wrap/action                 . . x . x . . . . .
+keys/unwrap/action               . . x . x . . . . .
+keys/sign/action                 . . x . . . . . . .
+keys/verify/action               . . x . . . . . . .
+keys/derive/action               . . x . . . . . . .
+rng/action                       . . x . . . . . . .
+roleAssignments/read/action      x x x x . . x . . .
+roleAssignments/write/action     x x . x . . . . . .
+roleAssignments/delete/action    x x . x . . . . . .
+roleDefinitions/read/action      x x x x . . x . . .
+roleDefinitions/write/action     x x . x . . . . . .
+roleDefinitions/delete/action    x x . x . . . . . .
+backup/start/action              x . . . . x . . . .
+backup/status/action             x . . . . x . . . .
+restore/start/action             x . . . . . . . x .
+restore/status/action            x . . . . . . . x .
+settings/read/action             x . . . . . . . . .
+settings/write/action            x . . . . . . . . .
+ekm/read/action                  . . . . . . . . . x
+ekm/write/action                 . . . . . . . . . x
+ekm/delete/action                . . . . . . . . . x
 """
 
 GUIDS = {
@@ -65,6 +65,7 @@ GUIDS = {
     "Crypto Service Release User": "21dbd100-6940-42c2-9190-5d6cb909625c",
     "Backup User": "7b127d3c-77bd-4e3e-bbe0-dbb8971fa7f8",
     "Restore User": "6efe6056-5259-49d2-8b3d-d3d73544b20b",
+    "EKM Administrator": "abdd7ec4-a273-4265-bf38-e001014e2d8e",
 }
 """Role names without "Managed HSM", and their GUIDs."""
 
@@ -77,8 +78,10 @@ def _read() -> dict[str, frozenset[str]]:
     }
 
 
-ALLOWED: dict[str, frozenset[str]] = _read()
-"""The data actions of each role."""
+LISTED: dict[str, frozenset[str]] = _read()
+"""The data actions in each role's definition."""
+ALLOWED = LISTED | {"Administrator": LISTED["Administrator"] | LISTED["EKM Administrator"]}
+"""The data actions that each role allows outside strict mode."""
 
 ACTIONS = frozenset(line.split()[0] for line in _TABLE.strip().splitlines())
 """All data actions."""

@@ -46,18 +46,26 @@ _FORBIDDEN_IN_VAULTS: Final = _FORBIDDEN | {
 }
 """Error reasons for which a vault returns HTTP 403, as Azure does, although gRPC uses FAILED_PRECONDITION."""
 
+BAD_REQUESTS: Final = {
+    ("KeyCreate", "EXTERNAL_KEY_MANAGER_MISSING"): "ProxyNotConfigured",
+    ("CreateEkmConnection", "EXTERNAL_KEY_MANAGER_EXISTS"): "NotSupported",
+}
+"""Azure's error code, by audit name and reason, where Azure returns 400 and gRPC's code implies otherwise."""
+
 _PARAMETERS: Final = re.compile(r"[=%&?].*", re.DOTALL)
 
 _process = os.urandom(8).hex()
 _numbers = itertools.count(1)
 
 
-def http_status(code: str, reason: str, *, in_vault: bool) -> int:
+def http_status(code: str, reason: str, *, in_vault: bool, operation: str) -> int:
     """Return the HTTP status for a gRPC status name (``code``) and an ErrorInfo ``reason``.
 
     Both the REST response and the audit record use this status. ``in_vault`` says whether the request
     addressed a vault, because vaults and the Managed HSM return 403 for different reasons.
     """
+    if (operation, reason) in BAD_REQUESTS:
+        return HTTP_STATUS["INVALID_ARGUMENT"]
     if reason in (_FORBIDDEN_IN_VAULTS if in_vault else _FORBIDDEN):
         return HTTP_STATUS["PERMISSION_DENIED"]
     return HTTP_STATUS.get(code, 500)
@@ -291,7 +299,7 @@ def _serialize(
         "throttlingUnits": throttling_units if throttling_units > 1 else None,
     }
     properties = {key: value for key, value in named.items() if value}
-    status = http_status(code, reason, in_vault=bool(object_id and object_id.vault))
+    status = http_status(code, reason, in_vault=bool(object_id and object_id.vault), operation=name)
     second = {
         "httpStatusCode": injected_status or status,
         "identity": identity,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-CURRENT: Final = 7
+CURRENT: Final = 8
 """The record level that this release supports."""
 
 VAULTS_AND_EXTERNAL_KEYS: Final = 1
@@ -27,3 +27,5 @@ RESOURCE_MANAGER: Final = 6
 """From this level on, a partition enforces the roles at Resource Manager scopes, and can delay them."""
 EVENTS: Final = 6
 AZURE_POLICY: Final = 7
+EKM_ADMINISTRATOR: Final = 8
+"""Below this level, the role EKM Administrator and Azure's names for its data actions grant nothing."""

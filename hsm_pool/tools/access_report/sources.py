@@ -220,7 +220,7 @@ def _read_grants(inventory: Inventory, pools: Mapping[str, Pool], cloud: CloudCl
         with _optional(inventory, f"the role assignments of {hsm}"):
             local_roles = {
                 role.role_definition_id: Role(
-                    role.role_name, frozenset(role.data_actions) - frozenset(role.not_data_actions)
+                    role.role_name, _current_names(role.data_actions) - _current_names(role.not_data_actions)
                 )
                 for role in pool.list_role_definitions()
             }
@@ -264,3 +264,8 @@ def _read_vaults(inventory: Inventory, pool: Pool, cloud: CloudClient | None) ->
                         Role(permission, actions), roles.vault_scope(vault.name), is_access_policy=True
                     )
                     inventory.grants[policy.principal_id].append(grant)
+
+
+def _current_names(names: Sequence[str]) -> frozenset[str]:
+    """Add Azure's name for each data action that a custom role lists under a former name."""
+    return frozenset(names) | {action.full_name for action in roles.named_actions(names)}

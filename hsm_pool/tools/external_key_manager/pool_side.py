@@ -7,12 +7,16 @@ import json
 import ssl
 import urllib.error
 import urllib.request
+import uuid
+from contextlib import suppress
 from typing import Any, Final
 
 from hsm_pool.client import tokens
 from hsm_pool.client.connection import Connection
+from hsm_pool.partition.core.access.roles import EKM_ADMINISTRATOR
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager
 
+_ASSIGNMENTS: Final = "/providers/Microsoft.Authorization/roleAssignments"
 _TIMEOUT_SECONDS: Final = 30.0
 _API_VERSION: Final = "2026-01-01-preview"
 
@@ -31,12 +35,29 @@ class PoolSide:
                 "use your own token to create the external key manager connection through the REST API"
             )
         self._url = connection.rest.url
-        token = tokens.development_token(connection, "administrator")["access_token"]
-        self._headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        issued = tokens.development_token(connection, "administrator")
+        self._headers = {
+            "Authorization": f"Bearer {issued['access_token']}",
+            "Content-Type": "application/json",
+        }
         context = ssl.create_default_context(cafile=connection.rest.ca_file)
         self._opener = urllib.request.build_opener(
             urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
         )
+        self._assign_role(issued["oid"])
+
+    def _assign_role(self, principal_id: str) -> None:
+        """Make the administrator an EKM Administrator, which strict mode requires."""
+        role = EKM_ADMINISTRATOR.role_definition_id
+        path = f"{_ASSIGNMENTS}/{uuid.uuid5(uuid.UUID(role), principal_id)}"
+        try:
+            self._request("GET", path)
+        except NotConnected:
+            # This fails if the role was assigned under another name. Otherwise the next request reports it.
+            with suppress(NotConnected):
+                self._request(
+                    "PUT", path, {"properties": {"roleDefinitionId": role, "principalId": principal_id}}
+                )
 
     def client_certificate(self) -> tuple[list[bytes], str]:
         """Return what an external key manager needs in order to authenticate the pool as a TLS client.

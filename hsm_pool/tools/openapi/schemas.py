@@ -8,7 +8,7 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.common.algorithms import ALGORITHMS
 from hsm_pool.common.request_schema import Field, Fields
-from hsm_pool.partition.core.access.roles import WHOLE_POOL, DataAction
+from hsm_pool.partition.core.access.roles import ACTIONS_BY_NAME, PREFIX, WHOLE_POOL
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
 from hsm_pool.partition.services.keys.azure_fields import DERIVE_KEY, RELEASE_POLICY_CONTENT_TYPE
 from security_domain.officers import OFFICERS_MAX
@@ -98,7 +98,7 @@ KEY_OPERATIONS: Final = items(
 )
 IN_A_URL: Final = {"maxLength": limits.STORAGE_TEXT_LENGTH_MAX, "pattern": "^[ -~]*$"}
 KEY_TYPES: Final = [key_type.azure_name for key_type in KeyType]
-DATA_ACTION: Final = one_of("What a role allows", [action.full_name for action in DataAction])
+DATA_ACTION: Final = one_of("What a role allows", [PREFIX + name for name in ACTIONS_BY_NAME])
 TAGS: Final = {"type": "object", "additionalProperties": text("Any text"), "maxProperties": limits.TAGS_MAX}
 _AKP: Final = [found.name for found in ALGORITHMS if found.key_type is KeyType.AKP]
 
@@ -313,9 +313,18 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
         {
             "name": text("Name"),
             "provisioningState": one_of("Provisioning state", ["Succeeded"]),
-            "properties": response_object({"privateLinkServiceId": text("Target host")}),
+            "properties": response_object(
+                {
+                    "privateLinkServiceId": text("Target host"),
+                    "privateLinkServiceConnectionName": text("Name of the connection"),
+                }
+            ),
             "privateLinkServiceConnectionState": response_object(
-                {"status": one_of("Approval status", ["Approved"])}
+                {
+                    "status": one_of("Approval status", ["Approved"]),
+                    "description": text("Reason for the status"),
+                    "actionsRequired": text("What the owner must do"),
+                }
             ),
         }
     ),
@@ -325,6 +334,7 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
             "privateEndpointName": text("Name of the private endpoint"),
             "operationType": one_of("Operation type", ["Create", "Delete"]),
             "status": one_of("Operation status", ["Succeeded"]),
+            "statusDetails": text("The operation's last step"),
             "startTime": time("When it began"),
             "endTime": time("When it ended"),
         }

@@ -2,22 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import uuid
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any
 
 import pytest
 
 from hsm_pool.common.key_kinds import KeyOperation
+from hsm_pool.partition.store import record_levels
+from hsm_pool.tools.external_key_manager.pool_side import PoolSide
 from security_domain.encoding import encode
 from tests.in_process.pool import InProcessPool
-from tests.support.rest_client import RestClient
+from tests.integration.rest.test_azure_responses import audited_status
+from tests.support.rest_client import Reply, RestClient
 from tests.support.rest_session import RestSession
+from tests.support.role_tables import GUIDS
+from tests.support.running_pool import TestOfficer
 
 pytestmark = pytest.mark.slow
 
 DIGEST = encode(bytes(32))
 ENCRYPTION = {"encrypt", "decrypt", "wrapKey", "unwrapKey"}
+ROLES = "/providers/Microsoft.Authorization"
+EKM = "Microsoft.KeyVault/managedHsm/ekm"
 SIGNING = {"sign", "verify"}
 
 
@@ -113,3 +121,126 @@ def test_only_deleted_certificates_are_listed_with_their_retention(owner: RestSe
     owner.ok("DELETE", "/certificates/web", vault="shop")
     (deleted,) = owner.ok("GET", "/deletedcertificates", vault="shop")["value"]
     assert deleted["attributes"].keys() - active["attributes"].keys() == {"recoveryLevel", "recoverableDays"}
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "status", "code"),
+    [
+        ("POST", "/keys/restore", {"value": DIGEST}, 400, "MalformedBackupBlob"),
+        ("GET", "/settings/Absent", None, 400, "InvalidSetting"),
+        ("PATCH", "/settings/Absent", {"value": "true"}, 400, "InvalidSetting"),
+        ("PATCH", "/settings/AllowKeyManagementOperationsThroughARM", {"value": "x"}, 400, "BadParameter"),
+        ("GET", "/ekm", None, 404, "NotFound"),
+        ("DELETE", "/ekm", None, 404, "NotFound"),
+        (
+            "POST",
+            "/keys/far/create",
+            {"attributes": {"external_key": {"id": "a"}}},
+            400,
+            "ProxyNotConfigured",
+        ),
+    ],
+)
+def test_errors_have_azures_status_and_code(
+    api_pool: InProcessPool, hsm: RestClient, method: str, path: str, body: Any, status: int, code: str
+) -> None:
+    reply = hsm.call(method, path, body)
+    assert (reply.status, reply.code, audited_status(api_pool, reply)) == (status, code, status)
+
+
+def findings(pool: InProcessPool) -> set[str]:
+    """Return the role rules that have findings, and clear them."""
+    with pool.client("administrator") as administrator:
+        rules = {finding.rule for finding in administrator.compat_findings()}
+        administrator.clear_compat_findings()
+    return rules & {"assignment-exists", "data-action"}
+
+
+def enforce(pool: InProcessPool, monkeypatch: pytest.MonkeyPatch, rule: str) -> None:
+    monkeypatch.setattr(pool.servers[0].services.compatibility, "strict_rules", (rule,))
+
+
+def assign(hsm: RestClient, role: str, principal: str, name: str = "") -> Reply:
+    body = {"properties": {"roleDefinitionId": role, "principalId": principal}}
+    return hsm.call("PUT", f"{ROLES}/roleAssignments/{name or uuid.uuid4()}", body)
+
+
+def define(hsm: RestClient, **permission: list[str]) -> Reply:
+    name = str(uuid.uuid4())
+    body = {"properties": {"roleName": name, "permissions": [permission]}}
+    return hsm.call("PUT", f"{ROLES}/roleDefinitions/{name}", body)
+
+
+def test_a_repeated_assignment_is_a_finding_or_an_error(
+    api_pool: InProcessPool, hsm: RestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    grant = GUIDS["Crypto User"], str(uuid.uuid4())
+    name = str(uuid.uuid4())
+    findings(api_pool)
+    assert (assign(hsm, *grant, name).status, findings(api_pool)) == (201, set())
+    assert (assign(hsm, *grant).status, findings(api_pool)) == (409, set())
+    assert (assign(hsm, *grant, name).status, findings(api_pool)) == (201, {"assignment-exists"})
+    enforce(api_pool, monkeypatch, "assignment-exists")
+    reply = assign(hsm, *grant, name)
+    assert (reply.status, reply.code) == (400, "RoleAssignmentExists")
+
+
+def test_the_external_key_manager_needs_its_own_role(
+    api_pool: InProcessPool, hsm: RestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path = "/ekm/privateendpoint"
+    operator = RestClient(api_pool, name="ekm-operator")
+    assert operator.call("GET", path).status == 403
+    assert assign(hsm, GUIDS["EKM Administrator"], operator.principal).status == 201
+    findings(api_pool)
+    assert (operator.call("GET", path).status, findings(api_pool)) == (200, set())
+    assert (hsm.call("GET", path).status, findings(api_pool)) == (200, {"data-action"})
+    enforce(api_pool, monkeypatch, "data-action")
+    assert operator.call("GET", path).status == 200
+    assert hsm.call("GET", path).code == "AccessDenied"
+    for _ in range(2):  # the sample proxy assigns the role once
+        assert PoolSide(api_pool.connection).client_certificate()
+
+
+def test_custom_roles_may_use_the_former_ekm_names(
+    api_pool: InProcessPool, hsm: RestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    caller = RestClient(api_pool, name="ekm-reader")
+    findings(api_pool)
+    role = define(hsm, dataActions=[f"{EKM}/read", f"{EKM}/delete/action"], notDataActions=[f"{EKM}/delete"])
+    assert findings(api_pool) == {"data-action"}
+    assert assign(hsm, role.value["name"], caller.principal).status == 201
+    assert (caller.call("GET", "/ekm").status, caller.call("DELETE", "/ekm").status) == (404, 403)
+    enforce(api_pool, monkeypatch, "data-action")
+    assert define(hsm, dataActions=[f"{EKM}/read"]).status == 400
+    assert define(hsm, dataActions=[f"{EKM}/read/action"]).status == 201
+
+
+def test_ekm_grants_wait_for_older_partitions(
+    api_pool: InProcessPool, hsm: RestClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    replica = api_pool.servers[0].partition.serving().replica
+    monkeypatch.setattr(replica, "record_level", lambda: record_levels.EKM_ADMINISTRATOR - 1)
+    assert assign(hsm, GUIDS["EKM Administrator"], str(uuid.uuid4())).code == "VersionsDiffer"
+    assert define(hsm, notDataActions=[f"{EKM}/read/action"]).code == "VersionsDiffer"
+    assert define(hsm, dataActions=[f"{EKM}/read"]).status == 201
+
+
+def test_ekm_endpoints_report_their_state_and_a_second_connection_is_rejected(
+    make_api_pool: Callable[..., InProcessPool], officers: list[TestOfficer]
+) -> None:
+    host = "localhost:1"
+    pool = make_api_pool(external_key_manager=host)
+    pool.activate(officers, 2)
+    call = RestClient(pool).call
+    started = call("POST", "/ekm/privateendpoint/link", {"privateLinkServiceId": host}).value
+    job = call("GET", f"/ekm/privateendpoint/operations/{started['jobId']}", version="").value
+    assert job["statusDetails"] == "Succeeded"
+    endpoint = call("GET", "/ekm/privateendpoint/link").value
+    assert endpoint["privateLinkServiceConnectionState"]["actionsRequired"] == "None"
+    assert endpoint["properties"]["privateLinkServiceConnectionName"] == "link-connection"
+    certificate = call("GET", "/ekm/certificate").value["ca_certificates"][0]
+    connection = {"host": host, "server_ca_certificates": [certificate]}
+    assert call("POST", "/ekm/create", connection).status == 200
+    reply = call("POST", "/ekm/create", connection)
+    assert (reply.status, reply.code, audited_status(pool, reply)) == (400, "NotSupported", 400)

@@ -38,6 +38,7 @@ _API_VERSION_OPTIONAL: Final = (
     "/securitydomain/upload/pending",
     "/backup/<job>/pending",  # Azure's polling URLs omit it
     "/restore/<job>/pending",
+    "/ekm/privateendpoint/operations/",
 )
 """Prefixes of the Managed HSM's routes that need no api-version."""
 _DEFAULT_API_VERSION: Final = "7.4"

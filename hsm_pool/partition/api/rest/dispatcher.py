@@ -182,7 +182,8 @@ class RestDispatcher:
         if injected := _fault_response(record):
             return injected
         correlation_id = record.correlation_id if record else uuid.uuid4().hex
-        status = errors.status_of(failure)
+        operation = record.name if record else ""
+        status = errors.status_of(failure, operation=operation)
         headers: dict[str, str] = {}
         if isinstance(failure, Unauthenticated):
             headers["WWW-Authenticate"] = self._challenge(request.headers.get("host", ""))
@@ -196,7 +197,7 @@ class RestDispatcher:
             resource = "/".join(["", "vaults", vault, *map(str.lower, parts[:1]), *parts[1:2]])
             status, body = vault_errors.error_response(failure, record, resource)
             return _json_response(body, status, headers, correlation_id)
-        body = errors.body_of(failure, correlation_id, request.parts)
+        body = errors.body_of(failure, correlation_id, request.parts, operation)
         return _json_response(body, status, headers, correlation_id)
 
 

@@ -10,7 +10,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from hsm_pool.errors import (
+    BackupRefused,
     DisallowedByPolicy,
+    ExternalKeyManagerMissing,
     InvalidField,
     KeyExists,
     KeyNotFound,
@@ -23,7 +25,7 @@ from hsm_pool.errors import (
 )
 from hsm_pool.partition.api.http.messages import error_body
 from hsm_pool.partition.api.rest.hsm_firewall import DeniedByFirewall
-from hsm_pool.partition.audit.record import http_status
+from hsm_pool.partition.audit.record import BAD_REQUESTS, http_status
 from hsm_pool.partition.core.access.azure_rbac import ManagementDenied, OvertakenByReset
 from hsm_pool.partition.core.access.azure_role_rules import ChangeRejected
 from hsm_pool.partition.core.access.resource_scopes import PREFIXES
@@ -47,17 +49,20 @@ POLICY_INNER_CODE: Final = "ForbiddenByGovernancePolicy"
 """Source: external-secrets issue 6173, for a vault. A Managed HSM's code is unverified."""
 
 
-def status_of(error: MHSMError, *, in_vault: bool = False) -> int:
-    return http_status(error.code, error.reason, in_vault=in_vault)
+def status_of(error: MHSMError, *, in_vault: bool = False, operation: str = "") -> int:
+    return http_status(error.code, error.reason, in_vault=in_vault, operation=operation)
 
 
-def body_of(error: MHSMError, correlation_id: str, path: Sequence[str] = ()) -> dict[str, object]:
+def body_of(
+    error: MHSMError, correlation_id: str, path: Sequence[str] = (), operation: str = ""
+) -> dict[str, object]:
     """Build the JSON error body for an MHSMError in a request whose URL has the segments ``path``.
 
-    If no Azure error code is known for the error, the code is derived from its ``reason``.
+    ``operation`` is the request's audit name. If no Azure error code is known for the error, the code is
+    derived from its ``reason``.
     """
     is_resource = bool(path) and path[0].lower() == "subscriptions"
-    code = (is_resource and _resource_code(error, path)) or code_of_error(error)
+    code = (is_resource and _resource_code(error, path)) or _hsm_code(error, path, operation)
     message = f"{error.message} (Activity ID: {correlation_id})"
     if isinstance(error, DisallowedByPolicy):
         if is_resource and path[-2].lower() == "vaults":
@@ -68,6 +73,20 @@ def body_of(error: MHSMError, correlation_id: str, path: Sequence[str] = ()) -> 
             "error": {"code": "Forbidden", "message": message, "innererror": {"code": "ForbiddenByFirewall"}}
         }
     return error_body(code, message)
+
+
+def _hsm_code(error: MHSMError, path: Sequence[str], operation: str) -> str:
+    if code := BAD_REQUESTS.get((operation, error.reason)):
+        return code
+    collection = "".join(path[:1]).lower()
+    match error:
+        case BackupRefused() if operation == "KeyRestore":
+            return "MalformedBackupBlob"
+        case InvalidField() if collection == "settings" and error.metadata.get("field") == "name":
+            return "InvalidSetting"
+        case ExternalKeyManagerMissing() if collection == "ekm":
+            return "NotFound"
+    return code_of_error(error)
 
 
 def _resource_code(error: MHSMError, path: Sequence[str]) -> str:

@@ -61,8 +61,15 @@ def _document(endpoint: ExternalEndpoint) -> dict[str, Any]:
     return {
         "name": endpoint.name,
         "provisioningState": "Succeeded",
-        "properties": {"privateLinkServiceId": endpoint.host},
-        "privateLinkServiceConnectionState": {"status": "Approved"},
+        "properties": {
+            "privateLinkServiceId": endpoint.host,
+            "privateLinkServiceConnectionName": f"{endpoint.name}-connection",
+        },
+        "privateLinkServiceConnectionState": {
+            "status": "Approved",
+            "description": "Approved",
+            "actionsRequired": "None",
+        },
     }
 
 
@@ -72,6 +79,7 @@ def _operation(change: ExternalEndpointChange) -> dict[str, Any]:
         "privateEndpointName": change.endpoint.name,
         "operationType": "Delete" if change.deletes else "Create",
         "status": "Succeeded",
+        "statusDetails": "Succeeded",
         "startTime": change.time_ms // 1000,
         "endTime": change.time_ms // 1000,
     }

@@ -8,13 +8,16 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
+from hsm_pool.common import compat_rules
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.errors import InvalidField, RoleAssignmentNotFound, RoleDefinitionNotFound
+from hsm_pool.errors import InvalidField, RoleAssignmentExists, RoleAssignmentNotFound, RoleDefinitionNotFound
 from hsm_pool.partition.api.rest import resource_documents, restrictions
 from hsm_pool.partition.api.rest.call import Response, RestCall, Route
+from hsm_pool.partition.api.rest.compat.violations import Violation
 from hsm_pool.partition.core.access import conditions, role_management
 from hsm_pool.partition.core.access import roles as core_roles
 from hsm_pool.partition.core.commands import Reply, RoleAssignmentReply, RoleDefinitionReply
@@ -43,6 +46,7 @@ class RoleRoutes:
 
     def __init__(self, services: Services) -> None:
         self._roles = services.roles
+        self._compatibility = services.compatibility
 
     def routes(self) -> Sequence[Route]:
         routes: list[Route] = []
@@ -120,7 +124,17 @@ class RoleRoutes:
 
     def _assign(self, request: RestCall) -> Response:
         new = new_assignment(request, _scope(request), _scope(request))
-        return Response(self._roles.assign(request.call, new, _mutation()), 201)
+        with suppress(RoleAssignmentExists):
+            return Response(self._roles.assign(request.call, replace(new, upsert=False), _mutation()), 201)
+        rule = compat_rules.ASSIGNMENT_EXISTS
+        message = "created a role assignment that already exists"
+        user_agent = request.http.headers.get("user-agent", "")
+        if self._compatibility.enforces(rule):
+            self._compatibility.record(rule, "", message, user_agent)
+            raise Violation(rule, message, code="RoleAssignmentExists").error()
+        document = self._roles.assign(request.call, new, _mutation())
+        self._compatibility.record(rule, "", message, user_agent)
+        return Response(document, 201)
 
     def _delete_assignment(self, request: RestCall) -> Response:
         deleted = self._roles.delete_assignment(

@@ -33,7 +33,7 @@ def _by_lower(words: Iterable[str]) -> Mapping[str, str]:
 
 
 _DATA_ACTIONS: Final = _by_lower(
-    prefix + action.value for action in roles.DataAction for prefix in ("", roles.PREFIX)
+    prefix + name for name in roles.ACTIONS_BY_NAME for prefix in ("", roles.PREFIX)
 )
 _ENUMERATIONS: Final = {
     "alg": _by_lower(ALGORITHM_NAMES),

@@ -90,9 +90,9 @@ class DataAction(Enum):
     RESTORE_STATUS = "restore/status/action"
     SETTINGS_READ = "settings/read/action"
     SETTINGS_WRITE = "settings/write/action"
-    EKM_READ = "ekm/read"
-    EKM_WRITE = "ekm/write"
-    EKM_DELETE = "ekm/delete"
+    EKM_READ = "ekm/read/action"
+    EKM_WRITE = "ekm/write/action"
+    EKM_DELETE = "ekm/delete/action"
 
     @property
     def full_name(self) -> str:
@@ -101,6 +101,9 @@ class DataAction(Enum):
 
 
 _A = DataAction
+FORMER_NAMES: Final = {"ekm/read": _A.EKM_READ, "ekm/write": _A.EKM_WRITE, "ekm/delete": _A.EKM_DELETE}
+"""Names that custom roles may still use, although Azure does not know them."""
+ACTIONS_BY_NAME: Final = {action.value: action for action in DataAction} | FORMER_NAMES
 _READ_ROLES = frozenset({_A.ROLE_ASSIGNMENTS_READ, _A.ROLE_DEFINITIONS_READ})
 _MANAGE_ROLES = _READ_ROLES | {
     _A.ROLE_ASSIGNMENTS_WRITE,
@@ -137,9 +140,6 @@ ADMINISTRATOR: Final = BuiltInRole(
         _A.RESTORE_STATUS,
         _A.SETTINGS_READ,
         _A.SETTINGS_WRITE,
-        _A.EKM_READ,
-        _A.EKM_WRITE,
-        _A.EKM_DELETE,
     },
 )
 CRYPTO_OFFICER: Final = BuiltInRole(
@@ -209,6 +209,12 @@ RESTORE_USER: Final = BuiltInRole(
     "Restores single keys or the whole pool.",
     frozenset({_A.RESTORE_START, _A.RESTORE_STATUS, _A.KEYS_RESTORE}),
 )
+EKM_ADMINISTRATOR: Final = BuiltInRole(
+    "abdd7ec4-a273-4265-bf38-e001014e2d8e",
+    "Managed HSM EKM Administrator",
+    "Manages the connection to an external key manager.",
+    frozenset({_A.EKM_READ, _A.EKM_WRITE, _A.EKM_DELETE}),
+)
 
 BUILT_IN_ROLES: Final[Mapping[str, BuiltInRole]] = {
     role.role_definition_id: role
@@ -222,9 +228,11 @@ BUILT_IN_ROLES: Final[Mapping[str, BuiltInRole]] = {
         CRYPTO_SERVICE_RELEASE_USER,
         BACKUP_USER,
         RESTORE_USER,
+        EKM_ADMINISTRATOR,
     )
 }
 """The built-in roles by their GUID."""
+_ADMINISTRATOR_WITH_EKM: Final = ADMINISTRATOR.data_actions | EKM_ADMINISTRATOR.data_actions
 
 ACTION_OF_OPERATION: Final[Mapping[KeyOperation, DataAction]] = {
     KeyOperation.ENCRYPT: _A.KEYS_ENCRYPT,
@@ -467,7 +475,7 @@ def _allowed(
                 allowed = (
                     azure_rbac.data_actions(view, assignment)
                     if assignment.scope.startswith(resource_scopes.PREFIXES)
-                    else actions_of(view, assignment.role_definition_id)
+                    else actions_of(view, assignment.role_definition_id, exact=bool(access and access.exact))
                 )
                 if (
                     any(action in allowed for action in actions)
@@ -607,8 +615,13 @@ def is_whole_pool(scope: str) -> bool:
     return scope in _WHOLE_POOL_SCOPES
 
 
-def actions_of(view: View, role_definition_id: str) -> frozenset[Action]:
-    """Return the data actions that a role allows, or an empty set if its definition was deleted."""
+def actions_of(view: View, role_definition_id: str, *, exact: bool = False) -> frozenset[Action]:
+    """Return the data actions that a role allows, or an empty set if its definition was deleted.
+
+    Unless ``exact`` is true, the Administrator may also manage the external key manager, unlike in Azure.
+    """
+    if role_definition_id == ADMINISTRATOR.role_definition_id and not exact:
+        return _ADMINISTRATOR_WITH_EKM
     built_in = (
         BUILT_IN_ROLES.get(role_definition_id)
         or VAULT_ROLES.get(role_definition_id)
@@ -619,10 +632,13 @@ def actions_of(view: View, role_definition_id: str) -> frozenset[Action]:
     record = view.get(role_definition_name(role_definition_id))
     if not isinstance(record, RoleDefinitionRecord):
         return frozenset()
-    # Unknown data actions, written by a later release, allow nothing.
-    known = {action.value: action for action in DataAction}
-    allowed = set(record.data_actions) - set(record.not_data_actions)
-    return frozenset(known[value] for value in allowed if value in known)
+    return named_actions(record.data_actions) - named_actions(record.not_data_actions)
+
+
+def named_actions(names: Iterable[str]) -> frozenset[DataAction]:
+    """Look up data actions, with or without their prefix. Unknown ones, from a later release, are skipped."""
+    found = (ACTIONS_BY_NAME.get(name.removeprefix(PREFIX)) for name in names)
+    return frozenset(action for action in found if action)
 
 
 def object_scope(object_id: ObjectId) -> str:
@@ -664,9 +680,8 @@ def parse_data_actions(names: Iterable[str], field: str) -> tuple[str, ...]:
     Raises:
         InvalidField: A data action is unknown.
     """
-    known = {action.value for action in DataAction}
     found = dict.fromkeys(name.removeprefix(PREFIX) for name in names)
-    for name in sorted(found.keys() - known):
+    for name in sorted(found.keys() - ACTIONS_BY_NAME.keys()):
         shown = name if _SHOWABLE.fullmatch(name) else "an entry"
         raise InvalidField(f"{shown} is not a known data action; wildcards are not supported", field=field)
     return tuple(found)

@@ -24,6 +24,7 @@ from hsm_pool.partition.core.model import RoleAssignment, RoleDefinitionRecord
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.runtime.activation import initial_roles
 from hsm_pool.partition.runtime.partition import Partition
+from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.services.admin import azure_roles
 from hsm_pool.partition.services.pipeline import mutations, values
 from hsm_pool.partition.services.pipeline.call import Call
@@ -89,6 +90,9 @@ class Roles:
         )
         call.record.role = RoleChange(record.role_definition_id)
         serving = self._partition.serving()
+        names = {*record.data_actions, *record.not_data_actions}
+        if any(action.value in names for action in roles.EKM_ADMINISTRATOR.data_actions):
+            _require_ekm_support(serving)
         return mutations.commit(serving, call, call.access(), CreateRoleDefinition(record), request)
 
     def definition(self, call: Call, role_definition_id: str) -> RoleDefinitionRecord:
@@ -156,6 +160,8 @@ class Roles:
                     "a partition runs a version that does not support this condition: upgrade it first"
                 )
             assignment = replace(assignment, condition=new.condition)
+        if assignment.role_definition_id == roles.EKM_ADMINISTRATOR.role_definition_id:
+            _require_ekm_support(serving)
         is_new_role = assignment.role_definition_id not in VAULT_ROLES
         if scope.startswith(resource_scopes.PREFIXES if is_new_role else resource_scopes.RESOURCES):
             azure_roles.require_support(serving)
@@ -249,6 +255,14 @@ class Roles:
                 roles.check(view, _for_role(access, stored.role_definition_id))
 
         return mutations.transact(self._partition.serving(), call, access, check, lambda _: command, request)
+
+
+def _require_ekm_support(serving: Serving) -> None:
+    if serving.replica.record_level() < record_levels.EKM_ADMINISTRATOR:
+        raise VersionsDiffer(
+            "a partition runs a version that does not support the EKM Administrator role or its data "
+            "actions: upgrade it first"
+        )
 
 
 def _for_role(access: roles.Access, role_definition_id: str) -> roles.Access:

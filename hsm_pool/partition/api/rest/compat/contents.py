@@ -14,8 +14,10 @@ from hsm_pool.common.placeholder_text import contains_placeholder
 from hsm_pool.errors import InvalidField, PermissionDenied
 from hsm_pool.partition.api.rest import key_documents
 from hsm_pool.partition.api.rest.call import RestCall
+from hsm_pool.partition.api.rest.compat import grants
 from hsm_pool.partition.api.rest.compat.api_versions import ALGORITHMS, check_feature
 from hsm_pool.partition.api.rest.compat.violations import Violation
+from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.keys import key_transfer
 from hsm_pool.partition.core.model import Curve, KeyOperation, KeyType
 from hsm_pool.partition.core.objects import rotation
@@ -181,11 +183,24 @@ def _imported_certificate(request: RestCall, compatibility: Compatibility) -> It
 
 
 def _role_assignment(request: RestCall, compatibility: Compatibility) -> Iterator[Violation]:
+    yield from grants.check_assignee(request, compatibility)
     if contains_placeholder(request.fields().nested("properties").string("principalId")):
         # For any violation, the guard denies a caller whose role is limited to one key. A notice must not.
         with suppress(PermissionDenied):
             compatibility.authorize(request.call)
             yield Violation(compat_rules.PLACEHOLDER, "assigned a Managed HSM's role to a placeholder", 0)
+
+
+def _role_definition(request: RestCall, _: Compatibility) -> Iterator[Violation]:
+    for permission in request.fields().nested("properties").objects("permissions"):
+        for name in (
+            *(permission.strings("dataActions") or ()),
+            *(permission.strings("notDataActions") or ()),
+        ):
+            if action := roles.FORMER_NAMES.get(name.removeprefix(roles.PREFIX)):
+                yield Violation(
+                    compat_rules.DATA_ACTION, f"defined a role with {name}, not {action.full_name}"
+                )
 
 
 CHECKS: Final[Mapping[str, Check]] = {
@@ -199,6 +214,7 @@ CHECKS: Final[Mapping[str, Check]] = {
     "MergeCertificate": _certificate,
     "ImportCertificate": _imported_certificate,
     "CreateRoleAssignment": _role_assignment,
+    "CreateRoleDefinition": _role_definition,
 }
 """The compatibility check for each data plane operation, by operation name. Other operations have no check.
 """

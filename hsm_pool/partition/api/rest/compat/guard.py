@@ -16,10 +16,10 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from hsm_pool.common import compat_rules
+from hsm_pool.common import compat_rules, microsoft_applications
 from hsm_pool.errors import MHSMError, PermissionDenied, RequestError
 from hsm_pool.partition.api.rest.call import FIRST_PAGE, Response, RestCall, Route
-from hsm_pool.partition.api.rest.compat import contents, envelope, vault_resources
+from hsm_pool.partition.api.rest.compat import contents, envelope, grants, vault_resources
 from hsm_pool.partition.api.rest.compat.in_progress import InProgress
 from hsm_pool.partition.api.rest.compat.throttling import Meter
 from hsm_pool.partition.api.rest.compat.violations import Violation
@@ -131,6 +131,7 @@ class _DataPlaneGuard(_Guard):
     def __init__(self, services: Services, route: Route) -> None:
         super().__init__(services, route)
         self._check_contents = contents.CHECKS.get(self._operation)
+        self._accepts_more = route.path.startswith("/ekm")  # the Administrator passes, unlike in Azure
 
     def handle(self, request: RestCall) -> Response:
         violations = self._check_request(request)
@@ -153,9 +154,36 @@ class _DataPlaneGuard(_Guard):
         )
         if violations:
             self._enforce(request, violations)
+        if request.call.identity.application_id in microsoft_applications.BY_ID:
+            violations += self._collect(
+                request, grants.check_caller(request, self._compatibility, self._kind)
+            )
         if self._check_contents:
             violations += self._collect(request, self._check_contents(request, self._compatibility))
+        if self._accepts_more:
+            violations += self._collect(request, self._check_permission(request))
         return violations
+
+    def _check_permission(self, request: RestCall) -> Iterator[Violation]:
+        """Yield a violation if Azure would deny the caller. ``_collect`` checks whether the pool does too."""
+        target = request.select_object(self._kind) if self._kind else None
+        try:
+            self._compatibility.authorize(request.call, target, exact=True)
+        except PermissionDenied:
+            (needed,) = request.call.record.checked.actions
+            code = "AccessDenied"
+            inner_code = ""
+            if request.call.vault:
+                code = "Forbidden"
+                inner_code = "ForbiddenByRbac"
+            vault = self._compatibility.stored_vault(request.call.vault)
+            if vault and not vault.role_based:
+                needed = f"the permission {vault_access.permission_for(needed, listing=False)}"
+                inner_code = "ForbiddenByPolicy"
+            message = f"called {request.call.record.name} without {needed}"
+            yield Violation(
+                compat_rules.DATA_ACTION, message, 403, code, inner_code, error_type=PermissionDenied
+            )
 
     def _check_algorithm(self, request: RestCall) -> tuple[Violation, ...]:
         """Check the request's use of its cryptographic algorithm.
@@ -186,8 +214,6 @@ class _VaultGuard(_DataPlaneGuard):
 
     def handle(self, request: RestCall) -> Response:
         violations = self._check_request(request)
-        if self._accepts_more:
-            violations += self._collect(request, self._check_permission(request))
         busy = self._in_progress if self._transitions.last_end_ms > 1000 * time.time() else None
         if busy:
             violations += self._collect(request, busy.check(request))
@@ -206,23 +232,6 @@ class _VaultGuard(_DataPlaneGuard):
         if violations:
             self._record(request, violations)
         return response
-
-    def _check_permission(self, request: RestCall) -> Iterator[Violation]:
-        """Yield a violation if Azure would deny the caller. ``_collect`` checks whether the pool does too."""
-        target = request.select_object(self._kind) if self._kind else None
-        try:
-            self._compatibility.authorize(request.call, target, exact=True)
-        except PermissionDenied:
-            (needed,) = request.call.record.checked.actions
-            inner_code = "ForbiddenByRbac"
-            vault = self._compatibility.stored_vault(request.call.vault)
-            if vault and not vault.role_based:
-                needed = f"the permission {vault_access.permission_for(needed, listing=False)}"
-                inner_code = "ForbiddenByPolicy"
-            message = f"called {request.call.record.name} without {needed}"
-            yield Violation(
-                compat_rules.DATA_ACTION, message, 403, "Forbidden", inner_code, error_type=PermissionDenied
-            )
 
     def _write(
         self, request: RestCall, found: tuple[Violation, ...]
