@@ -17,6 +17,7 @@ from typing import Final, Literal, NamedTuple
 from hsm_pool.cloud.private_network import Origin
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.firewall import Firewall
 
 DIRECTORY: Final = "gateway"
 FILE: Final = f"{DIRECTORY}/routes.json"
@@ -83,8 +84,8 @@ class HsmRoute:
     """The port of its pool's REST URL; 0 while it is not known."""
     instance_id: str = ""
     """A unique id that distinguishes this Managed HSM from a purged one that had the same name."""
-    public: bool = True
-    """Whether its network rules admit callers on this machine."""
+    firewall: Firewall = field(default_factory=Firewall)
+    """The network rules that the supervisor has given to its pool."""
     purge_protection: bool = False
     """Whether its partitions have been told to enforce purge protection."""
     partitions: tuple[PartitionPorts, ...] = ()
@@ -168,8 +169,6 @@ class Routes:
             raise Rejected(f"there is no Managed HSM named {name}; the pool's name is {self.first_pool.name}")
         if hsm.status in {"stopping", "stopped", "purged"}:
             raise Rejected(f"the Managed HSM {name} was deleted")
-        if not hsm.public:
-            raise Rejected(f"the network rules of the Managed HSM {name} deny access from {_LOOPBACK}")
         if not hsm.port:
             raise Rejected(f"the Managed HSM {name} is not provisioned yet")
         return hsm.port
@@ -216,6 +215,9 @@ def read(file: Path) -> Routes:
         stored[name] = tuple(stored.get(name, ()))
     stored["first_pool"] = FirstPool(**stored["first_pool"])
     for route in stored["hsms"].values():
+        route.pop("public", None)  # written by release 1.1
+        if "firewall" in route:
+            route["firewall"] = Firewall.from_fields(route["firewall"])
         route["partitions"] = tuple(PartitionPorts(*ports) for ports in route.get("partitions", ()))
     stored["hsms"] = {name: HsmRoute(**route) for name, route in stored["hsms"].items()}
     return Routes(**stored)

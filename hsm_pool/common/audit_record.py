@@ -180,6 +180,11 @@ class AuditRecord:
         return self.reason == PermissionDenied.reason
 
     @property
+    def denied_by_hsm_firewall(self) -> bool:
+        """Whether a Managed HSM's network rules denied the request, which then has no checked actions."""
+        return self.properties.get("deniedBy") == "firewall"
+
+    @property
     def status(self) -> int:
         """The HTTP status: 200 for every success, and for a partition's own records, which have none."""
         return int(self.document.get("httpStatusCode", 200))

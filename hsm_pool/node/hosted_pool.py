@@ -20,8 +20,8 @@ from hsm_pool.cloud.resource_manager import state
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.provisioning import cloud_certificates, layout
-from hsm_pool.node.supervision import policy_copies
+from hsm_pool.node.provisioning import cloud_certificates, layout, stored_rest_formats
+from hsm_pool.node.supervision import firewall_files, policy_copies
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
 
@@ -72,7 +72,9 @@ def main() -> None:
             provision(first_pool, directory, hsm)
         cloud_settings.store(directory, cloud_settings.CloudSettings(name=hsm.name, hosted=True))
         cloud_certificates.issue_for_hosted_pool(first_pool, directory, hsm.name)
+        stored_rest_formats.inherit(first_pool, directory)
         policy_copies.await_copy(first_pool, directory)
+        firewall_files.await_file(directory, hsm.written)
     except (
         OSError,
         state.StateUnreadable,

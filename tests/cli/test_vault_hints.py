@@ -14,6 +14,7 @@ from hsm_pool.cli.main import mhsm
 from hsm_pool.cli.pool import run_report
 from hsm_pool.client.connection import load_connection
 from hsm_pool.common import run_tags
+from hsm_pool.node.supervision.firewall_files import FirewallFiles
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient
 from tests.support.running_pool import TestOfficer
@@ -75,6 +76,20 @@ def test_the_command_that_an_hsm_denial_suggests_gives_access(pool, capsys) -> N
     assert cause.startswith(f"mhsm: a request to the Managed HSM was denied: object ID {intern.principal} ")
     assert run(pool, remedy.removeprefix("next: mhsm ")).exit_code == 0
     assert intern.call(*request).status == 200
+
+
+def test_a_denial_by_the_hsms_firewall_is_not_blamed_on_roles(pool, capsys) -> None:
+    began_ms = time.time_ns() // 1_000_000
+    FirewallFiles().update(pool.directory, {"publicNetworkAccess": "Disabled"})
+    try:
+        assert RestClient(pool).call("GET", "/keys", Host="any.managedhsm.azure.net").status == 403
+    finally:
+        FirewallFiles().update(pool.directory, {})
+    capsys.readouterr()
+    run_report.explain_denials(load_connection(pool.directory), began_ms, temporary=False)
+    cause, remedy = capsys.readouterr().err.splitlines()
+    assert cause.endswith("its firewall does not admit the program")
+    assert remedy.startswith("hint: pass --network private")
 
 
 def test_a_run_does_not_report_the_requests_of_another(pool, capsys) -> None:

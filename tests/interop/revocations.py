@@ -97,7 +97,8 @@ credential = ServiceCredential(service)
 subscription = az("account show --query id")
 local_roles = KeyVaultAccessControlClient(HSM, AdministratorCredential())
 azure_roles = AuthorizationManagementClient(AdministratorCredential(), subscription)
-vaults = KeyVaultManagementClient(AdministratorCredential(), subscription).vaults
+management = KeyVaultManagementClient(AdministratorCredential(), subscription)
+vaults = management.vaults
 az("group create --name shop --location westeurope")
 
 
@@ -251,6 +252,28 @@ def check_access_policies():
     check_az("keyvault update --name policies --enable-rbac-authorization true", request)
 
 
+def check_firewall(kind, selection, request, update):
+    def admit(action):
+        rules = [{"value": "127.0.0.1"}] if action == "Deny" else []
+        update(publicNetworkAccess="Enabled", networkAcls={"defaultAction": action, "ipRules": rules})
+
+    command = "update" if kind == "vault" else "update-hsm"
+    for action, arguments in (
+        ("Allow", f"{command} {selection} --default-action Deny"),
+        ("Deny", f"{command} {selection} --public-network-access Disabled"),
+        ("Deny", f"network-rule remove {selection} --ip-address 127.0.0.1"),
+        ("Deny", f"network-rule remove {selection} --ip-address 127.0.0.1/32"),
+    ):
+        admit(action)
+        check_az(f"keyvault {arguments}", request)
+    admit("Allow")
+    check(f"{kind}: update defaultAction", request, lambda: update(networkAcls={"defaultAction": "Deny"}))
+    admit("Deny")
+    check(f"{kind}: update ipRules", request, lambda: update(networkAcls={"ipRules": []}))
+    admit("Deny")
+    check(f"{kind}: update publicNetworkAccess", request, lambda: update(publicNetworkAccess="Disabled"))
+
+
 def check_vault_firewall():
     vault, request = new_vault("firewall")
     az(f"role assignment create --assignee {principal} --role {SECRETS_USER} --scope {vault}")
@@ -258,27 +281,21 @@ def check_vault_firewall():
     def update(**properties):
         vaults.update("shop", "firewall", {"properties": properties})
 
-    def admit(action):
-        rules = [{"value": "127.0.0.1"}] if action == "Deny" else []
-        update(publicNetworkAccess="Enabled", networkAcls={"defaultAction": action, "ipRules": rules})
+    check_firewall("vault", "--name firewall", request, update)
 
-    for action, command in (
-        ("Allow", "keyvault update --name firewall --default-action Deny"),
-        ("Deny", "keyvault update --name firewall --public-network-access Disabled"),
-        ("Deny", "keyvault network-rule remove --name firewall --ip-address 127.0.0.1"),
-        ("Deny", "keyvault network-rule remove --name firewall --ip-address 127.0.0.1/32"),
-    ):
-        admit(action)
-        check_az(command, request)
-    admit("Allow")
-    check("update defaultAction", request, lambda: update(networkAcls={"defaultAction": "Deny"}))
-    admit("Deny")
-    check("update ipRules", request, lambda: update(networkAcls={"ipRules": []}))
-    admit("Deny")
-    check("update publicNetworkAccess", request, lambda: update(publicNetworkAccess="Disabled"))
+
+def check_hsm_firewall():
+    local_roles.create_role_assignment("/keys", CRYPTO_USER, principal)
+    keys = KeyClient(HSM, credential)
+
+    def update(**properties):
+        management.managed_hsms.begin_update("mhsm", "contoso", {"properties": properties}).result()
+
+    check_firewall("HSM", "--hsm-name contoso", lambda: keys.get_key("signer"), update)
 
 
 check_local_roles()
 check_azure_roles()
 check_access_policies()
 check_vault_firewall()
+check_hsm_firewall()

@@ -30,8 +30,8 @@ network_option = click.option(
     callback=_validate_network,
     default="public",
     show_default=True,
-    help="With private, vaults that have a private endpoint admit the program even if public access is "
-    "disabled. With an IPv4 address, the firewalls of vaults see the program at that address.",
+    help="With private, vaults and Managed HSMs that have a private endpoint admit the program even if "
+    "public access is disabled. With an IPv4 address, their firewalls see the program at that address.",
 )
 
 

@@ -55,6 +55,9 @@ _HINTS_MAX: Final = 3
 """Maximum number of vaults that are explained, and of denials for each Managed HSM."""
 _SEED_ADVICE: Final = "set up a temporary pool's vaults and roles with --seed-file\nmhsm help seed"
 _NETWORK_ADVICE: Final = "if the vault has a private endpoint, the run needs --network private"
+_HSM_NETWORK_ADVICE: Final = (
+    "pass --network private for an endpoint, or --network ADDRESS for an IP rule"
+)
 _SELECTOR_HINT: Final = (
     "mhsm: this run signs in as the development client, which has all roles, and may ignore the program's "
     "choice of a managed identity. To test that identity's access, use --identity NAME (mhsm help identities)"
@@ -159,15 +162,15 @@ def explain_denials(
         by_vault = {record.vault: record for record in denials if record.vault}
         for vault, record in list(by_vault.items())[:_HINTS_MAX]:
             explain(f"vault {vault}", *_diagnose(pool, vault, record.principal, record.address, network))
-        for cause, command in _diagnose_hsm(denials):
-            explain("the Managed HSM", cause, command)
+        for cause, remedy in _diagnose_hsm(denials):
+            explain("the Managed HSM", cause, remedy)
     for path in other_hsms(connection):
         with (
             suppress(MHSMError, NoClient, NoConnection, OSError),
             Pool.connect(path, "administrator", timeout_seconds=_DENIALS_TIMEOUT_SECONDS) as pool,
         ):
-            for cause, command in _diagnose_hsm(_denials(pool, since_ms, run_id)):
-                explain(f"Managed HSM {path.name}", cause, f"{command} --data-dir {shlex.quote(str(path))}")
+            for cause, remedy in _diagnose_hsm(_denials(pool, since_ms, run_id), "--data-dir", str(path)):
+                explain(f"Managed HSM {path.name}", cause, remedy)
 
 
 def _denials(pool: Pool, since_ms: int, run_id: str) -> Iterator[AuditRecord]:
@@ -187,24 +190,27 @@ def _denials(pool: Pool, since_ms: int, run_id: str) -> Iterator[AuditRecord]:
                     yield record
 
 
-def _diagnose_hsm(denials: Iterable[AuditRecord]) -> Iterator[tuple[str, str]]:
-    """Yield the cause of each distinct denial by a Managed HSM, and a command that allows the request."""
+def _diagnose_hsm(denials: Iterable[AuditRecord], *options: str) -> Iterator[tuple[str, str]]:
+    """Yield the cause and remedy of each distinct denial by a Managed HSM. A command gets ``options``."""
     from hsm_pool.tools.access_report import grants, usage  # slow to import
 
     missing = set()
+    is_blocked = False
     for record in denials:
-        if record.checked_actions and not record.management_action:
+        if record.denied_by_hsm_firewall:
+            is_blocked = True
+        elif record.checked_actions and not record.management_action:
             resource, action = usage.target_of("", record)
             if resource.type == usage.MANAGED_HSM:
                 missing.add((record.principal, action))
+    if is_blocked:
+        yield "its firewall does not admit the program", _HSM_NETWORK_ADVICE
     for principal, action in sorted(missing)[:_HINTS_MAX]:
         for guid in grants.narrowest_roles(frozenset({action})):
             role = grants.BUILT_IN[guid].name
             cause = f"object ID {principal} has no role that allows {action}, such as {role}"
-            yield (
-                cause,
-                shlex.join(["mhsm", "role", "assignment", "create", "--role", role, "--assignee", principal]),
-            )
+            command = ["mhsm", "role", "assignment", "create", "--role", role, "--assignee", principal]
+            yield cause, shlex.join([*command, *options])
 
 
 def _diagnose(pool: Pool, name: str, caller: str, address: str, network: str) -> tuple[str, str]:

@@ -155,9 +155,6 @@ class KeyClient:
             return self.pool.forward
         if hsm is None or hsm.deleted_at:
             raise KeyProblem(Cause.VAULT, f"The Managed HSM {name} does not exist.")
-        # The gateway enforces a Managed HSM's network rules, and these requests do not pass through it.
-        if not hsm.admits_trusted_services:
-            raise KeyProblem(Cause.DENIED, f"The network rules of {host} do not admit trusted services.")
         route = routes.hsms.get(name)
         if route is None or not route.port or route.instance_id != hsm.instance_id:
             raise _unavailable(f"The Managed HSM {name} is not running.")

@@ -72,7 +72,7 @@ def resource_manager(
         Roles(first_pool),
         Policies(documents, blocks, sync_policy),
         Exemptions(principals),
-        PrivateEndpoints(documents, first_pool),
+        PrivateEndpoints(documents, first_pool, hsms),
         EventGrid(documents, first_pool, deliveries, blocks, written),
         StorageAccounts(encrypted),
         BlobContainers(encrypted),

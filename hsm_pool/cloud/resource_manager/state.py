@@ -10,18 +10,24 @@ import threading
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, Final, Literal
 
 from hsm_pool import limits
 from hsm_pool.cloud.settings import is_hsm_name
+from hsm_pool.common import firewall, private_link
 from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.firewall import Firewall
+from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.errors import InvalidField
 from security_domain.versions import other_version
 
 FILE: Final = "resources.json"
 """The name of the state file, in the cloud process's directory."""
 FIRST_POOL_GROUP: Final = "mhsm"
+NETWORK_FIELDS: Final = ("networkAcls", "publicNetworkAccess", *private_link.FIELDS)
 _FORMAT: Final = 1
 _FILE_BYTES_MAX: Final = 64 * 1024 * 1024
 _DAY_SECONDS: Final = 86_400
@@ -51,11 +57,11 @@ class ManagedHsm:
     """Object ids of the initial administrators."""
     retention_days: int
     purge_protection: bool
-    public: bool = True
-    """Whether its network rules admit callers on this machine."""
     tags: Mapping[str, str] = field(default_factory=dict)
     written: Mapping[str, Any] = field(default_factory=dict)
-    """``sku``, ``identity``, ``networkAcls`` and ``publicNetworkAccess``, as the client wrote them."""
+    """``sku``, ``identity``, ``networkAcls`` and ``publicNetworkAccess``, as the client wrote them, and the
+    private endpoint connections.
+    """
     deleted_at: int = 0
     purged: bool = False
 
@@ -71,12 +77,6 @@ class ManagedHsm:
     def purge_at(self) -> int:
         """The time at which the retention period of a deleted Managed HSM ends, in Unix seconds."""
         return self.deleted_at + self.retention_days * _DAY_SECONDS
-
-    @property
-    def admits_trusted_services(self) -> bool:
-        """Whether its network rules admit a trusted service, which they can even without public access."""
-        bypass = self.written.get("networkAcls", {}).get("bypass") or "AzureServices"
-        return self.public or str(bypass).lower() == "azureservices"
 
     def wanted(self, now: float) -> Literal["running", "stopped", "purged"]:
         """Return whether this Managed HSM's pool should be running, stopped or purged at time ``now``."""
@@ -98,6 +98,26 @@ class Resources:
     first_pool_purge_protection: bool = False
     """Whether purge protection was enabled for the first pool after it was created."""
     first_pool_identity: Mapping[str, Any] = field(default_factory=dict)
+    first_pool_network: Mapping[str, Any] = field(default_factory=dict)
+    """The first pool's part of ``ManagedHsm.written`` that is in :data:`NETWORK_FIELDS`."""
+
+
+def firewall_of(written: Mapping[str, Any]) -> Firewall:
+    """Return the network rules in ``ManagedHsm.written``.
+
+    Raises:
+        InvalidField: A field has the wrong type.
+        ValueError: An IP rule is malformed.
+    """
+    properties = JsonFields(written, "properties")
+    networks = firewall.allowed_networks(properties)
+    if networks is None:
+        return Firewall()
+    return Firewall(
+        networks=tuple(str(ip_network(network, strict=False)) for network in networks),
+        private_network=private_link.is_connected(written),
+        trusted_services=firewall.admits_trusted_services(written),
+    )
 
 
 def read(file: Path) -> Resources:
@@ -111,23 +131,30 @@ def read(file: Path) -> Resources:
         if stored["format"] != _FORMAT:
             raise StateUnreadable(f"{file} was {other_version(stored['format'], _FORMAT) or 'damaged'}")
         groups = [Group(**item) for item in stored["groups"][: limits.RESOURCE_GROUPS_MAX]]
-        hsms = [
-            ManagedHsm(**{**item, "administrators": tuple(item["administrators"])})
-            for item in stored["managed_hsms"][: limits.MANAGED_HSM_RECORDS_MAX]
-        ]
+        hsms = list(map(_stored_hsm, stored["managed_hsms"][: limits.MANAGED_HSM_RECORDS_MAX]))
+        network = stored.get("first_pool_network", {})
+        for written in (network, *(item.written for item in hsms)):
+            firewall_of(written)  # the supervisor relies on valid rules
         return Resources(
             {item.name.lower(): item for item in groups},
             {item.name.lower(): item for item in hsms},
             stored["first_pool_tags"],
             stored.get("first_pool_purge_protection") is True,
             stored.get("first_pool_identity", {}),
+            network,
         )
     except FileNotFoundError:
         return Resources()
     except OSError as error:
         raise StateUnreadable(f"{file} cannot be read: {error.strerror}") from None
-    except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
+    except (ValueError, KeyError, TypeError, AttributeError, RecursionError, InvalidField):
         raise StateUnreadable(f"{file} is damaged") from None
+
+
+def _stored_hsm(stored: Mapping[str, Any]) -> ManagedHsm:
+    fields = {**stored, "administrators": tuple(stored["administrators"])}
+    fields.pop("public", None)  # release 1.1 stored this summary of the network rules
+    return ManagedHsm(**fields)
 
 
 class Store:
@@ -165,6 +192,7 @@ class Store:
                 "first_pool_tags": resources.first_pool_tags,
                 "first_pool_purge_protection": resources.first_pool_purge_protection,
                 "first_pool_identity": resources.first_pool_identity,
+                "first_pool_network": resources.first_pool_network,
             }
             self._cached = None, Resources()
             write_atomically(self._file, json.dumps(stored).encode())

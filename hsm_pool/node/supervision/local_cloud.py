@@ -25,12 +25,14 @@ from hsm_pool.cloud.resource_manager import state
 from hsm_pool.common import azure_hosts, compat_rules, logs
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
+from hsm_pool.common.firewall import Firewall
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings
 from hsm_pool.identity.issuer_files import tenant_id_of
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning import cloud_certificates, ports
 from hsm_pool.node.supervision import partition_states
+from hsm_pool.node.supervision.firewall_files import FirewallFiles
 from hsm_pool.node.supervision.policy_copies import PolicyCopies
 from hsm_pool.node.supervision.processes import Child, RunAs
 
@@ -192,7 +194,9 @@ class LocalCloud:
         self._hosted: dict[str, _HostedPool] = {}
         self._wanted = state.Resources()
         self._wanted_version: object = None
+        self._is_unreadable = False
         self._policy_copies = PolicyCopies(directory)
+        self._firewalls = FirewallFiles()
         self._purged: set[str] = set()
         self._listeners = [_listen(settings.bound_address, settings.proxy_port)]
         (directory / routes.DIRECTORY).mkdir(mode=0o755, exist_ok=True)
@@ -261,10 +265,16 @@ class LocalCloud:
             first.port,
             purge_protection=protected,
             partitions=self._partitions,
+            firewall=self._first_pool_firewall(),
             policy_revision=self._policy_copies.update(self._directory, state.FIRST_POOL_GROUP, first.name),
         )
         pool_ports = self._ports.union(*(pool.ports for pool in self._hosted.values()))
         return replace(self._routes, hsms=hsms, pool_ports=tuple(sorted(pool_ports)))
+
+    def _first_pool_firewall(self) -> Firewall:
+        if self._is_unreadable:
+            return Firewall()  # the pool keeps its file, and Resource Manager accepts no change
+        return self._firewalls.update(self._directory, self._wanted.first_pool_network)
 
     def _reconcile_one(self, name: str, hsm: state.ManagedHsm) -> routes.HsmRoute:
         wanted, pool = hsm.wanted(time.time()), self._hosted.get(name)
@@ -279,16 +289,19 @@ class LocalCloud:
             return routes.HsmRoute(wanted, instance_id=hsm.instance_id)
         directory = cloud_settings.hosted_directory(self._directory, name)
         revision = self._policy_copies.update(directory, hsm.group, name, hsm.instance_id)
+        firewall = self._firewalls.update(directory, hsm.written, hsm.instance_id)
         if pool is None:
             if len(self._hosted) >= limits.MANAGED_HSMS_MAX:
-                return routes.HsmRoute("starting", instance_id=hsm.instance_id, policy_revision=revision)
+                return routes.HsmRoute(
+                    "starting", instance_id=hsm.instance_id, firewall=firewall, policy_revision=revision
+                )
             pool = self._hosted[name] = _HostedPool(self._directory, name)
         protected = bool(hsm.purge_protection) and request_purge_protection(directory)
         return replace(
             pool.route(),
             purge_protection=protected,
             instance_id=hsm.instance_id,
-            public=bool(hsm.public),
+            firewall=firewall,
             policy_revision=revision,
         )
 
@@ -320,7 +333,9 @@ class LocalCloud:
             self._wanted_version = version
             try:
                 self._wanted = state.read(file)
+                self._is_unreadable = False
             except state.StateUnreadable as error:
+                self._is_unreadable = True
                 _log.error("resources are unreadable", reason=str(error))
 
 

@@ -106,7 +106,7 @@ class Usage:
         if not self._is_selected(principal) or not record.may_belong_to(self._run_id):
             return
         code = record.code
-        if record.properties.get("deniedBy") == "firewall":  # before any action is checked
+        if record.denied_by_hsm_firewall:
             self._activity(principal, Resource(MANAGED_HSM, hsm)).denied["network access"] += 1
             return
         if not record.checked_actions:

@@ -130,7 +130,7 @@ def test_a_public_address_passes_only_a_rule_that_contains_it(site):
     assert site.data(claims={"mhsm_public_address": "office"}) == 401
 
 
-def test_connections_are_read_only_children_of_the_vault(site):
+def test_connections_are_children_of_the_vault(site):
     path = f"{site.vault}/privateEndpointConnections"
     assert site.cloud.call("GET", path).result()["value"] == []
     site.connect().result()
@@ -138,7 +138,6 @@ def test_connections_are_read_only_children_of_the_vault(site):
     assert (connection["name"], connection["properties"]["privateEndpoint"]["id"]) == ("link", site.endpoint)
     assert site.cloud.call("GET", connection["id"]).result() == connection
     assert site.cloud.call("GET", f"{path}/other").status == 404
-    assert [site.cloud.call(method, connection["id"], {}).status for method in ("PUT", "DELETE")] == [405] * 2
 
 
 def test_a_vault_lists_its_private_link_group(site):
@@ -199,7 +198,7 @@ def test_only_connecting_needs_a_role_on_the_vault(site):
     assert (status_of(site.connect(caller=operator)), site.data()) == ("Approved", 200)
 
 
-def test_manual_connections_and_other_targets_admit_nobody(site):
+def test_pending_connections_and_other_targets_admit_nobody(site):
     manual = "manualPrivateLinkServiceConnections"
     assert status_of(site.cloud.call("PUT", site.endpoint, site.body(kind=manual)), manual) == "Pending"
     assert site.connect().error_code == "CannotChangePrivateLinkConnectionOnPrivateEndpoint"

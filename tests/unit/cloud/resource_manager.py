@@ -105,7 +105,11 @@ class Cloud:
         self.documents = DocumentStore(directory / "documents.db", bytes(32))
         self.routes = Routes(1, FirstPool("first", 2), 2, hsms={"first": HsmRoute("active", 2)})
         first = state.ManagedHsm("first", "", "mhsm", "local", 0, (), 90, purge_protection=False)
-        hsms = ManagedHsms(self.store, lambda: self.routes, TENANT, first, lambda: self.now)
+        self.write_firewall = state.firewall_of
+        """Gives the first pool its network rules, and returns them."""
+        hsms = ManagedHsms(
+            self.store, lambda: self.routes, TENANT, first, lambda: self.now, lambda _: self.reconcile()
+        )
         signer = principals(self.documents) if principals else None
         self.keys = KeyClient(signer, self.pool, self.store, lambda: self.routes, "", testing=bool(signer))
         self.findings = Findings()
@@ -174,9 +178,15 @@ class Cloud:
                 hsm.wanted(self.now).replace("running", "inactive"),
                 3,
                 hsm.instance_id,
+                firewall=state.firewall_of(hsm.written),
                 purge_protection=hsm.purge_protection,
             )
             for name, hsm in stored.hsms.items()
         }
-        observed["first"] = HsmRoute("active", 2, purge_protection=stored.first_pool_purge_protection)
+        observed["first"] = HsmRoute(
+            "active",
+            2,
+            firewall=self.write_firewall(stored.first_pool_network),
+            purge_protection=stored.first_pool_purge_protection,
+        )
         self.routes = replace(self.routes, hsms={**self.routes.hsms, **observed})

@@ -29,7 +29,6 @@ ROUTES = Routes(
         "second": HsmRoute("inactive", 3),
         "new": HsmRoute("starting"),
         "gone": HsmRoute("purged"),
-        "private": HsmRoute("active", 4, public=False),
     },
 )
 VAULT = b"CONNECT kv.vault.azure.net:443 HTTP/1.1\r\nHost: kv.vault.azure.net:443\r\n\r\n"
@@ -60,7 +59,6 @@ def test_azure_hosts_are_routed_to_loopback_even_if_all_hosts_are_allowed(host, 
         ("other.managedhsm.azure.net", 443, "no Managed HSM named other; the pool's name is Contoso"),
         ("gone.managedhsm.azure.net", 443, "was deleted"),
         ("new.managedhsm.azure.net", 443, "not provisioned"),
-        ("private.managedhsm.azure.net", 443, "network rules"),
     ],
 )
 def test_azure_hosts_are_never_forwarded(host, port, reason):

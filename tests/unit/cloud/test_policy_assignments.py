@@ -4,6 +4,7 @@ import pytest
 
 from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError
+from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.policy import assignments
 from hsm_pool.cloud.resource_manager.policy.assignments import assigned
 from hsm_pool.common.azure_policy.model import Definition
@@ -107,7 +108,7 @@ def test_patch_cannot_open_a_firewall_that_a_policy_requires(cloud, body, outcom
     cloud.assign(HSM_FIREWALL)
     assert cloud.create("closed", networkAcls={"defaultAction": "Deny"}).is_success
     assert cloud.code("PATCH", f"{HSMS}/closed", body) == outcome
-    assert not cloud.store.read().hsms["closed"].public
+    assert state.firewall_of(cloud.store.read().hsms["closed"].written).networks == ()
 
 
 def test_empty_string_resets_a_network_setting_visibly(cloud):

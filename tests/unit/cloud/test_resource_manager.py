@@ -63,9 +63,6 @@ def test_the_first_pool_is_listed_and_cannot_be_deleted_or_replaced(cloud):
     assert first["properties"]["securityDomainProperties"]["activationStatus"] == "Active"
     assert cloud.code("DELETE", first["id"]) == cloud.code("DELETE", f"{S}/resourceGroups/mhsm") == "Conflict"
     assert cloud.create("First").status == 409
-    assert (
-        cloud.code("PATCH", first["id"], {"properties": {"publicNetworkAccess": "Disabled"}}) == "BadRequest"
-    )
     cloud.call("PATCH", first["id"], {"tags": {"a": "b"}})
     assert cloud.call("GET", first["id"]).value["tags"] == {"a": "b"}
     assert cloud.store.read().hsms == {}
@@ -216,7 +213,8 @@ def test_a_managed_hsm_keeps_a_production_tenant_id(cloud):
 def test_network_rules_close_the_public_endpoint_and_survive_a_partial_update(cloud):
     def public_after(**properties):
         cloud.call("PATCH", f"{HSMS}/hsm1", {"properties": properties})
-        return cloud.store.read().hsms["hsm1"].public
+        firewall = state.firewall_of(cloud.store.read().hsms["hsm1"].written)
+        return firewall.admits("127.0.0.1", private_network=False, trusted_service=False)
 
     cloud.create("hsm1", NetworkAcls={"DefaultAction": "deny"})
     assert not public_after(networkAcls={"ipRules": [{"value": "203.0.113.0/24"}]})

@@ -10,14 +10,14 @@ import re
 import uuid
 from collections.abc import Mapping
 from dataclasses import replace
-from ipaddress import IPv4Address, ip_network
+from ipaddress import ip_network
 from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.state import ManagedHsm
 from hsm_pool.cloud.routes import HsmRoute, Status
-from hsm_pool.common import azure_hosts, timestamps
+from hsm_pool.common import azure_hosts, private_link, timestamps
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema, Unsupported
@@ -36,7 +36,8 @@ SCHEMA: Final = Schema(
         regions=Unsupported("multi-region replication is not simulated"),
     ),
 )
-_LOOPBACK: Final = IPv4Address("127.0.0.1")
+SKUS: Final = ("Standard_B1", "Standard_B1v2", "Custom_B32", "Custom_B6", "Custom_C42", "Custom_C10")
+"""The names in the management API's specification, and in the recorded tests of azure-cli."""
 _DEFAULT_NETWORK_RULES: Final[Mapping[str, Any]] = {
     "bypass": "AzureServices",
     "defaultAction": "Allow",
@@ -88,7 +89,8 @@ def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHs
     properties = body.nested("properties")
     _check_fixed_fields(hsm, body)
     before = hsm.written if merge else {}
-    written = dict(before)
+    # Only the requests for an endpoint or a connection change the connections.
+    written = private_link.stored_with(before, private_link.connections(hsm.written))
     for name in ("sku", "identity"):
         if name in body:
             written[name] = body.nested(name).value
@@ -101,13 +103,12 @@ def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHs
         written["networkAcls"] = {name: value for name, value in rules.items() if value != ""}
     if len(json.dumps(written)) > limits.VAULT_RESOURCE_BYTES_MAX:
         raise body.field_error(f"must have at most {limits.VAULT_RESOURCE_BYTES_MAX} bytes", "properties")
-    public = _admits_loopback(JsonFields(written, "properties"))
+    _check_network_rules(JsonFields(written, "properties"))
     protected = hsm.purge_protection or bool(properties.flag("enablePurgeProtection"))
     return replace(
         hsm,
         purge_protection=protected,
         written=written,
-        public=public,
         tags=tags_of(body, hsm.tags if merge else {}),
     )
 
@@ -139,11 +140,7 @@ def _check_fixed_fields(hsm: ManagedHsm, body: JsonFields) -> None:
         raise properties.field_error(fixed, "initialAdminObjectIds")
 
 
-def _admits_loopback(properties: JsonFields) -> bool:
-    """Return whether the resource's network rules allow access from 127.0.0.1.
-
-    All callers of the gateway are treated as coming from that address.
-    """
+def _check_network_rules(properties: JsonFields) -> None:
     rules = properties.nested("networkAcls")
     access = properties.string("publicNetworkAccess").lower()
     if access not in {"", "enabled", "disabled"}:
@@ -152,10 +149,10 @@ def _admits_loopback(properties: JsonFields) -> bool:
     if action not in {"", "allow", "deny"}:
         raise rules.field_error("must be Allow or Deny", "defaultAction")
     try:
-        networks = [ip_network(rule.string("value"), strict=False) for rule in rules.objects("ipRules")]
+        for rule in rules.objects("ipRules"):
+            ip_network(rule.string("value"), strict=False)
     except ValueError:
         raise rules.field_error("each value must be an IP address or a CIDR range", "ipRules") from None
-    return access != "disabled" and (action != "deny" or any(_LOOPBACK in item for item in networks))
 
 
 def resource_id(hsm: ManagedHsm, subscription: str) -> str:
@@ -169,8 +166,9 @@ def document(hsm: ManagedHsm, route: HsmRoute, subscription: str, tenant_id: str
     if state == "Succeeded" and hsm.purge_protection and not route.purge_protection:
         state, message = "Updating", "Purge protection is being enabled."
     written, active = hsm.written, route.status == "active"
+    hsm_id = resource_id(hsm, subscription)
     return {
-        "id": resource_id(hsm, subscription),
+        "id": hsm_id,
         "name": hsm.name,
         "type": TYPE,
         "location": hsm.location,
@@ -187,7 +185,7 @@ def document(hsm: ManagedHsm, route: HsmRoute, subscription: str, tenant_id: str
             "enablePurgeProtection": hsm.purge_protection,
             "networkAcls": {**_DEFAULT_NETWORK_RULES, **written.get("networkAcls", {})},
             "publicNetworkAccess": written.get("publicNetworkAccess", "Enabled"),
-            "privateEndpointConnections": [],
+            private_link.CONNECTIONS: [item.document(hsm_id) for item in private_link.connections(written)],
             "regions": [],
             "provisioningState": state,
             "statusMessage": message,

@@ -1,4 +1,4 @@
-"""The read-only types of ``Microsoft.KeyVault``: private link details, and the provider's operations."""
+"""The read-only types of ``Microsoft.KeyVault``: private link groups, and the provider's operations."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from typing import Final
 from hsm_pool.cloud.documents import Document
 from hsm_pool.cloud.resource_manager.provider import Access, ArmCall, ResourceType
 from hsm_pool.cloud.resource_manager.providers import hsm_documents, vaults
+from hsm_pool.common.private_link import APPROVAL, CONNECTIONS
 
-_CONNECTIONS, _LINKS = "privateEndpointConnections", "privateLinkResources"
+_LINKS: Final = "privateLinkResources"
+_CONNECTIONS: Final = (f"vaults/{CONNECTIONS}", f"managedHSMs/{CONNECTIONS}")
 _LINK_GROUPS: Final = {
     vaults.TYPE: ("vault", "privatelink.vaultcore.azure.net"),
     hsm_documents.TYPE: ("managedhsm", "privatelink.managedhsm.azure.net"),
@@ -20,17 +22,17 @@ _OPERATIONS: Final = {
     "read": (
         *("vaults", "vaults/secrets", "vaults/keys", "vaults/keys/versions"),
         *("managedHSMs", "managedHSMs/keys", "managedHSMs/keys/versions"),
-        *(f"{parent}/{child}" for parent in ("vaults", "managedHSMs") for child in (_CONNECTIONS, _LINKS)),
+        *(*_CONNECTIONS, f"vaults/{_LINKS}", f"managedHSMs/{_LINKS}"),
         *("deletedVaults", "locations/deletedVaults", "deletedManagedHsms", "locations/deletedManagedHsms"),
         *("checkNameAvailability", "operations"),
     ),
     "write": (
         *("vaults", "vaults/accessPolicies", "vaults/secrets", "vaults/keys"),
-        *("managedHSMs", "managedHSMs/keys"),
+        *("managedHSMs", "managedHSMs/keys", *_CONNECTIONS),
     ),
-    "delete": ("vaults", "managedHSMs"),
+    "delete": ("vaults", "managedHSMs", *_CONNECTIONS),
     "action": (
-        *("register", "vaults/deploy", "vaults/privateEndpointConnectionsApproval"),
+        *("register", "vaults/deploy", f"vaults/{APPROVAL}", f"managedHSMs/{APPROVAL}"),
         *("locations/deletedVaults/purge", "locations/deletedManagedHsms/purge"),
     ),
 }
@@ -39,26 +41,10 @@ _OPERATIONS: Final = {
 
 class KeyVaultMetadata:
     def types(self) -> Sequence[ResourceType]:
-        types = [ResourceType("Microsoft.KeyVault/operations", list=_operations, access=Access.EVERYONE)]
-        for parent in _LINK_GROUPS:
-            types += [
-                ResourceType(f"{parent}/{_CONNECTIONS}", _find_connection, _connections),
-                ResourceType(f"{parent}/{_LINKS}", list=partial(_link_resources, parent)),
-            ]
-        return types
-
-
-def _connections(call: ArmCall) -> list[Document]:
-    """Return the connections in the parent's document, which the caller must be allowed to read."""
-    parent = call.engine.dispatch(call.to(call.id.parent)).result()
-    return [
-        {**item, "name": item["id"].rpartition("/")[2], "type": f"{parent['type']}/{_CONNECTIONS}"}
-        for item in parent["properties"].get(_CONNECTIONS, [])
-    ]
-
-
-def _find_connection(call: ArmCall) -> Document | None:
-    return next((item for item in _connections(call) if item["name"].lower() == call.id.name.lower()), None)
+        return [
+            ResourceType("Microsoft.KeyVault/operations", list=_operations, access=Access.EVERYONE),
+            *(ResourceType(f"{name}/{_LINKS}", list=partial(_link_resources, name)) for name in _LINK_GROUPS),
+        ]
 
 
 def _link_resources(parent_type: str, call: ArmCall) -> list[Document]:

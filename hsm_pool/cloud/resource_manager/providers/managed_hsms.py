@@ -7,8 +7,10 @@ report ``provisioningState`` and the status of long-running operations.
 
 from __future__ import annotations
 
+import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final
 
@@ -25,10 +27,14 @@ from hsm_pool.cloud.resource_manager.provider import (
     not_found,
 )
 from hsm_pool.cloud.resource_manager.providers import hsm_documents as documents
-from hsm_pool.cloud.resource_manager.state import ManagedHsm, Resources, Store
+from hsm_pool.cloud.resource_manager.providers import hsm_firewalls
+from hsm_pool.cloud.resource_manager.state import NETWORK_FIELDS, ManagedHsm, Resources, Store, firewall_of
 from hsm_pool.cloud.routes import HsmRoute, Routes
 from hsm_pool.cloud.settings import HSM_NAME_RULE, is_hsm_name
+from hsm_pool.common import compat_rules, private_link
+from hsm_pool.common.firewall import Firewall, allowed_networks
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.private_link import Connection
 from hsm_pool.common.request_schema import Schema
 from hsm_pool.common.resource_ids import ResourceId
 
@@ -36,6 +42,7 @@ _LOCATIONS: Final = "Microsoft.KeyVault/locations"
 _DELETED: Final = f"{_LOCATIONS}/deletedManagedHSMs"
 _OPERATIONS: Final = "managedHsmOperationResults"
 _NAME_CHECK: Final = Schema("name", "type")
+_POLL_SECONDS: Final = 0.02
 
 
 class ManagedHsms:
@@ -47,6 +54,7 @@ class ManagedHsms:
         tenant_id: The local cloud's tenant.
         first_pool: The Managed HSM resource that represents the pool that ``mhsm up`` started.
         now: Returns Unix seconds.
+        sleep: Waits between two reads of the routing table.
     """
 
     def __init__(
@@ -56,12 +64,16 @@ class ManagedHsms:
         tenant_id: str,
         first_pool: ManagedHsm,
         now: Callable[[], float] = time.time,
+        sleep: Callable[[float], None] = time.sleep,
     ) -> None:
         self._store = store
         self._read_routes = read_routes
         self._tenant_id = tenant_id
         self._first_pool = first_pool
         self._now = now
+        self._sleep = sleep
+        self._updating = threading.Lock()
+        """Held until the pool has a change, so that earlier network rules cannot arrive after later ones."""
 
     def types(self) -> Sequence[ResourceType]:
         named, everyone = Access.NAMED_READERS, Access.EVERYONE
@@ -108,6 +120,16 @@ class ManagedHsms:
         if not route.port:
             raise ApiError(409, "Conflict", f"The Managed HSM '{target.name}' is not provisioned yet.")
         return route.port
+
+    def change_connections(
+        self, target: ResourceId, change: Callable[[list[Connection]], list[Connection]]
+    ) -> list[Connection]:
+        """Change a Managed HSM's private endpoint connections, and return them once they are enforced."""
+        with self._update(target.name) as resources:
+            hsm = self._require(resources, target)
+            after = change(private_link.connections(hsm.written))
+            self._save(resources, replace(hsm, written=private_link.stored_with(hsm.written, after)))
+        return after
 
     # -- reads ---------------------------------------------------------------------------
 
@@ -167,7 +189,7 @@ class ManagedHsms:
             raise ApiError(
                 400, "InvalidResourceName", f"The name of a Managed HSM must have {HSM_NAME_RULE}."
             )
-        with self._store.transaction() as resources:
+        with self._update(name) as resources:
             existing = _find_by_name(self._running(resources), name)
             if existing and existing.group.lower() != call.id.group.lower():
                 message = f"The name '{name}' is already in use in the resource group '{existing.group}'."
@@ -178,6 +200,7 @@ class ManagedHsms:
                 hsm = self._recover_hsm(resources, call, body)
             else:
                 hsm = self._new_hsm(resources, call, body)
+            _report_mistakes(call, body)
             self._save(resources, hsm)
         return self._response(call, hsm)
 
@@ -217,12 +240,14 @@ class ManagedHsms:
             if name in properties
         }
         restricted = documents.apply_update(recovered, JsonFields({"properties": rules}), merge=True)
-        return recovered if restricted.public else restricted
+        # Clients send open default rules, which must not replace the rules of the deleted Managed HSM.
+        return recovered if allowed_networks(properties) is None else restricted
 
     def _patch(self, call: ArmCall) -> Response:
         body = call.body(documents.SCHEMA)
-        with self._store.transaction() as resources:
+        with self._update(call.id.name) as resources:
             hsm = documents.apply_update(self._require(resources, call.id), body, merge=True)
+            _report_mistakes(call, body)
             self._save(resources, hsm)
         return self._response(call, hsm)
 
@@ -259,17 +284,50 @@ class ManagedHsms:
         if self._is_first_pool(hsm):
             message = f"The Managed HSM '{hsm.name}' runs this Resource Manager. Stop it with mhsm down."
             raise ApiError(409, "Conflict", message)
-        self._save(resources, replace(hsm, deleted_at=int(self._now())))
+        # As in Azure, a recovered Managed HSM needs new private endpoints.
+        written = private_link.stored_with(hsm.written, [])
+        self._save(resources, replace(hsm, deleted_at=int(self._now()), written=written))
+
+    @contextmanager
+    def _update(self, name: str) -> Iterator[Resources]:
+        """Run a transaction, and wait until the pool of an existing Managed HSM has its network rules.
+
+        A new or recovered Managed HSM gets them before its pool starts.
+        """
+        with self._updating:
+            with self._store.transaction() as resources:
+                before = _find_by_name(self._running(resources), name)
+                yield resources
+                after = _find_by_name(self._running(resources), name)
+                if before is None or after is None:
+                    return
+                wanted = firewall_of(after.written)
+                if wanted.networks is not None and wanted != firewall_of(before.written):
+                    hsm_firewalls.require_support(after.name, _route(after, self._read_routes()))
+            self._await_firewall(after, wanted)
+
+    def _await_firewall(self, hsm: ManagedHsm, wanted: Firewall) -> None:
+        deadline = time.monotonic() + limits.POLICY_COPY_SECONDS
+        while (route := _route(hsm, self._read_routes())).firewall != wanted:
+            if route.status in {"failed", "stopping", "stopped", "purged"}:
+                return
+            if time.monotonic() > deadline:
+                message = (
+                    f"The network rules of '{hsm.name}' are stored, but its pool does not have them yet."
+                )
+                raise ApiError(503, "ServiceUnavailable", message, POLL_SOON)
+            self._sleep(_POLL_SECONDS)
 
     def _save(self, resources: Resources, hsm: ManagedHsm) -> None:
         if not self._is_first_pool(hsm):
             resources.hsms[hsm.name.lower()] = hsm
-        elif hsm.public:
-            resources.first_pool_tags = hsm.tags
-            resources.first_pool_purge_protection = hsm.purge_protection
-            resources.first_pool_identity = hsm.written.get("identity", {})
-        else:
-            raise ApiError(400, "BadRequest", "The pool that mhsm up started cannot have network rules.")
+            return
+        resources.first_pool_tags = hsm.tags
+        resources.first_pool_purge_protection = hsm.purge_protection
+        resources.first_pool_identity = hsm.written.get("identity", {})
+        resources.first_pool_network = {
+            name: hsm.written[name] for name in NETWORK_FIELDS if name in hsm.written
+        }
 
     def _check_quota(self, resources: Resources) -> None:
         most = self._read_routes().managed_hsms_max
@@ -287,9 +345,12 @@ class ManagedHsms:
 
     def _running(self, resources: Resources) -> list[ManagedHsm]:
         protected = self._first_pool.purge_protection or resources.first_pool_purge_protection
-        first = replace(self._first_pool, tags=resources.first_pool_tags, purge_protection=protected)
+        written = dict(resources.first_pool_network)
         if resources.first_pool_identity:
-            first = replace(first, written={"identity": resources.first_pool_identity})
+            written["identity"] = resources.first_pool_identity
+        first = replace(
+            self._first_pool, tags=resources.first_pool_tags, purge_protection=protected, written=written
+        )
         return [first, *(item for item in resources.hsms.values() if not item.deleted_at)]
 
     def _deleted(self, resources: Resources) -> list[ManagedHsm]:
@@ -328,6 +389,16 @@ class ManagedHsms:
         document = self._document(call, hsm, self._read_routes())
         provisioning = document["properties"]["provisioningState"] in {"Provisioning", "Updating"}
         return Response(200, document, POLL_SOON if provisioning else {})
+
+
+def _report_mistakes(call: ArmCall, body: JsonFields) -> None:
+    mistakes = list(hsm_firewalls.rejected_by_azure(body.nested("properties")))
+    sku = body.nested("sku").string("name")
+    if sku and sku.lower() not in map(str.lower, documents.SKUS):
+        mistakes.append("an unknown SKU")
+    for mistake in mistakes:
+        error = ApiError(400, "BadRequest", f"A Managed HSM cannot have {mistake}.")
+        call.report(compat_rules.HSM_RESOURCE, f"gave the Managed HSM {call.id.name} {mistake}", error)
 
 
 def _find_by_name(hsms: Sequence[ManagedHsm], name: str) -> ManagedHsm | None:

@@ -1,10 +1,10 @@
-"""The resource type ``Microsoft.Network/privateEndpoints``.
+"""The resource type ``Microsoft.Network/privateEndpoints``, and the connections of vaults and Managed HSMs.
 
-An endpoint with an automatic connection to a vault admits programs under ``mhsm run --network private``. The
-first pool stores and enforces that connection. Every other endpoint is only recorded.
+An approved connection admits programs under ``mhsm run --network private``. The vault or Managed HSM stores
+and enforces it, and the endpoint has a copy of its state. An endpoint for any other type is only recorded.
 
-The endpoint is stored before the vault is connected, and deleted after the vault is disconnected. A crash
-between the two writes therefore leaves an endpoint that admits nobody, and a retry completes the change.
+The endpoint is stored before it is connected, and deleted after it is disconnected. A crash between the two
+writes therefore leaves an endpoint that admits nobody, and a retry completes the change.
 """
 
 from __future__ import annotations
@@ -14,75 +14,113 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
-from urllib.parse import urlencode
 
 from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_of
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType
-from hsm_pool.cloud.resource_manager.providers import vaults
+from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.providers import hsm_documents, vaults
+from hsm_pool.cloud.resource_manager.providers.link_targets import HsmTarget, LinkTarget, VaultTarget
+from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.stored import StoredResources
-from hsm_pool.common import placeholder_text
+from hsm_pool.common import placeholder_text, private_link
 from hsm_pool.common.json_fields import JsonFields
+from hsm_pool.common.private_link import CONNECTIONS, STATE, Connection
 from hsm_pool.common.resource_ids import ResourceId
 
-TYPE: Final = "Microsoft.Network/privateEndpoints"
+TYPE: Final = private_link.ENDPOINT_TYPE
 INTERFACE_TYPE: Final = "Microsoft.Network/networkInterfaces"
 _INTERFACE_SUFFIX: Final = f".nic.{placeholder_text.KEY.lower()}"
 _AUTOMATIC, _MANUAL = "privateLinkServiceConnections", "manualPrivateLinkServiceConnections"
-_APPROVAL: Final = "privateEndpointConnectionsApproval"
 _TARGET: Final = "privateLinkServiceId"
+_PARENT_TYPES: Final = (vaults.TYPE, hsm_documents.TYPE)
 
 
 class PrivateEndpoints:
-    """Handles private endpoint requests. Thread-safe."""
+    """Thread-safe."""
 
-    def __init__(self, documents: DocumentStore, first_pool: FirstPool) -> None:
+    def __init__(self, documents: DocumentStore, first_pool: FirstPool, hsms: ManagedHsms) -> None:
         self._documents = documents
-        self._first_pool = first_pool
+        self._targets: dict[str, LinkTarget] = {
+            vaults.TYPE.lower(): VaultTarget(first_pool),
+            hsm_documents.TYPE.lower(): HsmTarget(hsms),
+        }
         self._stored = StoredResources(documents, _endpoint, None).type(TYPE)
         self._changing = threading.Lock()
-        """Keeps another update from running between the two writes of a creation."""
+        """Keeps another change from running between the writes to an endpoint and to its target."""
 
     def types(self) -> Sequence[ResourceType]:
-        """Return the endpoint type. Its children, such as DNS zone groups, are recorded types."""
+        """Return the types. An endpoint's children, such as DNS zone groups, are recorded types."""
         assert self._stored.put
         put = partial(self._put, self._stored.put)
-        return [replace(self._stored, put=put, patch=None, release=self._disconnect)]
+        types = [replace(self._stored, put=put, patch=None, release=self._disconnect)]
+        for parent in _PARENT_TYPES:
+            name = f"{parent}/{CONNECTIONS}"
+            types.append(ResourceType(name, _find, _connections, put=self._decide, delete=self._remove))
+        return types
 
     def _put(self, store: Handler, call: ArmCall) -> Response:
         if call.id.root != call.id:
             raise ApiError(400, "InvalidResourceScope", "A private endpoint must be in a resource group.")
-        vault = _vault_of(call.request.json())
-        if vault:
-            self._check_vault(call, vault)
+        body = JsonFields(call.request.json())
+        target = _target_of(body)
+        if target is None:
+            return store(call)
+        kind, connection = _connection_of(body)
+        link = connection.nested("properties")
+        fields = {"name": connection.string("name"), "description": link.string("requestMessage")}
+        status = "Approved" if kind == _AUTOMATIC else "Pending"
+        requested = private_link.requested(JsonFields(fields, connection.path), call.id, status)
+        links = self._targets[target.type.lower()]
+        is_valid = links.check(call, target, link, requested)
         with self._changing:
             response = store(call)
-            if vault is None:
-                return response
             endpoint = response.result()
-            (connection,) = endpoint["properties"][_AUTOMATIC]
-            body = {"name": connection["name"], "privateEndpointId": endpoint["id"]}
-            self._first_pool.forward(call.to(vault.child(_APPROVAL), "POST", body).request).result()
-            _set_state(endpoint["properties"], "Succeeded")
-            self._documents.put(call.id.key, TYPE, endpoint)
+            state = replace(requested, status="Pending").state()
+            if is_valid:
+                state = links.connect(call, target, replace(requested, endpoint=endpoint["id"]))
+            self._store_state(endpoint, state)
         return Response(response.status, endpoint)
-
-    def _check_vault(self, call: ArmCall, vault: ResourceId) -> None:
-        """Reject the usual mistakes before anything is stored. The pool checks again when it connects."""
-        read = self._first_pool.forward(call.to(vault).request)
-        if read.error_code == "ResourceNotFound":
-            raise ApiError(400, "InvalidPrivateLinkServiceId", f"The vault '{vault}' was not found.")
-        stored_id = ResourceId.parse(read.result()["id"]) if read.is_success else vault
-        call.permissions.require(f"{vaults.TYPE}/{_APPROVAL}/action", stored_id, "LinkedAuthorizationFailed")
 
     def _disconnect(self, call: ArmCall) -> None:
         endpoint = self._documents.get(call.id.key)
-        if endpoint and (vault := _vault_of(endpoint)):
-            request = call.to(call.id, "DELETE").request
-            target = f"{request.target}&{urlencode({'vault': vault.name})}"
-            self._first_pool.forward(replace(request, target=target)).result()
+        if endpoint and (target := _target_of(JsonFields(endpoint))):
+            self._targets[target.type.lower()].disconnect(call, target)
+
+    def _decide(self, call: ArmCall) -> Response:
+        """Approve or reject a connection. Only its endpoint can create one."""
+        with self._changing:
+            if _find(call) is None:
+                raise not_found(call.id)
+            self._targets[call.id.parent.type.lower()].decide(call)
+            connection = _find(call)
+            if connection is None:
+                raise not_found(call.id)
+            self._tell_endpoint(call, connection, connection["properties"][STATE])
+        return Response(200, connection)
+
+    def _remove(self, call: ArmCall) -> Response:
+        with self._changing:
+            connection = _find(call) if call.engine.find(call.to(call.id.parent)) else None
+            if connection is None:
+                return Response(204)
+            self._targets[call.id.parent.type.lower()].remove(call)
+            state = {**connection["properties"][STATE], "status": "Disconnected"}
+            self._tell_endpoint(call, connection, state)
+        return Response(200, connection)
+
+    def _tell_endpoint(self, call: ArmCall, connection: Document, state: Document) -> None:
+        endpoint_id = ResourceId.parse(connection["properties"]["privateEndpoint"]["id"])
+        with self._documents.transaction():
+            endpoint = self._documents.get(endpoint_id.key)
+            target = endpoint and _target_of(JsonFields(endpoint))
+            if endpoint and target and target.name.lower() == call.id.parent.name.lower():
+                self._store_state(endpoint, state)
+
+    def _store_state(self, endpoint: Document, state: Document) -> None:
+        _set_state(endpoint["properties"], "Succeeded", state)
+        self._documents.put(ResourceId.parse(endpoint["id"]).key, TYPE, endpoint)
 
 
 def find_interface(documents: DocumentStore, target: ResourceId) -> Document | None:
@@ -95,6 +133,19 @@ def find_interface(documents: DocumentStore, target: ResourceId) -> Document | N
     return {"id": str(target), "name": target.name, "type": INTERFACE_TYPE, "properties": properties}
 
 
+def _connections(call: ArmCall) -> list[Document]:
+    """Return the connections in the parent's document, which the caller must be allowed to read."""
+    parent = call.engine.dispatch(call.to(call.id.parent)).result()
+    return [
+        {**item, "name": item["id"].rpartition("/")[2], "type": f"{parent['type']}/{CONNECTIONS}"}
+        for item in parent["properties"].get(CONNECTIONS, [])
+    ]
+
+
+def _find(call: ArmCall) -> Document | None:
+    return next((item for item in _connections(call) if item["name"].lower() == call.id.name.lower()), None)
+
+
 def _connection_of(body: JsonFields) -> tuple[str, JsonFields]:
     """Return an endpoint's only connection, and the name of the list that holds it."""
     properties = body.nested("properties")
@@ -104,17 +155,15 @@ def _connection_of(body: JsonFields) -> tuple[str, JsonFields]:
     return connections[0]
 
 
-def _vault_of(endpoint: Document) -> ResourceId | None:
-    """Return the vault to which an endpoint connects automatically, if there is one."""
-    kind, connection = _connection_of(JsonFields(endpoint))
+def _target_of(endpoint: JsonFields) -> ResourceId | None:
+    """Return the vault or Managed HSM that an endpoint is for, if there is one."""
+    kind, connection = _connection_of(endpoint)
     link = connection.nested("properties")
-    if kind == _MANUAL:  # its target may be an alias instead of an id
+    if kind == _MANUAL and not link.string(_TARGET).startswith("/"):  # the alias of a private link service
         return None
     target = ResourceId.parse(link.string(_TARGET), link.field(_TARGET))
-    if target.type.lower() != vaults.TYPE.lower() or target.root != target:
+    if target.root != target or target.type.lower() not in map(str.lower, _PARENT_TYPES):
         return None
-    if [group.lower() for group in link.strings("groupIds") or ()] != ["vault"]:
-        raise link.field_error('must be ["vault"] for a key vault', "groupIds")
     return target
 
 
@@ -138,20 +187,17 @@ def _endpoint(call: ArmCall, body: JsonFields, stored: Document | None) -> Docum
     computed: Document = {"networkInterfaces": [{"id": str(interface)}], "customDnsConfigs": []}
     properties = {**computed, **given.value, _AUTOMATIC: [], _MANUAL: []}
     properties[kind] = [{"id": f"{call.id}/{kind}/{name}", "name": name, "properties": link}]
-    _set_state(properties, "Failed" if _vault_of(dict(body.value)) else "Succeeded")
+    initial = Connection(str(call.id), name, "Pending", link.get("requestMessage", ""))
+    if _target_of(body):
+        _set_state(properties, "Failed", initial.state())  # until the target has stored the connection
+    elif kind == _AUTOMATIC:
+        _set_state(properties, "Succeeded", replace(initial, status="Approved").state())
+    else:
+        _set_state(properties, "Succeeded", initial.state())
     return {**body.value, "location": location_of(body), "properties": properties}
 
 
-def _set_state(properties: Document, state: str) -> None:
-    """Set the provisioning state of an endpoint, and the status of its connection."""
-    properties["provisioningState"] = state
-    for kind in (_AUTOMATIC, _MANUAL):
-        status = "Approved" if kind == _AUTOMATIC and state == "Succeeded" else "Pending"
-        for connection in properties[kind]:
-            link = connection["properties"]
-            link["provisioningState"] = state
-            link["privateLinkServiceConnectionState"] = {
-                "status": status,
-                "description": link.get("requestMessage", ""),
-                "actionsRequired": "None",
-            }
+def _set_state(properties: Document, provisioning_state: str, connection_state: Document) -> None:
+    properties["provisioningState"] = provisioning_state
+    for connection in (*properties[_AUTOMATIC], *properties[_MANUAL]):
+        connection["properties"] |= {"provisioningState": provisioning_state, STATE: connection_state}

@@ -127,9 +127,6 @@ def _distinct(permissions: Iterable[str]) -> tuple[str, ...]:
     return tuple(found.values())
 
 
-addresses = firewall.allowed_networks
-
-
 def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None) -> str:
     """Serialize a vault's Resource Manager data. An existing vault keeps the parts of its resource ID."""
     source = json.loads(existing.resource or "{}") if existing else request.names

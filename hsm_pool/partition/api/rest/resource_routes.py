@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final
 
 from hsm_pool import limits
-from hsm_pool.common import azure_subscription, compat_rules
+from hsm_pool.common import azure_subscription, compat_rules, firewall
 from hsm_pool.common.azure_policy.model import ResourceFacts, Target
 from hsm_pool.common.azure_policy.resource_rules import CONNECTIONS
 from hsm_pool.common.json_fields import JsonFields
@@ -185,7 +185,7 @@ class ResourceRoutes:
                 # Make the caller an administrator. In Azure, a role would have to be assigned first.
                 [request.call.caller.principals[0]] if role_based else [],
                 change.policies or (),
-                documents.addresses(properties),
+                firewall.allowed_networks(properties),
                 change.resource or "",
                 verbatim_policies=True,
             )
@@ -295,6 +295,6 @@ def _replacement(request: RestCall, body: JsonFields, stored: VaultRecord | None
         documents.policies(properties) if "accessPolicies" in properties else None,
         replace_policies=True,
         purge_protection=properties.flag("enablePurgeProtection") or False,
-        addresses=Networks(documents.addresses(properties)),
+        addresses=Networks(firewall.allowed_networks(properties)),
         resource=documents.resource(request, body, stored),
     )

@@ -10,8 +10,9 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
+from hsm_pool.common import private_link
 from hsm_pool.common.azure_policy.model import ResourceFacts, Target, Violation, evaluate
-from hsm_pool.partition.core.access import private_endpoints, resource_scopes
+from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.core.model import VaultRecord, vault_name
 from hsm_pool.partition.core.objects import azure_policy
 from hsm_pool.partition.runtime.partition import Partition
@@ -66,5 +67,5 @@ def _properties(vault: VaultRecord) -> Mapping[str, Any]:
             "defaultAction": "Allow" if vault.addresses is None else "Deny",
             "ipRules": [{"value": network} for network in vault.addresses or ()],
         },
-        "privateEndpointConnections": list(stored.get(private_endpoints.FIELD, ())),
+        "privateEndpointConnections": list(stored.get(private_link.APPROVED, ())),
     }

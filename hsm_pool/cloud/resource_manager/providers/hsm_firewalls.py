@@ -1,0 +1,55 @@
+"""Checks a Managed HSM's network rules against Azure's limits, and checks that its pool can enforce them."""
+
+from __future__ import annotations
+
+import http.client
+import ssl
+from collections.abc import Iterator
+from contextlib import closing
+from ipaddress import IPv4Network, ip_network
+from typing import Final
+
+from hsm_pool.cloud.messages import ApiError
+from hsm_pool.cloud.routes import HsmRoute
+from hsm_pool.cloud.settings import LOOPBACK
+from hsm_pool.common import firewall
+from hsm_pool.common.json_fields import JsonFields
+
+_AZURE_IP_RULES_MAX: Final = 10
+_PROBE_SECONDS: Final = 2.0
+
+
+def rejected_by_azure(properties: JsonFields) -> Iterator[str]:
+    """Describe each network setting of a valid request that Azure would reject."""
+    rules = properties.nested("networkAcls")
+    if rules.string("bypass").lower() not in {"", "none", "azureservices"}:
+        yield "a bypass other than None or AzureServices"
+    if rules.objects("virtualNetworkRules"):
+        yield "virtualNetworkRules"
+    networks = [ip_network(rule.string("value"), strict=False) for rule in rules.objects("ipRules")]
+    if len(networks) > _AZURE_IP_RULES_MAX:
+        yield f"more than {_AZURE_IP_RULES_MAX} IP rules"
+    for network in networks:
+        if not isinstance(network, IPv4Network) or any(map(network.subnet_of, firewall.PRIVATE_NETWORKS)):
+            yield f"the IP rule {network}, which is not a public IPv4 range"
+
+
+def require_support(name: str, route: HsmRoute) -> None:
+    """Raise ApiError if a running partition has firmware that would ignore network rules."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    # The probe contains no secret, and goes to the pool's own port.
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    for ports in route.partitions:
+        connection = http.client.HTTPSConnection(
+            LOOPBACK, ports.rest, timeout=_PROBE_SECONDS, context=context
+        )
+        try:
+            with closing(connection):
+                connection.request("HEAD", "/_mhsm/ready")
+                is_supported = connection.getresponse().getheader(firewall.SUPPORT_HEADER)
+        except (OSError, http.client.HTTPException):
+            continue
+        if not is_supported:
+            message = f"A partition of '{name}' runs a version without network rules. Upgrade it first."
+            raise ApiError(409, "Conflict", message)

@@ -1,0 +1,56 @@
+"""Gives each pool the network rules of its Managed HSM. See :mod:`hsm_pool.common.firewall`."""
+
+from __future__ import annotations
+
+import errno
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from hsm_pool import limits
+from hsm_pool.client.data_directory import ADMISSION_POLICY
+from hsm_pool.cloud.resource_manager import state
+from hsm_pool.common import firewall
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.firewall import Firewall
+
+_FILE: Final = Path(ADMISSION_POLICY).with_name(firewall.FILE)
+_POLL_SECONDS: Final = 0.05
+
+
+class FirewallFiles:
+    """The only writer of the files. Not thread-safe."""
+
+    def __init__(self) -> None:
+        self._written: dict[Path, tuple[Firewall, str]] = {}
+
+    def update(self, directory: Path, settings: Mapping[str, Any], instance_id: str = "") -> Firewall:
+        """Bring a pool's file up to date with ``ManagedHsm.written``, and return the rules in that file.
+
+        Raises:
+            OSError: The file could not be written.
+        """
+        if not directory.is_dir():
+            return Firewall()  # the new pool calls await_file before it starts
+        wanted = state.firewall_of(settings)
+        if self._written.get(directory) != (wanted, instance_id):
+            file = directory / _FILE
+            if wanted == Firewall():
+                file.unlink(missing_ok=True)
+            else:
+                file.parent.mkdir(mode=0o711, exist_ok=True)
+                write_atomically(file, wanted.encode(), 0o644)
+            self._written[directory] = wanted, instance_id
+        return wanted
+
+
+def await_file(directory: Path, settings: Mapping[str, Any]) -> None:
+    """Wait until a new pool has its network rules, if there are any, or raise OSError."""
+    if state.firewall_of(settings) == Firewall():
+        return
+    deadline = time.monotonic() + limits.POLICY_COPY_SECONDS
+    while not (directory / _FILE).exists():
+        if time.monotonic() > deadline:
+            raise OSError(errno.ETIMEDOUT, "the supervisor did not write the network rules")
+        time.sleep(_POLL_SECONDS)
