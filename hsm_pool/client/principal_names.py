@@ -29,8 +29,6 @@ def record(connection: Connection, name: str, declared_id: str = "") -> None:
     ``declared_id`` is the ID that a seed gives the name, and replaces an earlier one. Without it, a new name
     gets its ID at the built-in token issuer.
     """
-    if application := microsoft_applications.BY_ID.get(name):
-        declared_id = application.object_id(connection.pool_id)
     home = Path(connection.data_directory)
     file = home / _DIRECTORY / name
     if not development_client.PRINCIPAL_NAME.fullmatch(name) or (name in BUILT_IN and not declared_id):
@@ -52,7 +50,9 @@ def load(connection: Connection) -> dict[str, str]:
     ids = {name: development_client.object_id(connection.pool_id, name) for name in built_in}
     with suppress(OSError):
         for file in _files(Path(connection.data_directory) / _DIRECTORY):
-            if development_client.PRINCIPAL_NAME.fullmatch(file.name):
+            if application := microsoft_applications.BY_ID.get(file.name):
+                ids[application.name] = application.object_id(connection.pool_id)
+            elif development_client.PRINCIPAL_NAME.fullmatch(file.name):
                 ids[file.name] = _read(file)
     return dict(sorted(ids.items()))
 

@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 import pytest
 
+from hsm_pool.client import principal_names
 from tests.support.gateway_client import GatewayClient
 from tests.upgrade.control_plane_content import ControlPlane
 from tests.upgrade.released import VERSION_1_1
@@ -47,6 +48,7 @@ def test_grants_under_every_former_id_still_apply(program_of, tmp_path):
         assert service.call("GET", f"{KEYS}/other").status == 403
         with pool.client("administrator") as client:
             findings = {(finding.rule, finding.message.split()[-1]) for finding in client.compat_findings()}
+            assert principal_names.load(client.connection)[SPELLINGS["by-name"]] == ids["by-name"]
         assert findings == {("former-id", ids["by-id"]), ("former-id", ids["by-url"])}
     finally:
         pool.end()
