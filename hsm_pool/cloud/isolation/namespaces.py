@@ -13,7 +13,7 @@ import re
 import socket
 import struct
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
@@ -29,6 +29,13 @@ _SET_SECUREBITS, _NO_ROOT = 28, 1
 _CAPABILITIES: Final = 1 << 10 | 1 << 12 | 1 << 21
 """CAP_NET_BIND_SERVICE, CAP_NET_ADMIN and CAP_SYS_ADMIN."""
 _NSCD: Final = Path("/var/run/nscd")
+_TRUST_STORES: Final = (
+    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Arch
+    "/etc/pki/tls/certs/ca-bundle.crt",  # Red Hat
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",  # Fedora
+    "/etc/ssl/ca-bundle.pem",  # SUSE
+    "/etc/ssl/cert.pem",
+)
 _SWITCHES: Final = (
     ("user.max_user_namespaces", "0", "10000", {errno.ENOSPC}),
     ("kernel.unprivileged_userns_clone", "0", "1", {errno.EPERM}),
@@ -67,13 +74,14 @@ def acquire_privileges() -> None:
         _check(_libc.prctl(_SET_SECUREBITS, *map(ctypes.c_ulong, (_NO_ROOT, 0, 0, 0))))
 
 
-def enter_network(addresses: Iterable[str]) -> None:
+def enter_network(addresses: Iterable[str], ca_files: Sequence[Path]) -> None:
     """Move the calling thread to a network that has only loopback, and resolves names at NAME_SERVERS.
 
     Threads and processes that it starts afterwards are in that network too. Other threads are not affected.
 
     Args:
         addresses: IPv4 addresses to assign to the loopback interface.
+        ca_files: PEM certificates to add to the system's trust store, for those threads and processes only.
 
     Raises:
         IsolationFailed: The machine forbids one of the steps.
@@ -87,6 +95,8 @@ def enter_network(addresses: Iterable[str]) -> None:
         _replace_files(_resolver_files())
         if _NSCD.is_dir():  # glibc asks this daemon first, and the daemon resolves names outside
             _mount("tmpfs", _NSCD, 0)
+    with _step("add the pool's CAs to the system's trust store"):
+        _replace_files(_trust_stores(ca_files))
 
 
 def _configure_loopback(addresses: Iterable[str]) -> None:
@@ -109,15 +119,22 @@ def _resolver_files() -> dict[Path, bytes]:
     }
 
 
+def _trust_stores(ca_files: Sequence[Path]) -> dict[Path, bytes]:
+    """Return the system's CA bundles with ``ca_files`` appended. libcurl, for example, reads no others."""
+    added = b"\n".join(map(Path.read_bytes, ca_files))
+    stores = {Path(name).resolve() for name in _TRUST_STORES if os.access(name, os.R_OK)}
+    return {store: store.read_bytes() + b"\n" + added for store in stores}
+
+
 def _replace_files(contents: dict[Path, bytes]) -> None:
     """Mount new contents over those files that exist. A symbolic link's target is replaced."""
     with tempfile.TemporaryDirectory(prefix="mhsm-isolate-") as directory:
         # The copies outlive the directory in this file system, which disappears with the namespace.
         _mount("tmpfs", Path(directory), 0)
         try:
-            for target, content in contents.items():
+            for number, (target, content) in enumerate(contents.items()):
                 if target.exists():
-                    copy = Path(directory, target.name)
+                    copy = Path(directory, str(number))
                     copy.write_bytes(content)
                     copy.chmod(0o644)
                     _mount(str(copy), target, _BIND)

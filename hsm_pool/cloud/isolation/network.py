@@ -18,7 +18,7 @@ from hsm_pool.cloud import isolated_runs, private_network, routes
 from hsm_pool.cloud.isolation import namespaces
 from hsm_pool.cloud.isolation.destinations import Destinations
 from hsm_pool.cloud.isolation.relay import Relay
-from hsm_pool.cloud.settings import hosted_directory
+from hsm_pool.cloud.settings import authority_files, hosted_directory
 
 _DNS_PORT: Final = 53
 _POLL_SECONDS: Final = 0.2
@@ -53,7 +53,7 @@ def isolated(
     with ExitStack() as stack:
         source = stack.enter_context(isolated_runs.register(directory, also_allowed))
         serve = stack.enter_context(_running(Relay(destinations, report, preamble, source)))
-        namespaces.enter_network(destinations.literal_addresses())
+        namespaces.enter_network(destinations.literal_addresses(), _ca_files(directory))
         for address in namespaces.NAME_SERVERS:
             server = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
             server.bind((address, _DNS_PORT))
@@ -99,6 +99,15 @@ def _listen(port: int) -> socket.socket:
     return socket.create_server(
         ("", port), family=family, backlog=limits.GATEWAY_TUNNELS_MAX, dualstack_ipv6=both
     )
+
+
+def _ca_files(directory: Path) -> list[Path]:
+    """Return the CAs of the pool's own ports and of Azure's host names."""
+    with suppress(NoConnection):
+        connection = load_connection(directory)
+        if connection.gateway:
+            return [Path(connection.client_ca_file), *authority_files(connection.gateway.ca_file)]
+    return []
 
 
 def _pool_ports(directory: Path) -> set[int]:
