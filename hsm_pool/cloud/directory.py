@@ -7,8 +7,6 @@ Resource Manager document. Principals that exist by name alone, as for ``mhsm ru
 from __future__ import annotations
 
 import hashlib
-import os
-import uuid
 from dataclasses import dataclass
 from typing import Final
 
@@ -25,7 +23,6 @@ _ISSUER: Final = "issuer"
 _USER_ASSIGNED: Final = "Microsoft.ManagedIdentity/userAssignedIdentities"
 _SYSTEM_ASSIGNED: Final = "Microsoft.ManagedIdentity/identities"
 _SYSTEM_ASSIGNED_SUFFIX: Final = f"/providers/{_SYSTEM_ASSIGNED}/default"
-_RANDOM_BYTES: Final = 12
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,22 +34,6 @@ class Principal:
     display_name: str
     resource_id: str = ""
     """For a managed identity, its own resource id or, if it is system-assigned, that of its resource."""
-
-
-def new_id() -> str:
-    """Return a random GUID for a stored object.
-
-    Its last four bytes are a checksum, by which :func:`is_generated` recognizes it after the object has been
-    deleted.
-    """
-    start = uuid.UUID(bytes=os.urandom(16), version=4).bytes[:_RANDOM_BYTES]
-    return str(uuid.UUID(bytes=start + _checksum(start)))
-
-
-def is_generated(text: str) -> bool:
-    """Return whether :func:`new_id` returned this text."""
-    data = uuid.UUID(text).bytes if GUID.fullmatch(text) else b""
-    return data[_RANDOM_BYTES:] == _checksum(data[:_RANDOM_BYTES])
 
 
 class Directory:
@@ -147,27 +128,24 @@ class Directory:
 
     def issuer_keys(self, issuer: str) -> list[Document]:
         """Return the JSON Web Keys that are registered for an external issuer."""
-        stored = self._documents.get(_issuer_key(issuer))
+        stored = self._documents.get(issuer_key(issuer))
         return stored["keys"] if stored else []
 
     def set_issuer_keys(self, issuer: str, keys: list[Document]) -> None:
         """Replace an issuer's keys. An empty list removes the issuer."""
         if keys:
-            self._documents.put(_issuer_key(issuer), _ISSUER, {"issuer": issuer, "keys": keys})
+            self._documents.put(issuer_key(issuer), _ISSUER, {"issuer": issuer, "keys": keys})
         else:
-            self._documents.delete(_issuer_key(issuer))
+            self._documents.delete(issuer_key(issuer))
 
 
 def _key(kind: str, object_id: str) -> str:
     return f"/directory/{kind}s/{object_id}".lower()
 
 
-def _issuer_key(issuer: str) -> str:
+def issuer_key(issuer: str) -> str:
+    """Return the key under which the document store has an external issuer."""
     return _key(_ISSUER, hashlib.sha256(issuer.encode()).hexdigest())
-
-
-def _checksum(data: bytes) -> bytes:
-    return hashlib.sha256(data).digest()[: 16 - _RANDOM_BYTES]
 
 
 def _principal(document: Document) -> Principal:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, TypeVar
 
+from hsm_pool.cloud.directory import issuer_key
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import OWNERS, Caller
@@ -24,6 +25,7 @@ from hsm_pool.common.resource_ids import ResourceId
 
 T = TypeVar("T")
 BASELINE_PATH: Final = ["_mhsm", "baseline"]
+_BASELINE_FIELDS: Final = frozenset({"resources", "issuers", "replace"})
 TIMEOUT_SECONDS: Final = 5.0
 """How long to wait for the id of the latest reset, so that sign-in does not hang with the pool."""
 
@@ -111,15 +113,18 @@ class Resets:
         body = JsonFields(request.json() if request.body else {})
         if not body.value:
             self._documents.set_baseline(empty=request.method == "DELETE")
-        elif request.method == "POST" and "resources" in body and set(body.value) <= {"resources", "replace"}:
+        elif request.method == "POST" and "resources" in body and set(body.value) <= _BASELINE_FIELDS:
             ids = [ResourceId.parse(text, "resources") for text in body.strings("resources") or ()]
             keys = [target.key for resource in ids for target in (resource, system_identity_id(resource))]
             keys += [other.key for resource in ids for other in companion_ids(self._documents, resource)]
             keys += map(marks.key, ids)
+            keys += map(issuer_key, body.strings("issuers") or ())
             self._documents.extend_baseline(keys, replace=bool(body.flag("replace")))
         else:
             raise ApiError(
-                400, "BadRequest", "The body must be empty, or have resources and optionally replace."
+                400,
+                "BadRequest",
+                "The body must be empty, or have resources and optionally issuers and replace.",
             )
         self._sync_policy()
         return Response(200, {})

@@ -8,8 +8,8 @@ In this package, the ``document`` module parses YAML and JSON into a tree that r
 ``secret_files`` parses files that contain only secret names and values. Both use ``mistakes`` to explain
 typing mistakes. ``schema`` and ``object_schema`` validate the tree and convert it to the data classes in
 ``model``. ``applying`` and ``objects`` compare that data with a pool's contents and write the differences.
-``template_schema`` and ``deployments`` do the same for templates, and ``policy_schema`` and ``policies`` for
-Azure Policy.
+``template_schema`` and ``deployments`` do the same for templates, ``policy_schema`` and ``policies`` for
+Azure Policy, and ``issuer_schema`` and ``issuers`` for the keys of token issuers.
 """
 
 from __future__ import annotations
@@ -66,6 +66,7 @@ def apply(
     *,
     baseline: Baseline = "extend",
     progress: Callable[[int, int], None] = lambda *_: None,
+    timeout_seconds: float | None = None,
 ) -> Applied:
     """Create or update the vaults, objects and role assignments that a seed declares.
 
@@ -81,6 +82,8 @@ def apply(
             restores. "extend" adds this seed to the baseline, "replace" makes this seed the whole baseline,
             and "keep" leaves the baseline unchanged.
         progress: Called with the number of objects processed so far and the total number of objects.
+        timeout_seconds: The time limit of each call to the pool; None selects a default per call type. It
+            does not apply to templates, policy assignments or issuers.
 
     Raises:
         InvalidSeed: The seed is invalid or conflicts with the pool's contents. No object was written, other
@@ -90,4 +93,5 @@ def apply(
     """
     from hsm_pool.seed import applying  # slow: it imports grpc
 
-    return applying.apply(pool, source if isinstance(source, Seed) else load(source), baseline, progress)
+    loaded = source if isinstance(source, Seed) else load(source)
+    return applying.apply(pool, loaded, baseline, progress, timeout_seconds)

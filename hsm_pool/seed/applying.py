@@ -25,7 +25,7 @@ from hsm_pool.common.request_bounds import ITEMS_MAX
 from hsm_pool.errors import DisallowedByPolicy, MHSMError, NotTestingPool
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.vault_access import FULL_ACCESS, VAULT_ADMINISTRATOR
-from hsm_pool.seed import objects
+from hsm_pool.seed import issuers, objects
 from hsm_pool.seed.deployments import SeededDeployments
 from hsm_pool.seed.model import (
     Action,
@@ -70,7 +70,13 @@ _Contents = dict[tuple[str, str, str], _Existing]
 """Objects by vault, collection and lowercase name."""
 
 
-def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[int, int], None]) -> Applied:
+def apply(
+    target: Target,
+    seed: Seed,
+    baseline: Baseline,
+    progress: Callable[[int, int], None],
+    timeout_seconds: float | None,
+) -> Applied:
     """Create or update everything that ``seed`` declares. :func:`hsm_pool.seed.apply` has the details."""
     if baseline not in get_args(Baseline):
         raise ValueError(f"baseline must be one of {', '.join(get_args(Baseline))}")
@@ -82,7 +88,8 @@ def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[in
     policies = SeededPolicies(connection, seed)
     deployments = SeededDeployments(connection, seed.templates, policies)
     changes, seed = deployments.converge(seed)
-    with Pool(connection, "administrator") as administrator, Pool(connection, "application") as application:
+    connect = partial(Pool, connection, timeout_seconds=timeout_seconds)
+    with connect("administrator") as administrator, connect("application") as application:
         vaults = {vault.name: vault for state in (False, True) for vault in administrator.list_vaults(state)}
         _check_vaults(seed, vaults, connection)
         # Existing vaults come first, because finding conflicts in them may need their default access.
@@ -97,7 +104,7 @@ def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[in
         try:
             changes += _objects(application, seed, contents, progress)
         except DisallowedByPolicy as denial:
-            with policies.exemption(denial.message) as token, Pool(connection, token=token) as exempt:
+            with policies.exemption(denial.message) as token, connect(token=token) as exempt:
                 changes += _resume_objects(exempt, seed, contents, progress)
         for assignment in seed.role_assignments:
             with _located(assignment.where):
@@ -106,12 +113,15 @@ def apply(target: Target, seed: Seed, baseline: Baseline, progress: Callable[[in
             changes.append(Change("role assignment", name, action))
         if any(change.action != "unchanged" for change in changes):
             deployments.save_fingerprints()
+        changes += issuers.converge(connection, seed.issuers)
         # Other pools would audit a rejected test control, and older releases do not have the method.
         if baseline != "keep" and administrator.call(calls.partition_status()).testing:
             with suppress(NotTestingPool):
                 names = deployments.baseline_names(administrator)
                 _set_baseline(administrator, seed, names, replace=baseline == "replace")
-                deployments.save_baseline(replace=baseline == "replace")
+                deployments.save_baseline(
+                    [issuer.url for issuer in seed.issuers], replace=baseline == "replace"
+                )
     for name, principal_id in principals.items():
         principal_names.record(connection, name, principal_id)
     return Applied(

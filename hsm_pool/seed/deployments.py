@@ -34,7 +34,7 @@ from hsm_pool.seed.policies import SeededPolicies
 from security_domain.errors import UnreadableFile
 
 _DIRECTORY: Final = "seeded-deployments"
-"""Holds the fingerprints and their key. It exists if a seed has ever had a template or a policy."""
+"""Holds the fingerprints and their key. It exists if a seed has ever had a template, policy or issuer."""
 _IDS_PER_REQUEST: Final = 100
 _POLICY_DENIAL: Final = "was disallowed by policy"
 _VAULT_TYPE: Final = "Microsoft.KeyVault/vaults"
@@ -152,15 +152,17 @@ class SeededDeployments:
                 names.grants.append((item.principal_id, item.role_definition_id, item.scope))
         return names
 
-    def save_baseline(self, *, replace: bool) -> None:
-        """Add the deployments, their other resources and the policies to Resource Manager's baseline."""
+    def save_baseline(self, issuers: Sequence[str], *, replace: bool) -> None:
+        """Add the deployments, their resources, the policies and ``issuers`` to the cloud's baseline."""
         ids = [*(state["id"] for _, state in self._done), *self._resource_ids(), *self._policies.resource_ids]
-        if not (ids or (replace and self._connection.gateway and self._directory.is_dir())):
+        if not (ids or issuers or (replace and self._connection.gateway and self._directory.is_dir())):
             return
         self._directory.mkdir(mode=0o700, exist_ok=True)
         for start in range(0, max(1, len(ids)), _IDS_PER_REQUEST):
             body = {"resources": ids[start : start + _IDS_PER_REQUEST], "replace": replace and not start}
             self._client.call("POST", "/_mhsm/baseline", body)
+        if issuers:
+            self._client.call("POST", "/_mhsm/baseline", {"resources": [], "issuers": issuers})
 
     def _resource_ids(self) -> list[str]:
         return [resource_id for _, state in self._done for resource_id in _written_ids(state)]

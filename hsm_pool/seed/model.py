@@ -156,6 +156,15 @@ class PolicyAssignment:
 
 
 @dataclass(frozen=True, slots=True)
+class Issuer:
+    """An external token issuer that federated credentials can trust, and its JSON Web Keys."""
+
+    where: str
+    url: str
+    keys: tuple[Mapping[str, Any], ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Seed:
     """A validated seed: the vaults, objects and role assignments that a pool should have.
 
@@ -170,6 +179,7 @@ class Seed:
     """Messages about secret values that may differ from what the user typed."""
     templates: tuple[Template, ...] = ()
     policies: tuple[PolicyAssignment, ...] = ()
+    issuers: tuple[Issuer, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +197,14 @@ class Change:
     """Says whether one entry of a seed was created, updated or unchanged."""
 
     kind: Literal[
-        "vault", "secret", "key", "certificate", "role assignment", "deployment", "policy assignment"
+        "vault",
+        "secret",
+        "key",
+        "certificate",
+        "role assignment",
+        "deployment",
+        "policy assignment",
+        "issuer",
     ]
     name: str
     action: Action

@@ -23,6 +23,7 @@ from hsm_pool.seed.document import Node
 from hsm_pool.seed.model import (
     Certificate,
     InvalidSeed,
+    Issuer,
     Key,
     Object,
     PolicyAssignment,
@@ -41,6 +42,7 @@ _VAULT_FIELDS: Final = (
     *("secrets", "secrets_file", "keys", "certificates"),
     *("recoverable_days", "purge_protection", "access_policies"),
 )
+_SECTIONS: Final = ("vaults", "keys", "principals", "role_assignments", "deployments", "issuers")
 _POLICY_FIELDS: Final = ("azure_policy", "policy_assignments")
 _CLIENT: Final = re.compile(rf"client/{development_client.PRINCIPAL_NAME.pattern}")
 _BUILT_IN_PRINCIPALS: Final = (development_client.NAME, "administrator")
@@ -77,7 +79,7 @@ def with_policy_preset(seed: Seed | None, name: str) -> Seed:
 
 
 def _seed(root: Node, files: Files, source: str) -> Seed:
-    fields = root.fields(("vaults", "keys", "principals", "role_assignments", "deployments", *_POLICY_FIELDS))
+    fields = root.fields((*_SECTIONS, *_POLICY_FIELDS))
     principals = _principals(fields["principals"]) if "principals" in fields else {}
     vaults: dict[str, Vault] = {}
     objects: list[Object] = []
@@ -107,6 +109,11 @@ def _seed(root: Node, files: Files, source: str) -> Seed:
         from hsm_pool.seed import policy_schema
 
         policies = policy_schema.assignments(fields)
+    issuers: tuple[Issuer, ...] = ()
+    if "issuers" in fields:
+        from hsm_pool.seed import issuer_schema  # slow: it imports the JOSE library
+
+        issuers = issuer_schema.issuers(fields["issuers"], files)
     return Seed(
         tuple(vaults.values()),
         tuple(objects),
@@ -115,6 +122,7 @@ def _seed(root: Node, files: Files, source: str) -> Seed:
         mistakes.limit_warnings(root.warnings, source),
         templates,
         policies,
+        issuers,
     )
 
 

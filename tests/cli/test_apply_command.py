@@ -106,3 +106,19 @@ def test_a_temporary_pool_reads_its_seed_from_a_pipe(source: str) -> None:
     script = f'"$0" -m hsm_pool.cli run --temporary --seed-file {source} -- true'
     done = subprocess.run(["bash", "-c", script, sys.executable], capture_output=True, text=True, check=False)
     assert "did you mean vaults?" in done.stderr
+
+
+def test_timeout_limits_each_call(
+    make_api_pool: Callable[..., InProcessPool], officers: list[running_pool.TestOfficer], tmp_path: Path
+) -> None:
+    pool = make_api_pool(testing=True)
+    pool.activate(officers, 2)
+    file = tmp_path / "seed.yaml"
+    file.write_text("keys: {slow: EC}")
+    with pool.client("administrator") as administrator:
+        administrator.add_fault(latency="1s")
+    arguments = ["apply", str(file), "--data-dir", str(pool.directory), "--timeout"]
+    hurried = CliRunner().invoke(mhsm, [*arguments, "0.2"])
+    assert hurried.exit_code != 0
+    assert "applying the file again" in hurried.stderr
+    assert CliRunner().invoke(mhsm, [*arguments, "60"]).exit_code == 0

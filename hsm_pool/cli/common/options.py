@@ -113,6 +113,12 @@ class CommonOptions:
             print_table(titles, rows, "--json")
 
 
+timeout_option = click.option(
+    "--timeout",
+    type=click.FloatRange(0.1, 600),
+    metavar="SECONDS",
+    help="Time limit for each call to the pool.",
+)
 directory_options = combine(json_option, data_directory_option, typed_errors)
 """The options of a command that works with a pool's data directory. Errors are mapped to exit codes."""
 common_options = combine(
@@ -122,12 +128,7 @@ common_options = combine(
         type=EXISTING_FILE,
         help="File with a bearer token to use in place of a client certificate.",
     ),
-    click.option(
-        "--timeout",
-        type=click.FloatRange(0.1, 600),
-        metavar="SECONDS",
-        help="Time limit for each call to the pool.",
-    ),
+    timeout_option,
     collect("common", CommonOptions),
 )
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from hsm_pool.cli.common.exit_codes import Failure, fail
-from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
+from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option, timeout_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.plain_table import align
 from hsm_pool.cli.common.runner import failure_of, typed_errors
@@ -54,7 +54,14 @@ def load_seed(file: Path) -> Seed:
     return loaded
 
 
-def _apply(target: Path | Connection, loaded: Seed, baseline: Baseline, *, as_json: bool) -> Applied:
+def _apply(
+    target: Path | Connection,
+    loaded: Seed,
+    baseline: Baseline,
+    *,
+    as_json: bool,
+    timeout_seconds: float | None = None,
+) -> Applied:
     """Create or update the objects that a seed file declares, and show a progress bar.
 
     Exit with an error if the pool rejects a request or cannot be reached.
@@ -69,6 +76,7 @@ def _apply(target: Path | Connection, loaded: Seed, baseline: Baseline, *, as_js
                 loaded,
                 baseline=baseline,
                 progress=lambda done, total: bars("objects", done, total),
+                timeout_seconds=timeout_seconds,
             )
         except MHSMError as error:
             failure = failure_of(error)
@@ -155,10 +163,19 @@ def apply_at_start(connection: Connection, loaded: Seed, *, as_json: bool) -> No
     "added to the earlier seed files, replaces them, or leaves that state unchanged.",
 )
 @click.option("--summary", is_flag=True, help="Print the totals without a line for each changed object.")
+@timeout_option
 @data_directory_option
 @json_option
 @typed_errors
-def apply(file: Path, check: bool, baseline: Baseline, summary: bool, data_dir: Path, as_json: bool) -> None:
+def apply(
+    file: Path,
+    check: bool,
+    baseline: Baseline,
+    summary: bool,
+    timeout: float | None,
+    data_dir: Path,
+    as_json: bool,
+) -> None:
     """Create the vaults, secrets, keys, certificates and role assignments that a YAML or JSON file lists.
 
     The whole file is validated first. Applying it again changes nothing. See mhsm help seed.
@@ -169,7 +186,7 @@ def apply(file: Path, check: bool, baseline: Baseline, summary: bool, data_dir: 
         return
     with interruptible():
         remove_leftover_exclusions(load_running(data_dir))
-        applied = _apply(data_dir, loaded, baseline, as_json=as_json)
+        applied = _apply(data_dir, loaded, baseline, as_json=as_json, timeout_seconds=timeout)
     # The offset is saved with each vault, object and role assignment, so a seed without any saves none.
     if baseline != "keep" and applied.changes and _is_clock_ahead(load_running(data_dir)):
         echo(_CLOCK_IN_BASELINE, err=True)

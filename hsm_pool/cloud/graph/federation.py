@@ -81,13 +81,13 @@ def issuers(directory: Directory, request: Request, method: str) -> Response:
         )
     if method not in {"PUT", "DELETE"}:
         raise _method_not_allowed("DELETE, GET, PUT")
-    keys = _public_keys(JsonFields(request.json())) if method == "PUT" else []
-    directory.set_issuer_keys(_issuer(JsonFields({"issuer": issuer})), keys)
+    keys = public_keys(JsonFields(request.json())) if method == "PUT" else []
+    directory.set_issuer_keys(checked_issuer(JsonFields({"issuer": issuer})), keys)
     return Response(204)
 
 
 def _credential(credential_id: str, body: JsonFields, others: list[Document]) -> Document:
-    name, issuer = body.string("name"), _issuer(body)
+    name, issuer = body.string("name"), checked_issuer(body)
     subject = body.bounded_string("subject", _VALUE_LENGTH_MAX)
     audiences = body.bounded_strings("audiences", _VALUE_LENGTH_MAX) or ()
     if "claimsMatchingExpression" in body:
@@ -113,14 +113,15 @@ def _credential(credential_id: str, body: JsonFields, others: list[Document]) ->
     }
 
 
-def _issuer(fields: JsonFields) -> str:
+def checked_issuer(fields: JsonFields) -> str:
+    """Return the field ``issuer``, or raise InvalidField."""
     issuer = fields.bounded_string("issuer", _VALUE_LENGTH_MAX)
     if ":" not in issuer or not issuer.isprintable():
         raise fields.field_error("must be a URL, exactly as in the iss claim of its tokens", "issuer")
     return issuer
 
 
-def _public_keys(key_set: JsonFields) -> list[Document]:
+def public_keys(key_set: JsonFields) -> list[Document]:
     """Return the keys of a JSON Web Key Set that can verify RS256 signatures."""
     keys = []
     for fields in key_set.objects("keys"):
@@ -138,7 +139,7 @@ def _public_keys(key_set: JsonFields) -> list[Document]:
             is_valid = False
         if not is_valid:
             raise fields.field_error(
-                f"must be a valid RSA key of {RSA_BITS_MIN} to {_RSA_BITS_MAX} bits", "n"
+                f"must be, together with e, a valid RSA key of {RSA_BITS_MIN} to {_RSA_BITS_MAX} bits", "n"
             )
         keys.append(key | {"kid": fields.bounded_string("kid", _VALUE_LENGTH_MAX)})
     if not 0 < len(keys) <= limits.FEDERATED_ISSUER_KEYS_MAX:
