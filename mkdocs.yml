@@ -54,6 +54,7 @@ nav:
       - Azure programs:
           - guides/azure/run.md
           - guides/azure/isolation.md
+          - guides/azure/kubernetes.md
           - guides/azure/vaults.md
           - guides/azure/secrets.md
           - guides/azure/certificates.md

@@ -29,6 +29,9 @@ EXAMPLES = [
     ),
     pytest.param(("storage-key",), marks=[pytest.mark.full, pytest.mark.needs("az", "azurite")]),
     pytest.param(("sql-protector",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
+    pytest.param(
+        ("kubernetes",), marks=[pytest.mark.full, pytest.mark.needs("az", "python-sdk", "kubernetes")]
+    ),
     pytest.param(("az-rbac",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("az-web-app",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("bicep",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep")]),
