@@ -61,6 +61,7 @@ nav:
           - guides/azure/resource-manager.md
           - guides/azure/deployments.md
           - guides/azure/identities.md
+          - guides/azure/microsoft-services.md
           - guides/azure/events.md
           - guides/azure/diagnostic-logs.md
           - guides/azure/azure-policy.md

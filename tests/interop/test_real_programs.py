@@ -32,6 +32,7 @@ EXAMPLES = [
     pytest.param(
         ("kubernetes",), marks=[pytest.mark.full, pytest.mark.needs("az", "python-sdk", "kubernetes")]
     ),
+    pytest.param(("information-protection",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("az-rbac",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("az-web-app",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("bicep",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep")]),
