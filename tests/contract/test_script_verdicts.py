@@ -108,7 +108,9 @@ def test_check_pkcs11_fails_if_the_suite_fails_or_a_named_test_is_not_run(
 EXAMPLES = sorted(
     {path.parent.name for path in ROOT.glob("examples/*/run.sh")} - {"terraform", "spring-boot"}
 )
-CLIENTS = "az cosign dotnet etcd go jar jarsigner java kube-apiserver kubectl mhsm mvn node python3 sops tofu vault"
+CLIENTS = (
+    "az cosign dotnet etcd go jar jarsigner java kube-apiserver kubectl mhsm mvn node python3 sops tofu vault"
+)
 
 
 @pytest.mark.parametrize("example", EXAMPLES)
