@@ -301,6 +301,13 @@ BACKUP_BEFORE_RESTORE: Final = CompatRule(
     "Managed HSM documentation on disaster recovery. Azure's response has not been checked.",
     service="Managed HSM",
 )
+ONE_BACKUP_JOB: Final = CompatRule(
+    "one-backup-job",
+    "Azure runs one backup or restore job at a time for each Managed HSM, and returns 409 for another.",
+    "Wait for the previous job: call wait() or result() on its poller.",
+    "Managed HSM documentation on scaling; pull request 33783 of azure-cli.",
+    service="Managed HSM",
+)
 BACKUP_OUTSIDE_STORE: Final = CompatRule(
     "backup-outside-store",
     "A backup or restore job sends its credential, and any backup, to the host in its URL, even if the "

@@ -192,7 +192,8 @@ def _read_names(inventory: Inventory, connection: Connection, cloud: CloudClient
     built_in = {"managed-identity": development_client.object_id(connection.pool_id, "managed-identity")}
     for name, principal in (built_in | principal_names.load(connection)).items():
         inventory.names[principal] = name
-        if principal == development_client.object_id(connection.pool_id, name):
+        is_seed_name = development_client.PRINCIPAL_NAME.fullmatch(name)  # Microsoft's names may have spaces
+        if is_seed_name and principal == development_client.object_id(connection.pool_id, name):
             inventory.seed_names[principal] = name
     return set(filter(GUID.fullmatch, inventory.names))
 
