@@ -312,6 +312,7 @@ COMPONENTS: Final[Mapping[str, Schema]] = {
     "EkmPrivateEndpoint": response_object(
         {
             "name": text("Name"),
+            "location": text("Always local"),
             "provisioningState": one_of("Provisioning state", ["Succeeded"]),
             "properties": response_object(
                 {

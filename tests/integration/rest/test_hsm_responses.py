@@ -238,6 +238,7 @@ def test_ekm_endpoints_report_their_state_and_a_second_connection_is_rejected(
     assert job["statusDetails"] == "Succeeded"
     endpoint = call("GET", "/ekm/privateendpoint/link").value
     assert endpoint["privateLinkServiceConnectionState"]["actionsRequired"] == "None"
+    assert endpoint["location"] == "local"
     assert endpoint["properties"]["privateLinkServiceConnectionName"] == "link-connection"
     certificate = call("GET", "/ekm/certificate").value["ca_certificates"][0]
     connection = {"host": host, "server_ca_certificates": [certificate]}

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from hsm_pool.partition.api.rest.call import POLL_SOON, Response, RestCall, Route
+from hsm_pool.partition.api.rest.resource_documents import LOCATION
 from hsm_pool.partition.core.model import ExternalEndpoint, ExternalEndpointChange
 from hsm_pool.partition.services.registry import Services
 
@@ -60,6 +61,7 @@ def _accepted(request: RestCall, change: ExternalEndpointChange) -> Response:
 def _document(endpoint: ExternalEndpoint) -> dict[str, Any]:
     return {
         "name": endpoint.name,
+        "location": LOCATION,
         "provisioningState": "Succeeded",
         "properties": {
             "privateLinkServiceId": endpoint.host,
