@@ -326,6 +326,15 @@ HSM_RESOURCE: Final = CompatRule(
     "Managed HSM documentation on network security and private link; the recorded tests of azure-cli.",
     service=RESOURCE_MANAGER,
 )
+HSM_POLLING: Final = CompatRule(
+    "hsm-polling",
+    "Azure returns 202 with no body when a Managed HSM is created, updated or recovered, and when one of its "
+    "private endpoint connections is deleted.",
+    "Poll the URL in the Location header until it stops returning 202, and then get the resource.",
+    "The recorded tests of azure-cli.",
+    detectable=False,
+    service=RESOURCE_MANAGER,
+)
 ROLE_PRINCIPAL: Final = CompatRule(
     "role-principal",
     "Azure returns 400 if a role is assigned to a client ID, an app registration or a deleted principal.",
