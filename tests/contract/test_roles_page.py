@@ -9,7 +9,7 @@ from hsm_pool.partition.core.access.vault_access import VAULT_ROLES
 from tests.support.operation_tables import DATA_ACTIONS
 from tests.support.running_pool import ROOT
 
-SHORT = ("A", "CO", "CU", "PA", "CA", "SE", "SR", "BU", "RU")
+SHORT = ("A", "CO", "CU", "PA", "CA", "SE", "SR", "BU", "RU", "EA")
 """What the page calls the built-in roles, in their order."""
 
 

@@ -562,8 +562,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "a custom role grants its excluded data actions",
         "G8",
         "hsm_pool/partition/core/access/roles.py",
-        "    allowed = set(record.data_actions) - set(record.not_data_actions)\n",
-        "    allowed = set(record.data_actions)\n",
+        "    return named_actions(record.data_actions) - named_actions(record.not_data_actions)\n",
+        "    return named_actions(record.data_actions)\n",
         ("tests/model/test_pool_machine.py::test_a_pool_answers_as_the_reference",),
     ),
     Mutant(

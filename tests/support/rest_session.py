@@ -56,3 +56,10 @@ class RestSession:
         reply = self.send(method, path, body, vault=vault)
         assert reply.status < 300, (method, path, reply.value)
         return reply.value
+
+
+def audited_status(pool: PoolAccess, reply: Reply) -> int:
+    request_id = reply.headers["x-ms-request-id"]
+    files = (pool.directory / "nodes/0").rglob("*.jsonl")
+    (line,) = (line for file in files for line in file.read_text().splitlines() if request_id in line)
+    return json.loads(line)["httpStatusCode"]

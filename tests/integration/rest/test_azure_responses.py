@@ -12,8 +12,7 @@ import pytest
 from hsm_pool import errors
 from security_domain.encoding import encode
 from tests.in_process.pool import InProcessPool
-from tests.support.rest_client import Reply
-from tests.support.rest_session import RestSession
+from tests.support.rest_session import RestSession, audited_status
 
 pytestmark = pytest.mark.slow
 
@@ -46,13 +45,6 @@ def create(session: RestSession, vault: str, kind: str, name: str, **fields: Any
     method, suffix, body = CREATE[kind]
     session.ok(method, f"/{kind}/{name}{suffix}", body | fields, vault=vault)
     return session.ok("GET", f"/{kind}/{name}", vault=vault)
-
-
-def audited_status(pool: InProcessPool, reply: Reply) -> int:
-    request_id = reply.headers["x-ms-request-id"]
-    files = (pool.directory / "nodes/0").rglob("*.jsonl")
-    (line,) = (line for file in files for line in file.read_text().splitlines() if request_id in line)
-    return json.loads(line)["httpStatusCode"]
 
 
 def rotation_policy(expiry: str | None, **trigger: str) -> dict[str, Any]:

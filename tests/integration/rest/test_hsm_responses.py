@@ -14,9 +14,8 @@ from hsm_pool.partition.store import record_levels
 from hsm_pool.tools.external_key_manager.pool_side import PoolSide
 from security_domain.encoding import encode
 from tests.in_process.pool import InProcessPool
-from tests.integration.rest.test_azure_responses import audited_status
 from tests.support.rest_client import Reply, RestClient
-from tests.support.rest_session import RestSession
+from tests.support.rest_session import RestSession, audited_status
 from tests.support.role_tables import GUIDS
 from tests.support.running_pool import TestOfficer
 
