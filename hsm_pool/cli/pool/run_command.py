@@ -122,17 +122,7 @@ def run(
     Example: mhsm run -- terraform apply. The program's standard streams, signals and exit code are passed
     through. See mhsm help run.
     """
-    if temporary and context.get_parameter_source("data_dir") is ParameterSource.COMMANDLINE:
-        raise click.UsageError("--temporary and --data-dir cannot be combined")
-    for option, value, advice in (
-        ("--reuse", reuse, "to reset a permanent pool, use mhsm reset"),
-        ("--name", name, "to name a permanent pool, use mhsm up --name"),
-        ("--tenant-id", tenant_id, "for a permanent pool, use mhsm up --tenant-id"),
-        ("--seed-file", seed_file, "to seed a permanent pool, use mhsm apply"),
-        ("--azure-policy", azure_policy, "for a permanent pool, use mhsm up --azure-policy"),
-    ):
-        if value and not temporary:
-            raise click.UsageError(f"{option} needs --temporary; {advice}")
+    _check_pool_options(context, temporary=temporary)
     if (strict is not None or strict_except) and not temporary:
         option = "--strict-except" if strict is None else "--strict" if strict else "--no-strict"
         raise click.UsageError(f"{option} needs --temporary; for a permanent pool, use mhsm up {option}")
@@ -192,6 +182,20 @@ def run(
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
             delivery.after_run(connection, resolving_ms, run_id, code, show=access_report)
     context.exit(code)
+
+
+def _check_pool_options(context: click.Context, *, temporary: bool) -> None:
+    if temporary and context.get_parameter_source("data_dir") is ParameterSource.COMMANDLINE:
+        raise click.UsageError("--temporary and --data-dir cannot be combined")
+    for parameter, advice in (
+        ("reuse", "to reset a permanent pool, use mhsm reset"),
+        ("name", "to name a permanent pool, use mhsm up --name"),
+        ("tenant_id", "for a permanent pool, use mhsm up --tenant-id"),
+        ("seed_file", "to seed a permanent pool, use mhsm apply"),
+        ("azure_policy", "for a permanent pool, use mhsm up --azure-policy"),
+    ):
+        if context.params[parameter] and not temporary:
+            raise click.UsageError(f"--{parameter.replace('_', '-')} needs --temporary; {advice}")
 
 
 def _check_isolated_hosts(allowed_hosts: tuple[str, ...]) -> None:
