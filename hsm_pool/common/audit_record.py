@@ -152,6 +152,11 @@ class AuditRecord:
         return int(self.properties.get("throttlingUnits", 1))
 
     @property
+    def external_calls(self) -> int:
+        """The number of requests that the operation sent to an external key manager."""
+        return int(self.properties.get("externalCalls", 0))
+
+    @property
     def lost_records(self) -> int:
         """The number of records that could not be written just before this one."""
         return int(self.properties.get("lostRecords", 0))

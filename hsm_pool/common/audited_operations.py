@@ -29,6 +29,8 @@ class Traits:
     """Whether it appears in the diagnostic log of a vault."""
     in_hsm_log: bool = False
     """Whether it appears in the diagnostic log of a Managed HSM."""
+    job_step: bool = False
+    """Whether a backup or restore job sends it with its caller's token. Azure logs only the job's request."""
     lists: bool = False
     """Whether it returns a list, for which access policies have separate permissions."""
     on_deleted: bool = False
@@ -53,7 +55,8 @@ _VAULT_READ: Final = replace(_READ, data_plane=True, in_vault_log=True)
 _VAULT_WRITE: Final = replace(_VAULT_READ, effect=Effect.RESETTABLE)
 _HSM_READ: Final = replace(_READ, data_plane=True, in_hsm_log=True)
 _HSM_WRITE: Final = replace(_HSM_READ, effect=Effect.RESETTABLE)
-_BACKUP: Final = replace(_HSM_READ, effect=Effect.LASTING)
+_HSM_LASTING: Final = replace(_HSM_READ, effect=Effect.LASTING)
+_JOB_STEP: Final = replace(_HSM_LASTING, job_step=True)
 
 DECLARATIONS: Final[tuple[tuple[Traits, str], ...]] = (
     # Keys and cryptography.
@@ -87,27 +90,27 @@ DECLARATIONS: Final[tuple[tuple[Traits, str], ...]] = (
     (replace(_READ, data_plane=True), "StreamOperations StreamCalls"),
     (replace(_WRITE, data_plane=True), "BatchWrite"),
     # Roles, backups and restores.
-    (_HSM_READ, "GetRoleDefinition GetRoleAssignment ReadBackupPart GetBackupJob GetRestore GetRestoreJob"),
+    (_HSM_READ, "GetRoleDefinition GetRoleAssignment GetBackupJob GetRestoreJob"),
+    (replace(_HSM_READ, job_step=True), "ReadBackupPart GetRestore"),
     (replace(_HSM_READ, lists=True), "ListRoleDefinitions ListRoleAssignments"),
     (replace(_HSM_WRITE, success_status=201), "CreateRoleDefinition CreateRoleAssignment"),
     (_HSM_WRITE, "DeleteRoleDefinition DeleteRoleAssignment"),
-    (replace(_BACKUP, success_status=202, diagnostic_name="BackupCreate"), "BeginBackup"),
-    (replace(_BACKUP, diagnostic_name="StartBackup"), "BackupCreate"),  # the first step of BeginBackup's job
-    (replace(_BACKUP, success_status=202), "BeginRestore"),
-    (_BACKUP, "FinishBackup CheckRestore StartRestore StageRestorePart CommitRestore CancelRestore"),
-    (_BACKUP, "RestoreKeyFromPart"),
+    (replace(_HSM_LASTING, success_status=202, diagnostic_name="BackupCreate"), "BeginBackup"),
+    (replace(_JOB_STEP, diagnostic_name="StartBackup"), "BackupCreate"),
+    (replace(_HSM_LASTING, success_status=202), "BeginRestore"),
+    (_JOB_STEP, "FinishBackup CheckRestore StartRestore StageRestorePart CommitRestore CancelRestore"),
+    (_JOB_STEP, "RestoreKeyFromPart"),
     # Ceremonies, settings and external keys.
-    (replace(_READ, data_plane=True, routine=True), "SecurityDomainBackupStatusGet"),
-    (replace(_LASTING, data_plane=True), "SecurityDomainBackup InitRecovery VerifySecurityDomain"),
-    (replace(_LASTING, data_plane=True), "RotateShares NewGeneration RotateKeyEncryptionKey"),
-    (replace(_LASTING, data_plane=True), "SubmitShare UploadRestoreBlob CancelCeremony"),
-    (replace(_READ, data_plane=True), "ManagedHsmSettingsGet GetEkmConnection GetEkmCertificate"),
-    (replace(_READ, data_plane=True), "GetEkmPrivateEndpoint GetEkmPrivateEndpointOperation"),
-    (replace(_READ, data_plane=True, lists=True), "ListEkmPrivateEndpoints"),
-    (replace(_WRITE, data_plane=True), "ManagedHsmSettingsUpdate"),
-    (replace(_LASTING, data_plane=True), "CreateEkmConnection UpdateEkmConnection DeleteEkmConnection"),
-    (replace(_LASTING, data_plane=True), "CheckEkmConnection"),
-    (replace(_LASTING, data_plane=True), "CreateEkmPrivateEndpoint DeleteEkmPrivateEndpoint"),
+    (replace(_HSM_READ, routine=True), "SecurityDomainBackupStatusGet"),
+    (replace(_HSM_LASTING, success_status=202), "SecurityDomainBackup"),
+    (_HSM_LASTING, "InitRecovery VerifySecurityDomain RotateShares NewGeneration RotateKeyEncryptionKey"),
+    (_HSM_LASTING, "SubmitShare UploadRestoreBlob CancelCeremony"),
+    (_HSM_READ, "ManagedHsmSettingsGet GetEkmConnection GetEkmCertificate"),
+    (_HSM_READ, "GetEkmPrivateEndpoint GetEkmPrivateEndpointOperation"),
+    (replace(_HSM_READ, lists=True), "ListEkmPrivateEndpoints"),
+    (_HSM_WRITE, "ManagedHsmSettingsUpdate"),
+    (_HSM_LASTING, "CreateEkmConnection UpdateEkmConnection DeleteEkmConnection CheckEkmConnection"),
+    (_HSM_LASTING, "CreateEkmPrivateEndpoint DeleteEkmPrivateEndpoint"),
     # Resource Manager.
     (_READ, "VaultGet GetLatestReset ReadEvents ReadDiagnostics"),
     (replace(_READ, lists=True), "ListVaults ListSubscriptions ListPermissions"),

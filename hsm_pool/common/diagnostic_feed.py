@@ -33,6 +33,10 @@ def source_of(record: AuditRecord) -> str | None:
         return record.vault if record.traits.in_vault_log else None
     if not record.traits.in_hsm_log or record.management_action:
         return None
+    if record.traits.job_step and record.has_token:
+        return None
+    if record.traits.routine and not record.uri:  # the polling of the simulator's own tools
+        return None
     path = record.uri.removeprefix("https://").partition("/")[2]
     for scope in (record.role_scope, *record.checked_scopes, path):
         if scope.lstrip("/").lower().startswith(_OUTSIDE_HSM):

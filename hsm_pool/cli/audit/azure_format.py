@@ -9,7 +9,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.client import CloudClient, CloudError
-from hsm_pool.cloud.diagnostics.records import Resource, SeenWrites, to_line
+from hsm_pool.cloud.diagnostics.records import Resource, SeenWrites, to_lines
 from hsm_pool.cloud.documents import Document
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.common.diagnostic_feed import source_of
@@ -31,7 +31,7 @@ def azure_lines(connection: Connection, records: Iterable[AuditRecord]) -> Itera
             path = f"vaults/{vault}" if vault else "managedHSMs/unknown"
             group = f"/subscriptions/{connection.pool_id}/resourceGroups/unknown"
             resources[vault] = Resource(f"{group}/providers/Microsoft.KeyVault/{path}", connection.pool_id)
-        yield to_line(record, resources[vault])
+        yield from to_lines(record, resources[vault])
 
 
 def _resources(connection: Connection) -> dict[str, Resource]:

@@ -290,9 +290,10 @@ def _lines(stream: _Stream, resource: records.Resource, page: Document) -> list[
             return []  # the vault was purged without Resource Manager, and another one has its name
         resource = replace(resource, rbac=vault["rbac"])
     return [
-        (record.time, records.to_line(record, resource))
+        (record.time, line)
         for record in map(AuditRecord, page["records"])
         if not (stream.until and record.time > stream.until) and not stream.seen.is_copy(record)
+        for line in records.to_lines(record, resource)
     ]
 
 

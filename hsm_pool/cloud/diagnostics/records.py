@@ -18,9 +18,11 @@ from urllib.parse import parse_qsl
 from hsm_pool import limits
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.audit_record import TOKEN_PREFIX, AuditRecord
+from hsm_pool.errors import ExternalKeyManagerRefused, ExternalKeyManagerUnavailable
 
 CONTAINER: Final = "insights-logs-auditevent"
 _COLLECTIONS: Final = ("keys", "secrets", "certificates")
+_EXTERNAL_FAILURES: Final = (ExternalKeyManagerRefused.reason, ExternalKeyManagerUnavailable.reason)
 _NOT_NAMES: Final = ("restore", "contacts", "issuers")
 
 
@@ -74,6 +76,19 @@ class SeenWrites:
 
 def blob_name(resource: Resource, received: datetime) -> str:
     return f"resourceId={resource.id.upper()}/{received:y=%Y/m=%m/d=%d/h=%H}/m=00/PT1H.json"
+
+
+def to_lines(record: AuditRecord, resource: Resource) -> list[str]:
+    """Return a line for each of the operation's calls to an external key manager, and then its own."""
+    line = to_line(record, resource)
+    if not record.external_calls:
+        return [line]
+    last_call = json.loads(line) | {"operationName": "EkmProxyOperation"}
+    succeeded = last_call | {"resultType": "Success", "httpStatusCode": http.client.OK}
+    succeeded.pop("resultDescription", None)
+    if record.reason not in _EXTERNAL_FAILURES:
+        last_call = succeeded
+    return [*[json.dumps(succeeded)] * (record.external_calls - 1), json.dumps(last_call), line]
 
 
 def to_line(record: AuditRecord, resource: Resource) -> str:

@@ -65,16 +65,33 @@ def test_only_the_reader_may_read_and_it_may_do_nothing_else(pool, admin):
             request(pool.connection, diagnostic_feed.READER)
 
 
-def test_the_filter_admits_exactly_the_object_role_and_backup_operations():
+def test_the_filter_admits_exactly_the_data_plane_operations():
     for method, rule in OPERATIONS.items():
         is_logged = method.split(".")[1] in {"keys", "crypto", "secrets", "certificates", "roles", "backup"}
         is_logged |= bool(re.search("(Key|Secret)Resource|DeploymentSecret", method))
+        is_logged |= bool(re.search("SecurityDomainService|Ekm|Settings", method + rule.audit_name))
+        properties = ({"vault": name, "requestUri": "https://localhost/"} for name in ("", "kv"))
         records = (
-            AuditRecord({"operationName": rule.audit_name, "time": "", "properties": {"vault": name}})
-            for name in ("", "kv")
+            AuditRecord({"operationName": rule.audit_name, "time": "", "properties": fields})
+            for fields in properties
         )
         sources = set(map(diagnostic_feed.source_of, records))
         assert (sources != {None}) == (is_logged and "/Stream" not in method), method
+
+
+@pytest.mark.parametrize(
+    ("operation", "identity", "uri", "source"),
+    [
+        ("ReadBackupPart", "token/someone", "", None),
+        ("ReadBackupPart", "spiffe://pool/client/administrator", "", ""),
+        ("BeginBackup", "token/someone", "https://localhost/backup", ""),
+        ("SecurityDomainBackupStatusGet", "spiffe://pool/client/administrator", "", None),
+        ("SecurityDomainBackupStatusGet", "token/someone", "https://localhost/securitydomain", ""),
+    ],
+)
+def test_the_steps_of_a_job_and_the_tools_polling_are_omitted(operation, identity, uri, source):
+    document = {"operationName": operation, "time": "", "identity": identity}
+    assert diagnostic_feed.source_of(AuditRecord({**document, "properties": {"requestUri": uri}})) == source
 
 
 def test_each_resource_gets_its_own_records_in_its_own_schema(pool, admin, read):

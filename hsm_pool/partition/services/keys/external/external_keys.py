@@ -359,8 +359,11 @@ class ExternalKeys:
     def _context(self, call: Call) -> dict[str, str]:
         """Return the correlation id and pool name to include in a request to the external key manager.
 
-        They allow entries in the key manager's log to be matched with the pool's audit records.
+        They allow entries in the key manager's log to be matched with the pool's audit records. Call this
+        method once for each request, because it counts them in the audit record.
         """
+        details = call.record.details or {}
+        call.record.details = {**details, "externalCalls": int(details.get("externalCalls", 0)) + 1}
         settings = self._partition.settings
         return {"correlation_id": call.record.correlation_id, "pool_name": settings.pool_id}
 
