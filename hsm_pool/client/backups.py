@@ -271,6 +271,19 @@ def restore_key(
             invalid.
         KeyExists: The pool already has the key, active or soft-deleted.
     """
+    return search_and_restore(pool, location, name, progress, request_id, accept_existing=accept_existing).key
+
+
+def search_and_restore(
+    pool: Pool,
+    location: Location,
+    name: str,
+    progress: Progress,
+    request_id: str | None = None,
+    *,
+    accept_existing: bool,
+) -> backup_pb2.RestoreKeyFromPartResponse:
+    """Do what :func:`restore_key` does, and return the whole response."""
     manifest = manifest_of(location)
     request_id = request_id_or_new(request_id)
     parts = len(_field(manifest, MANIFEST, "parts", list))
@@ -287,7 +300,7 @@ def restore_key(
     for index in range(parts):
         restored = restore_from_part(index, name)
         if restored.HasField("key"):
-            return restored.key
+            return restored
         others += [(index, other) for other in restored.other_cases]
         progress("parts searched", index + 1, parts)
     if len(others) > 1:
@@ -297,7 +310,7 @@ def restore_key(
     for index, other in others:
         restored = restore_from_part(index, other)
         if restored.HasField("key"):
-            return restored.key
+            return restored
     raise InvalidField(f"the backup does not hold {name}", field="name")
 
 

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 JOBS_PATH: Final = "/backup-jobs"
+RUNNING: Final = "running"
+"""In place of a job id, selects any backup or restore that is in progress, except a pre-check."""
 
 Status = Literal["InProgress", "Succeeded", "Failed"]
 
@@ -25,3 +27,4 @@ class BackupJob:
     error_reason: str
     """Empty unless the job failed; then the error's reason, or its code if it has no reason."""
     error_message: str
+    """Why the job failed, or what a selective restore did. Released partitions accept no other field."""

@@ -13,10 +13,10 @@ import uuid
 from collections import OrderedDict
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from hsm_pool.cloud import internal_errors
-from hsm_pool.common.backup_job import BackupJob, Status
+from hsm_pool.common.backup_job import RUNNING, BackupJob, Status
 from hsm_pool.errors import MHSMError
 
 JOB_SECONDS_MAX: Final = 3_000.0
@@ -35,9 +35,16 @@ class TooManyJobs(Exception):
     """The maximum number of jobs is already in progress."""
 
 
+class Outcome(NamedTuple):
+    folder_url: str = ""
+    """The URL of the new backup, if the job creates one."""
+    details: str = ""
+
+
 @dataclass(slots=True)
 class _Job:
     request: Mapping[str, Any] = field(repr=False)
+    is_check: bool = False
     job_id: str = field(default_factory=lambda: uuid.uuid4().hex)
     started_at: float = field(default_factory=time.time)
     begun: float = field(default_factory=time.monotonic)
@@ -66,11 +73,11 @@ class BackupCourier:
     """Runs each job in its own thread and retains the results of recent jobs. Thread-safe.
 
     Args:
-        work: Runs a job and returns the URL of the new backup, or "" if the job creates none. The request
-            has the additional field ``centiseconds``: a Unix time that no other job has.
+        work: Runs a job. The request has the additional field ``centiseconds``: a Unix time that no other
+            job has.
     """
 
-    def __init__(self, work: Callable[[Mapping[str, Any]], str]) -> None:
+    def __init__(self, work: Callable[[Mapping[str, Any]], Outcome]) -> None:
         self._work = work
         self._jobs: OrderedDict[str, _Job] = OrderedDict()
         self._lock = threading.Lock()
@@ -86,7 +93,8 @@ class BackupCourier:
             if sum(known.in_progress for known in self._jobs.values()) >= _RUNNING_MAX:
                 raise TooManyJobs
             self._last_centiseconds = max(self._last_centiseconds + 1, int(time.time() * 100))
-            job = _Job({**request, "centiseconds": self._last_centiseconds})
+            is_check = request.get("kind") in {"check_backup", "check_restore"}
+            job = _Job({**request, "centiseconds": self._last_centiseconds}, is_check)
             self._jobs[job.job_id] = job
             finished = [job_id for job_id, known in self._jobs.items() if not known.in_progress]
             for job_id in finished[: max(0, len(self._jobs) - _RETAINED_JOBS_MAX)]:
@@ -98,11 +106,16 @@ class BackupCourier:
         """Return a job's status, or None if the id is unknown."""
         with self._lock:
             job = self._jobs.get(job_id)
+            if job_id == RUNNING:
+                transfers = (known for known in self._jobs.values() if not known.is_check)
+                job = next((known for known in transfers if known.status().status == "InProgress"), None)
         return asdict(job.status()) if job else None
 
     def _run(self, job: _Job) -> None:
         try:
-            job.folder_url = self._work(job.request)
+            outcome = self._work(job.request)
+            job.folder_url = outcome.folder_url
+            job.error = ("", outcome.details)
         except MHSMError as error:
             job.error = (error.reason or error.code, error.message)  # a client-side error has no reason
         except OSError as error:

@@ -23,8 +23,9 @@ from hsm_pool.cloud.blobs.backups import Job, Route, request_route
 from hsm_pool.cloud.settings import BLOB_CA_CERTIFICATE
 from hsm_pool.common import azure_hosts
 from hsm_pool.errors import MHSMError
-from hsm_pool.identity.backup_courier import DOWNLOADS, JOB_SECONDS_MAX
+from hsm_pool.identity.backup_courier import DOWNLOADS, JOB_SECONDS_MAX, Outcome
 from hsm_pool.limits import PARTITIONS
+from mhsm.backup.v1 import backup_pb2
 from mhsm.enclave.v1 import enclave_pb2
 
 _BACKED_UP_FILE: Final = "backed-up"
@@ -63,8 +64,8 @@ class BackupWork:
         self._first_pool = first_pool
         self._hsm_name = hsm_name
 
-    def do(self, request: Mapping[str, Any]) -> str:
-        """Run a job and return the URL of the new backup, or "" if the job creates none.
+    def do(self, request: Mapping[str, Any]) -> Outcome:
+        """Run a job.
 
         Raises:
             MHSMError: The pool rejects the request, or the backup location is unusable.
@@ -83,7 +84,7 @@ class BackupWork:
         signature = request["storage"]["shared_access_signature"].removeprefix("?")
         route = self._route(url, request, signature)
         try:
-            self._transfer(request, self._open(url, request, signature, route), progress)
+            details = self._transfer(request, self._open(url, request, signature, route), progress)
         except (MHSMError, OSError) as error:
             if not route.warning:
                 raise
@@ -94,11 +95,12 @@ class BackupWork:
                 raise
             raise OSError(message) from None
         if kind != "backup":
-            return ""
+            return Outcome(details=details)
         self._backed_up.touch()
-        return url
+        return Outcome(folder_url=url)
 
-    def _transfer(self, request: Mapping[str, Any], location: BlobFolder, progress: backups.Progress) -> None:
+    def _transfer(self, request: Mapping[str, Any], location: BlobFolder, progress: backups.Progress) -> str:
+        """Return the job's ``statusDetails``."""
         with Pool(self._connection, token=request["token"]) as pool:
             match request["kind"]:
                 case "check_backup":
@@ -111,7 +113,10 @@ class BackupWork:
                     self._restore(pool, location, progress)
                 case "restore_key":
                     name = f"keys/{request['key']}"
-                    backups.restore_key(pool, location, name, progress, accept_existing=True)
+                    return _describe(
+                        backups.search_and_restore(pool, location, name, progress, accept_existing=True)
+                    )
+        return ""
 
     def _restore(self, pool: Pool, location: BlobFolder, progress: backups.Progress) -> None:
         """Download first: a pool that is being restored cannot serve a storage account's roles or key."""
@@ -166,6 +171,16 @@ class _ManagedIdentity:
     def get_token(self, *_: str, **__: Any) -> AccessToken:
         """Return an Azure Blob Storage access token for the pool's managed identity."""
         return AccessToken(*self._issue_token())
+
+
+def _describe(restored: backup_pb2.RestoreKeyFromPartResponse) -> str:
+    """Return Azure's text for a selective restore, or "" if the partition's firmware does not count."""
+    if not (restored.restored_versions or restored.existing_versions):
+        return ""
+    return (
+        f"Number of successful key versions restored: {restored.restored_versions}, "
+        f"Number of key versions could not overwrite: {restored.existing_versions}"
+    )
 
 
 def _token_connection(pool_id: str, token_endpoints: Sequence[str], ca_file: str) -> Connection:

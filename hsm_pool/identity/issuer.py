@@ -59,7 +59,7 @@ from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.common.settings import REQUESTED_RESOURCE_CLAIM, TokenIssuerSettings, listened_on
 from hsm_pool.identity import attestation_authority, azure_directory
 from hsm_pool.identity.attestation_authority import AttestationAuthority
-from hsm_pool.identity.backup_courier import DOWNLOADS, BackupCourier, TooManyJobs
+from hsm_pool.identity.backup_courier import DOWNLOADS, BackupCourier, Outcome, TooManyJobs
 from hsm_pool.identity.issuer_files import (
     ATTESTATION_KEY,
     KEYS_PATH,
@@ -453,7 +453,7 @@ def main() -> int:
     issuer = Issuer(settings, secret, keys[0], keys[1], client_id=client_id)
     shutil.rmtree(directory / DOWNLOADS, ignore_errors=True)  # left by interrupted jobs
 
-    def work(request: Mapping[str, Any]) -> str:
+    def work(request: Mapping[str, Any]) -> Outcome:
         from hsm_pool.identity.backup_work import BackupWork  # heavy, and most pools never need it
 
         ca_file = settings.identity.ca_file

@@ -55,9 +55,7 @@ _HINTS_MAX: Final = 3
 """Maximum number of vaults that are explained, and of denials for each Managed HSM."""
 _SEED_ADVICE: Final = "set up a temporary pool's vaults and roles with --seed-file\nmhsm help seed"
 _NETWORK_ADVICE: Final = "if the vault has a private endpoint, the run needs --network private"
-_HSM_NETWORK_ADVICE: Final = (
-    "pass --network private for an endpoint, or --network ADDRESS for an IP rule"
-)
+_HSM_NETWORK_ADVICE: Final = "pass --network private for an endpoint, or --network ADDRESS for an IP rule"
 _SELECTOR_HINT: Final = (
     "mhsm: this run signs in as the development client, which has all roles, and may ignore the program's "
     "choice of a managed identity. To test that identity's access, use --identity NAME (mhsm help identities)"

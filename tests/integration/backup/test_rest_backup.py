@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Iterator
 from typing import Any
@@ -123,9 +124,12 @@ def test_a_single_key_is_restored(user: RestClient, storage: Azurite) -> None:
     def restore(name: str) -> Any:
         return await_job(user, user.call("PUT", f"/keys/{name}/restore", back))
 
-    assert restore("purged")["status"] == "Succeeded"
+    def counts(job: Any) -> tuple[str, list[str]]:
+        return job["status"], re.findall(r"\d+", job["statusDetails"])
+
+    assert counts(restore("purged")) == ("Succeeded", ["1", "0"])
     assert newest(user, "purged") == purged
-    assert restore("present")["status"] == "Succeeded"
+    assert counts(restore("present")) == ("Succeeded", ["0", "1"])
     assert newest(user, "present") == rotated, "versions that came after the backup are lost"
     refused = restore("recreated")
     assert (refused["status"], refused["error"]["code"]) == ("Failed", "KeyExists")

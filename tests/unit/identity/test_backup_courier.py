@@ -9,7 +9,7 @@ import pytest
 
 from hsm_pool.client.errors import CallIndefinite, CallRefused, PoolUnreachable
 from hsm_pool.errors import BackupRefused, MHSMError
-from hsm_pool.identity.backup_courier import JOB_SECONDS_MAX, BackupCourier, _Job
+from hsm_pool.identity.backup_courier import JOB_SECONDS_MAX, BackupCourier, Outcome, _Job
 
 
 class _EndsBetweenChecks(_Job):
@@ -54,7 +54,7 @@ def test_a_job_fails_if_a_call_to_the_pool_fails(kind: type[MHSMError], reason: 
 
 def test_simultaneous_jobs_get_different_times_for_their_folders() -> None:
     times = queue.SimpleQueue()
-    courier = BackupCourier(lambda request: times.put(request["centiseconds"]) or "")
+    courier = BackupCourier(lambda request: times.put(request["centiseconds"]) or Outcome())
     for _ in range(4):
         courier.begin({})
     assert len({times.get(timeout=30) for _ in range(4)}) == 4

@@ -93,7 +93,12 @@ class BackupService:
         )
         if isinstance(restored, list):
             return backup_pb2.RestoreKeyFromPartResponse(other_cases=[f"keys/{other}" for other in restored])
-        return backup_pb2.RestoreKeyFromPartResponse(key=restored.key)
+        result = backup_pb2.RestoreKeyFromPartResponse(key=restored.response.key)
+        if restored.existed:
+            result.existing_versions = restored.versions
+        else:
+            result.restored_versions = restored.versions
+        return result
 
 
 def _message(status: RestoreStatus) -> backup_pb2.Restore:

@@ -6,10 +6,12 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from hsm_pool import limits
+from hsm_pool.common import compat_rules
 from hsm_pool.common.backup_job import BackupJob
 from hsm_pool.common.json_fields import JsonFields
-from hsm_pool.errors import InvalidField
+from hsm_pool.errors import InvalidField, RestoreState
 from hsm_pool.partition.api.rest.call import POLL_SOON, Response, RestCall, Route
+from hsm_pool.partition.api.rest.compat.violations import Violation
 from hsm_pool.partition.api.rest.errors import code_of
 from hsm_pool.partition.services.admin.backup_jobs import Kind, Storage
 from hsm_pool.partition.services.registry import Services
@@ -22,6 +24,7 @@ class BackupRoutes:
 
     def __init__(self, services: Services) -> None:
         self._jobs = services.backup_jobs
+        self._compatibility = services.compatibility
 
     def routes(self) -> Sequence[Route]:
         return (
@@ -62,10 +65,18 @@ class BackupRoutes:
         operation = "backup" if kind in {"backup", "check_backup"} else "restore"
         request.url("")  # reject an invalid Host header before the job starts
         address, host = request.http.address, request.http.headers.get("host", "")
-        job = self._jobs.begin(
-            kind, request.token, _storage(storage), folder, key, address=address, host=host
-        )
+        location = _storage(storage)
+        if kind not in {"check_backup", "check_restore"} and self._jobs.is_busy():
+            self._report_overlap(request, operation)
+        job = self._jobs.begin(kind, request.token, location, folder, key, address=address, host=host)
         return _job_response(request, job, operation, 202)
+
+    def _report_overlap(self, request: RestCall, operation: str) -> None:
+        rule = compat_rules.ONE_BACKUP_JOB
+        message = f"started a {operation} while another job was in progress"
+        self._compatibility.record(rule, "", message, request.http.headers.get("user-agent", ""))
+        if self._compatibility.enforces(rule):
+            raise Violation(rule, message, 409, "Conflict", error_type=RestoreState).error()
 
     def _backup_status(self, request: RestCall) -> Response:
         return _job_response(request, self._jobs.get(request.names["job"]), "backup")

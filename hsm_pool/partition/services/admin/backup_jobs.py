@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final, Literal
 
 from hsm_pool.common import issuer_server
-from hsm_pool.common.backup_job import JOBS_PATH, BackupJob
+from hsm_pool.common.backup_job import JOBS_PATH, RUNNING, BackupJob
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import BackupJobNotFound, CourierMissing, CourierUnavailable, Overloaded
 
@@ -79,6 +79,14 @@ class BackupJobs:
         if not _JOB_ID.fullmatch(job_id):
             raise BackupJobNotFound("no backup or restore job has this id")
         return self._request(f"{self._url}/{job_id}", None)
+
+    def is_busy(self) -> bool:
+        """Return whether a backup or restore is in progress. Raises the same errors as :meth:`begin`."""
+        try:
+            self._request(f"{self._url}/{RUNNING}", None)
+        except BackupJobNotFound:
+            return False
+        return True
 
     def _request(self, url: str, content: bytes | None) -> BackupJob:
         if not self._url:

@@ -9,7 +9,7 @@ import hashlib
 import threading
 import uuid
 from dataclasses import dataclass, field
-from typing import TypeVar
+from typing import Generic, TypeVar
 
 from hsm_pool import limits
 from hsm_pool.common import cloud_identity
@@ -39,7 +39,7 @@ from hsm_pool.partition.core.model import (
     RestoreRecord,
     object_name,
 )
-from hsm_pool.partition.core.objects import lifecycle, pool_limits
+from hsm_pool.partition.core.objects import lifecycle, object_names, pool_limits
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.deadline import boot_time
@@ -90,6 +90,15 @@ class RestoreStatus:
     record: RestoreRecord
     records_left: int
     backup_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class RestoredKey(Generic[A]):
+    response: A
+    versions: int
+    """The number of versions in the backup."""
+    existed: bool
+    """Whether the pool already had them all, so that nothing was restored."""
 
 
 class Backups:
@@ -410,7 +419,7 @@ class Backups:
         request: Request[A],
         *,
         accept_existing: bool = False,
-    ) -> A | list[str]:
+    ) -> RestoredKey[A] | list[str]:
         """Look for a key in one part of a full backup, and restore the key if that part contains it.
 
         If ``accept_existing`` is true and the key already exists with all the versions in the backup, the
@@ -427,7 +436,8 @@ class Backups:
         """
         serving, access = self._partition.serving(), call.access_to_object(key)
         manifest, content = _manifest(manifest), _part(content)
-        serving.replica.read(lambda view: roles.check(view, access), call.deadline)
+        find = roles.permitted(access, lambda view: object_names.spellings(view, key.object_id))
+        existed = bool(serving.replica.read(find, call.deadline).value)
         opened = self._open(serving, manifest)
         part = contents.parse_part(serving.keyring(), bundle.open_part(opened, index, content))
         named = [
@@ -438,7 +448,8 @@ class Backups:
         for stored in named:
             if stored.record.object_id == key.object_id:
                 command = RestoreObject(stored.record, stored.versions, accept_existing)
-                return mutations.commit(serving, call, access, command, request)
+                response = mutations.commit(serving, call, access, command, request)
+                return RestoredKey(response, len(stored.versions), existed=existed and accept_existing)
         return [str(stored.record.object_id) for stored in named]
 
     # -- shared --------------------------------------------------------------------------

@@ -593,6 +593,12 @@ class RestoreKeyFromPartResponse(_message.Message):
 
     KEY_FIELD_NUMBER: _builtins.int
     OTHER_CASES_FIELD_NUMBER: _builtins.int
+    RESTORED_VERSIONS_FIELD_NUMBER: _builtins.int
+    EXISTING_VERSIONS_FIELD_NUMBER: _builtins.int
+    restored_versions: _builtins.int
+    """The number of the backup's versions that were restored."""
+    existing_versions: _builtins.int
+    """The number of the backup's versions that the pool already had (see accept_existing)."""
     @_builtins.property
     def key(self) -> _keys_pb2.Key:
         """Newest version; absent when the key is not in this part."""
@@ -608,10 +614,12 @@ class RestoreKeyFromPartResponse(_message.Message):
         *,
         key: _keys_pb2.Key | None = ...,
         other_cases: _abc.Iterable[_builtins.str] | None = ...,
+        restored_versions: _builtins.int = ...,
+        existing_versions: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["key", b"key"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "other_cases", b"other_cases"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["existing_versions", b"existing_versions", "key", b"key", "other_cases", b"other_cases", "restored_versions", b"restored_versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
