@@ -166,11 +166,11 @@ def _error_statuses(rule: Rule, *, named: bool) -> list[HTTPStatus]:
     """Return the HTTP error statuses to document for an operation.
 
     These are the statuses common to all operations, plus 404 if the operation addresses a resource that may
-    not exist (``named``), and 409 if it changes state.
+    not exist (``named``), and 409 if it changes state or starts a job.
     """
     statuses = [*_COMMON_ERRORS]
     if named:
         statuses.append(HTTPStatus.NOT_FOUND)
-    if rule.load is Load.MUTATION:
+    if rule.load is Load.MUTATION or rule.audit_name in {"BeginBackup", "BeginRestore"}:
         statuses.append(HTTPStatus.CONFLICT)
     return sorted(statuses)
