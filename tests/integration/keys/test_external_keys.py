@@ -146,3 +146,10 @@ def test_the_connection_and_its_keys_are_audited_and_survive_a_restart(
     lines = mhsm("audit", "query", *directory, "--json").stdout.splitlines()
     done = {(found["operationName"], found["properties"].get("keyName")) for found in map(json.loads, lines)}
     assert {("KeyWrap", "kept"), ("KeyUnwrap", "kept"), ("CreateEkmConnection", None)} <= done
+    lines = mhsm("audit", "query", *directory, "--format", "azure").stdout.splitlines()
+    logged = {
+        (found["operationName"], found["requestUri"].partition("/keys")[2])
+        for found in map(json.loads, lines)
+    }
+    calls = {("EkmProxyOperation", f"/kept/{path}") for path in ("create", "wrapkey", "unwrapkey")}
+    assert {*calls, ("CreateEkmConnection", ""), ("SecurityDomainBackup", "")} <= logged

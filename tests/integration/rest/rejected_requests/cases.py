@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import itertools
 import json
+import re
 import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -69,7 +70,8 @@ class Context:
 
     def remove(self, path: str) -> None:
         """Delete something that may not exist."""
-        assert self.session.send("DELETE", path, vault=self.vault).status in {200, 202, 204, 404}
+        reply = self.session.send("DELETE", path, vault=self.vault)
+        assert reply.status in {200, 202, 204, 404}, reply.value
 
 
 def route_id(route: RouteKey) -> str:
@@ -323,6 +325,11 @@ _IN_GROUP = {"subscription": TENANT, "group": "group"}
 def _put_or_delete(context: Context, names: dict[str, str], body: dict[str, Any]) -> Valid:
     """Reuse one id for each route: a pool holds few role definitions and assignments."""
     names = {**names, "id": str(uuid.uuid5(uuid.NAMESPACE_URL, str(context.route)))}
+    if context.route.path.startswith("/keys/<name>/providers"):
+        # An earlier case may have assigned the role at another key. Only the root scope's error names it.
+        at_root = f"/providers/Microsoft.Authorization/roleAssignments/{names['id']}"
+        if found := re.search(r"is at scope (\S+),", str(context.session.send("DELETE", at_root).value)):
+            context.remove(found[1] + at_root)
     context.remove(context.path(names))
     if context.route.method == "PUT":
         return Valid(names, body)
