@@ -53,6 +53,7 @@ class Connection:
         """Build the item of the parent's ``privateEndpointConnections``."""
         return {
             "id": f"{parent_id}/{CONNECTIONS}/{self.name}",
+            "etag": hashlib.sha256(repr(self).encode()).hexdigest()[:32],
             "properties": {
                 "privateEndpoint": {"id": self.endpoint},
                 STATE: self.state(),

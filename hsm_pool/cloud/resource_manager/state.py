@@ -59,8 +59,8 @@ class ManagedHsm:
     purge_protection: bool
     tags: Mapping[str, str] = field(default_factory=dict)
     written: Mapping[str, Any] = field(default_factory=dict)
-    """``sku``, ``identity``, ``networkAcls`` and ``publicNetworkAccess``, as the client wrote them, and the
-    private endpoint connections.
+    """``sku``, ``identity``, ``networkAcls`` and ``publicNetworkAccess``, as the client wrote them, the
+    private endpoint connections, and ``systemData``.
     """
     deleted_at: int = 0
     purged: bool = False
@@ -100,6 +100,7 @@ class Resources:
     first_pool_identity: Mapping[str, Any] = field(default_factory=dict)
     first_pool_network: Mapping[str, Any] = field(default_factory=dict)
     """The first pool's part of ``ManagedHsm.written`` that is in :data:`NETWORK_FIELDS`."""
+    first_pool_system_data: Mapping[str, str] = field(default_factory=dict)
 
 
 def firewall_of(written: Mapping[str, Any]) -> Firewall:
@@ -142,6 +143,7 @@ def read(file: Path) -> Resources:
             stored.get("first_pool_purge_protection") is True,
             stored.get("first_pool_identity", {}),
             network,
+            stored.get("first_pool_system_data", {}),
         )
     except FileNotFoundError:
         return Resources()
@@ -193,6 +195,7 @@ class Store:
                 "first_pool_purge_protection": resources.first_pool_purge_protection,
                 "first_pool_identity": resources.first_pool_identity,
                 "first_pool_network": resources.first_pool_network,
+                "first_pool_system_data": resources.first_pool_system_data,
             }
             self._cached = None, Resources()
             write_atomically(self._file, json.dumps(stored).encode())

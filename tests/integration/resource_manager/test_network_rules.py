@@ -253,3 +253,42 @@ def test_settings_that_azure_rejects_are_findings(hsm, body):
     hsm.cloud.findings.clear()
     assert hsm.cloud.code("PATCH", FIRST, body) == 200
     assert hsm.cloud.findings.rules() == ["hsm-resource"]
+
+
+def follow(site, url):
+    return site.cloud.call("GET", url.removeprefix("https://management.azure.com"))
+
+
+def test_a_decision_is_a_long_running_operation(site):
+    site.connect().result()
+    path = f"{site.vault}/privateEndpointConnections/link"
+    before = site.cloud.call("GET", path).result()
+    response = decide(site, "Rejected")
+    assert response.result()["properties"]["provisioningState"] == "Updating"
+    assert follow(site, response.headers["Azure-AsyncOperation"]).result() == {"status": "Succeeded"}
+    after = site.cloud.call("GET", path).result()
+    assert after["properties"]["provisioningState"] == "Succeeded"
+    assert after["location"] == site.cloud.call("GET", site.vault).result()["location"]
+    assert after["etag"] != before["etag"]
+
+
+def test_deleting_an_hsms_connection_is_a_long_running_operation_in_strict_mode(hsm):
+    hsm.connect().result()
+    hsm.cloud.enforce("hsm-polling")
+    path = f"{FIRST}/privateEndpointConnections/link"
+    response = hsm.cloud.call("DELETE", path)
+    assert (response.status, response.value, hsm.data()) == (202, None, BLOCKED)
+    assert follow(hsm, response.headers["Location"]).status == 204
+    assert hsm.cloud.call("GET", path).status == 404
+
+
+def test_a_vaults_system_data_names_its_creator_and_its_last_writer(api_pool, tmp_path):
+    site = Site(api_pool, tmp_path)
+    created = site.cloud.call("GET", site.vault).result()["systemData"]
+    operator = site.assign("operator", CONTRIBUTOR, site.vault)
+    site.link.client = RestClient(site.pool, name="operator")
+    changed = site.cloud.call("PATCH", site.vault, {"tags": {}}, caller=operator).result()["systemData"]
+    assert changed["createdBy"] == created["lastModifiedBy"] != operator.object_id
+    assert changed["lastModifiedBy"] == operator.object_id
+    assert changed["createdByType"] == changed["lastModifiedByType"] == "Application"
+    assert changed["lastModifiedAt"] > created["lastModifiedAt"]

@@ -168,7 +168,9 @@ def test_a_serial_loop_finishes_each_batch_first(cloud):
     assert sorted(cloud.pool.arrived) == ["s0", "s1"]
 
 
-def test_a_deployment_waits_until_a_managed_hsm_is_provisioned(cloud):
+@pytest.mark.parametrize("strict_rules", [(), ("hsm-polling",)])
+def test_a_deployment_waits_until_a_managed_hsm_is_provisioned(cloud, strict_rules):
+    cloud.enforce(*strict_rules)
     properties = {"initialAdminObjectIds": [ADMIN]}
     hsm = resource("Microsoft.KeyVault/managedHSMs", "bank", location="westeurope", properties=properties)
     cloud.start(template(hsm, outputs=outputs(state="[reference('bank').provisioningState]")))

@@ -17,7 +17,7 @@ from hsm_pool import limits
 from hsm_pool.cloud.resource_manager.fields import location_of, tags_of
 from hsm_pool.cloud.resource_manager.state import ManagedHsm
 from hsm_pool.cloud.routes import HsmRoute, Status
-from hsm_pool.common import azure_hosts, private_link, timestamps
+from hsm_pool.common import azure_hosts, private_link, system_data, timestamps
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.request_schema import Schema, Unsupported
@@ -91,6 +91,7 @@ def apply_update(hsm: ManagedHsm, body: JsonFields, *, merge: bool) -> ManagedHs
     before = hsm.written if merge else {}
     # Only the requests for an endpoint or a connection change the connections.
     written = private_link.stored_with(before, private_link.connections(hsm.written))
+    written[system_data.FIELD] = hsm.written.get(system_data.FIELD, {})
     for name in ("sku", "identity"):
         if name in body:
             written[name] = body.nested(name).value
@@ -175,7 +176,7 @@ def document(hsm: ManagedHsm, route: HsmRoute, subscription: str, tenant_id: str
         "tags": hsm.tags,
         "sku": {"family": "B", "name": "Standard_B1", **written.get("sku", {})},
         **({"identity": written["identity"]} if "identity" in written else {}),
-        "systemData": {"createdAt": timestamps.from_unix(hsm.created_at)},
+        system_data.FIELD: system_data.document(written, timestamps.from_unix(hsm.created_at)),
         "properties": {
             "tenantId": written.get("tenantId", tenant_id),
             "hsmUri": f"https://{hsm.name.lower()}.{azure_hosts.HSM_DOMAIN}/",
@@ -202,7 +203,7 @@ def deleted_document(hsm: ManagedHsm, subscription: str) -> dict[str, Any]:
     return {
         "id": f"{location}/deletedManagedHSMs/{hsm.name}",
         "name": hsm.name,
-        "type": "Microsoft.KeyVault/deletedManagedHSMs",
+        "type": "Microsoft.Keyvault/deletedManagedHSMs",  # Azure's letter case
         "properties": {
             "mhsmId": resource_id(hsm, subscription),
             "location": hsm.location,

@@ -166,6 +166,8 @@ class IdentityBlocks:
         return bool(principal_id) and not self._documents.find(f"principal:{principal_id}")
 
     def _current_response(self, response: Response) -> Response:
+        if response.status == 202:  # has no body
+            return response
         return replace(response, value=self._current(response.result()))
 
 

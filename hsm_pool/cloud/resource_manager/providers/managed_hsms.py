@@ -31,7 +31,7 @@ from hsm_pool.cloud.resource_manager.providers import hsm_firewalls
 from hsm_pool.cloud.resource_manager.state import NETWORK_FIELDS, ManagedHsm, Resources, Store, firewall_of
 from hsm_pool.cloud.routes import HsmRoute, Routes
 from hsm_pool.cloud.settings import HSM_NAME_RULE, is_hsm_name
-from hsm_pool.common import compat_rules, private_link
+from hsm_pool.common import compat_rules, private_link, system_data, timestamps
 from hsm_pool.common.firewall import Firewall, allowed_networks
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.private_link import Connection
@@ -43,6 +43,9 @@ _DELETED: Final = f"{_LOCATIONS}/deletedManagedHSMs"
 _OPERATIONS: Final = "managedHsmOperationResults"
 _NAME_CHECK: Final = Schema("name", "type")
 _POLL_SECONDS: Final = 0.02
+_CREATE, _UPDATE = "create", "update"
+"""The suffixes of operation ids. A deletion or purge has none."""
+_IN_PROGRESS: Final = frozenset({"Provisioning", "Updating"})
 
 
 class ManagedHsms:
@@ -168,15 +171,35 @@ class ManagedHsms:
         return Response(200, {"nameAvailable": False, "reason": reason, "message": message})
 
     def _get_operation(self, call: ArmCall) -> Response:
-        """Return the status of a long-running operation that deletes or purges a Managed HSM.
+        """Return the status of a long-running operation.
 
-        The operation id in the request's URL is the ``instance_id`` of that Managed HSM.
+        Its id is the Managed HSM's ``instance_id``, with a suffix for a PUT or PATCH request.
         """
-        hsms = self._store.read().hsms.values()
-        hsm = next((item for item in hsms if item.instance_id == call.id.name), None)
+        resources = self._store.read()
+        instance_id, _, operation = call.id.name.partition(".")
+        if operation:
+            for item in self._running(resources):
+                if item.instance_id == instance_id:
+                    return self._write_result(call, item, operation)
+            raise not_found(call.id)
+        hsm = next((item for item in resources.hsms.values() if item.instance_id == instance_id), None)
         if hsm and hsm.deleted_at and _route(hsm, self._read_routes()).status != hsm.wanted(self._now()):
             return _accepted(call, hsm)
+        if call.engine.compat.enforces(compat_rules.HSM_POLLING):
+            return Response(200)
         return Response(200, {"status": "Succeeded"})
+
+    def _write_result(self, call: ArmCall, hsm: ManagedHsm, operation: str) -> Response:
+        document = self._document(call, hsm, self._read_routes())
+        state = document["properties"]["provisioningState"]
+        if state in _IN_PROGRESS:
+            return accepted(call, call.id)
+        if state == "Failed":
+            raise ApiError(400, "ProvisioningFailed", document["properties"]["statusMessage"])
+        if operation == _CREATE:
+            # Any caller may poll, so the resource is read with the caller's roles.
+            return call.engine.dispatch(call.to(ResourceId.parse(document["id"])))
+        return Response(200)
 
     # -- writes --------------------------------------------------------------------------
 
@@ -194,15 +217,18 @@ class ManagedHsms:
             if existing and existing.group.lower() != call.id.group.lower():
                 message = f"The name '{name}' is already in use in the resource group '{existing.group}'."
                 raise ApiError(409, "Conflict", message)
+            operation = _UPDATE
             if existing:
                 hsm = documents.apply_update(existing, body, merge=mode == "recover")
             elif mode == "recover":
                 hsm = self._recover_hsm(resources, call, body)
             else:
                 hsm = self._new_hsm(resources, call, body)
+                operation = _CREATE
             _report_mistakes(call, body)
+            hsm = self._with_author(call, hsm, operation)
             self._save(resources, hsm)
-        return self._response(call, hsm)
+        return self._write_response(call, hsm, operation)
 
     def _new_hsm(self, resources: Resources, call: ArmCall, body: JsonFields) -> ManagedHsm:
         name = call.id.name
@@ -248,8 +274,18 @@ class ManagedHsms:
         with self._update(call.id.name) as resources:
             hsm = documents.apply_update(self._require(resources, call.id), body, merge=True)
             _report_mistakes(call, body)
+            hsm = self._with_author(call, hsm, _UPDATE)
             self._save(resources, hsm)
-        return self._response(call, hsm)
+        return self._write_response(call, hsm, _UPDATE)
+
+    def _with_author(self, call: ArmCall, hsm: ManagedHsm, operation: str) -> ManagedHsm:
+        written = system_data.after_write(
+            hsm.written,
+            author=call.permissions.caller.object_id,
+            time=timestamps.from_unix(int(self._now())),
+            creates=operation == _CREATE,
+        )
+        return replace(hsm, written={**hsm.written, system_data.FIELD: written})
 
     def _patched(self, call: ArmCall) -> Document | None:
         hsm = self._find(self._store.read(), call.id)
@@ -325,6 +361,7 @@ class ManagedHsms:
         resources.first_pool_tags = hsm.tags
         resources.first_pool_purge_protection = hsm.purge_protection
         resources.first_pool_identity = hsm.written.get("identity", {})
+        resources.first_pool_system_data = hsm.written.get(system_data.FIELD, {})
         resources.first_pool_network = {
             name: hsm.written[name] for name in NETWORK_FIELDS if name in hsm.written
         }
@@ -345,7 +382,7 @@ class ManagedHsms:
 
     def _running(self, resources: Resources) -> list[ManagedHsm]:
         protected = self._first_pool.purge_protection or resources.first_pool_purge_protection
-        written = dict(resources.first_pool_network)
+        written = {**resources.first_pool_network, system_data.FIELD: resources.first_pool_system_data}
         if resources.first_pool_identity:
             written["identity"] = resources.first_pool_identity
         first = replace(
@@ -387,8 +424,14 @@ class ManagedHsms:
 
     def _response(self, call: ArmCall, hsm: ManagedHsm) -> Response:
         document = self._document(call, hsm, self._read_routes())
-        provisioning = document["properties"]["provisioningState"] in {"Provisioning", "Updating"}
+        provisioning = document["properties"]["provisioningState"] in _IN_PROGRESS
         return Response(200, document, POLL_SOON if provisioning else {})
+
+    def _write_response(self, call: ArmCall, hsm: ManagedHsm, operation: str) -> Response:
+        # A deployment polls the resource itself.
+        if call.engine.compat.enforces(compat_rules.HSM_POLLING) and not call.in_deployment:
+            return _accepted(call, hsm, f".{operation}")
+        return self._response(call, hsm)
 
 
 def _report_mistakes(call: ArmCall, body: JsonFields) -> None:
@@ -416,6 +459,6 @@ def _route(hsm: ManagedHsm, routes: Routes) -> HsmRoute:
     return route if route and route.instance_id == hsm.instance_id else HsmRoute("starting")
 
 
-def _accepted(call: ArmCall, hsm: ManagedHsm) -> Response:
+def _accepted(call: ArmCall, hsm: ManagedHsm, suffix: str = "") -> Response:
     location = call.subscription.child(_LOCATIONS, hsm.location)
-    return accepted(call, location.child(_OPERATIONS, hsm.instance_id))
+    return accepted(call, location.child(_OPERATIONS, hsm.instance_id + suffix))

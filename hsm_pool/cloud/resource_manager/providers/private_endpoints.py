@@ -19,12 +19,12 @@ from hsm_pool.cloud.documents import Document, DocumentStore
 from hsm_pool.cloud.messages import ApiError, Response
 from hsm_pool.cloud.resource_manager.fields import location_of
 from hsm_pool.cloud.resource_manager.first_pool import FirstPool
-from hsm_pool.cloud.resource_manager.provider import ArmCall, Handler, ResourceType, not_found
+from hsm_pool.cloud.resource_manager.provider import POLL_SOON, ArmCall, Handler, ResourceType, not_found
 from hsm_pool.cloud.resource_manager.providers import hsm_documents, vaults
 from hsm_pool.cloud.resource_manager.providers.link_targets import HsmTarget, LinkTarget, VaultTarget
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.stored import StoredResources
-from hsm_pool.common import placeholder_text, private_link
+from hsm_pool.common import compat_rules, placeholder_text, private_link
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.private_link import CONNECTIONS, STATE, Connection
 from hsm_pool.common.resource_ids import ResourceId
@@ -35,6 +35,8 @@ _INTERFACE_SUFFIX: Final = f".nic.{placeholder_text.KEY.lower()}"
 _AUTOMATIC, _MANUAL = "privateLinkServiceConnections", "manualPrivateLinkServiceConnections"
 _TARGET: Final = "privateLinkServiceId"
 _PARENT_TYPES: Final = (vaults.TYPE, hsm_documents.TYPE)
+_OPERATION: Final = "kv-operation"
+"""The query parameter with which a connection's URL gives the status of a change to it."""
 
 
 class PrivateEndpoints:
@@ -57,7 +59,9 @@ class PrivateEndpoints:
         types = [replace(self._stored, put=put, patch=None, release=self._disconnect)]
         for parent in _PARENT_TYPES:
             name = f"{parent}/{CONNECTIONS}"
-            types.append(ResourceType(name, _find, _connections, put=self._decide, delete=self._remove))
+            types.append(
+                ResourceType(name, _find, _connections, put=self._decide, delete=self._remove, get=_get)
+            )
         return types
 
     def _put(self, store: Handler, call: ArmCall) -> Response:
@@ -98,7 +102,9 @@ class PrivateEndpoints:
             if connection is None:
                 raise not_found(call.id)
             self._tell_endpoint(call, connection, connection["properties"][STATE])
-        return Response(200, connection)
+        # The change already applies, but Azure's clients expect it to be in progress.
+        connection["properties"]["provisioningState"] = "Updating"
+        return Response(200, connection, {"Azure-AsyncOperation": _status_url(call, "update"), **POLL_SOON})
 
     def _remove(self, call: ArmCall) -> Response:
         with self._changing:
@@ -108,6 +114,9 @@ class PrivateEndpoints:
             self._targets[call.id.parent.type.lower()].remove(call)
             state = {**connection["properties"][STATE], "status": "Disconnected"}
             self._tell_endpoint(call, connection, state)
+        is_hsm = call.id.parent.type.lower() == hsm_documents.TYPE.lower()
+        if is_hsm and call.engine.compat.enforces(compat_rules.HSM_POLLING):
+            return Response(202, None, {"Location": _status_url(call, "delete"), **POLL_SOON})
         return Response(200, connection)
 
     def _tell_endpoint(self, call: ArmCall, connection: Document, state: Document) -> None:
@@ -137,13 +146,34 @@ def _connections(call: ArmCall) -> list[Document]:
     """Return the connections in the parent's document, which the caller must be allowed to read."""
     parent = call.engine.dispatch(call.to(call.id.parent)).result()
     return [
-        {**item, "name": item["id"].rpartition("/")[2], "type": f"{parent['type']}/{CONNECTIONS}"}
+        {
+            **item,
+            "name": item["id"].rpartition("/")[2],
+            "type": f"{parent['type']}/{CONNECTIONS}",
+            "location": parent["location"],
+        }
         for item in parent["properties"].get(CONNECTIONS, [])
     ]
 
 
 def _find(call: ArmCall) -> Document | None:
     return next((item for item in _connections(call) if item["name"].lower() == call.id.name.lower()), None)
+
+
+def _get(call: ArmCall) -> Response:
+    connection = _find(call)
+    operation = call.request.query.get(_OPERATION)
+    if connection is None:
+        if operation == "delete":
+            return Response(204)
+        raise not_found(call.id)
+    if operation == "update":
+        return Response(200, {"status": "Succeeded"})
+    return Response(200, connection)
+
+
+def _status_url(call: ArmCall, operation: str) -> str:
+    return f"{call.url(call.id)}&{_OPERATION}={operation}"
 
 
 def _connection_of(body: JsonFields) -> tuple[str, JsonFields]:

@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from hsm_pool.common import arm_json, firewall, private_link
+from hsm_pool.common import arm_json, firewall, private_link, system_data
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.rest import management_actions
@@ -127,7 +127,7 @@ def _distinct(permissions: Iterable[str]) -> tuple[str, ...]:
     return tuple(found.values())
 
 
-def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None) -> str:
+def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None, now_ms: int) -> str:
     """Serialize a vault's Resource Manager data. An existing vault keeps the parts of its resource ID."""
     source = json.loads(existing.resource or "{}") if existing else request.names
     properties = body.nested("properties")
@@ -141,6 +141,12 @@ def resource(request: RestCall, body: JsonFields, existing: VaultRecord | None) 
             **{part: source[part] for part in retained if part in source},
             "location": body.string("location") or (_location(existing) if existing else LOCATION),
             "tags": body.string_map("tags") or {},
+            system_data.FIELD: system_data.after_write(
+                source,
+                author=request.call.caller.principals[0],
+                time=timestamp(now_ms),
+                creates=existing is None or bool(existing.deleted),
+            ),
             "properties": {
                 name: value for name in (*names, *more) if (value := properties.value.get(name)) is not None
             },
@@ -224,10 +230,7 @@ def document(request: RestCall, vault: VaultRecord, pool_tenant_id: str) -> dict
     tenant = stored.get("properties", {}).get("tenantId", pool_tenant_id)
     return {
         **item(request, vault),
-        "systemData": {
-            "createdAt": timestamp(vault.created_ms),
-            "lastModifiedAt": timestamp(vault.created_ms),
-        },
+        system_data.FIELD: system_data.document(stored, timestamp(vault.created_ms)),
         "properties": {
             "tenantId": tenant,
             "enabledForDeployment": False,

@@ -167,7 +167,7 @@ class ResourceRoutes:
                 vault_restrictions.check_recovery(properties, _require(request, stored, deleted=True))
                 return Recovery(remove_roles=self._compatibility.enforces(compat_rules.RECOVERED_ROLES))
             self._check_policy(request, stored, properties)
-            change = _replacement(request, body, stored)
+            change = _replacement(request, body, stored, self._compatibility.now_ms())
             if stored and not stored.deleted:
                 if not resource_scopes.is_in_group(stored, request.names["group"]):
                     raise VaultExists(
@@ -202,7 +202,7 @@ class ResourceRoutes:
             vault_restrictions.check_update(body.nested("properties"), vault)
             if body.nested("properties").value:
                 self._check_policy(request, vault, merged.nested("properties"))
-            return _replacement(request, merged, vault)
+            return _replacement(request, merged, vault, self._compatibility.now_ms())
 
         return self._change(request, change)
 
@@ -286,7 +286,7 @@ def _require(request: RestCall, stored: VaultRecord | None, *, deleted: bool = F
     return stored
 
 
-def _replacement(request: RestCall, body: JsonFields, stored: VaultRecord | None) -> VaultChange:
+def _replacement(request: RestCall, body: JsonFields, stored: VaultRecord | None, now_ms: int) -> VaultChange:
     """Build the change that replaces a vault's settings with those in the request body."""
     properties = body.nested("properties")
     return VaultChange(
@@ -296,5 +296,5 @@ def _replacement(request: RestCall, body: JsonFields, stored: VaultRecord | None
         replace_policies=True,
         purge_protection=properties.flag("enablePurgeProtection") or False,
         addresses=Networks(firewall.allowed_networks(properties)),
-        resource=documents.resource(request, body, stored),
+        resource=documents.resource(request, body, stored, now_ms),
     )
