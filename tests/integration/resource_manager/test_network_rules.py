@@ -9,6 +9,7 @@ import pytest
 
 from hsm_pool.cloud.messages import Response
 from hsm_pool.cloud.resource_manager import state
+from hsm_pool.cloud.resource_manager.providers import private_endpoints
 from hsm_pool.common import firewall
 from hsm_pool.errors import InvalidField
 from hsm_pool.node.supervision.firewall_files import FirewallFiles
@@ -270,6 +271,19 @@ def test_a_decision_is_a_long_running_operation(site):
     assert after["properties"]["provisioningState"] == "Succeeded"
     assert after["location"] == site.cloud.call("GET", site.vault).result()["location"]
     assert after["etag"] != before["etag"]
+
+
+def test_a_decision_applies_at_once_but_stays_in_progress_in_strict_mode(site, monkeypatch):
+    def progress():
+        connection = site.cloud.call("GET", f"{site.vault}/privateEndpointConnections/link").result()
+        return connection["properties"]["provisioningState"], follow(site, url).result()["status"]
+
+    site.connect().result()
+    site.cloud.enforce("hsm-polling")
+    url = decide(site, "Rejected").headers["Azure-AsyncOperation"]
+    assert (progress(), site.data()) == (("Updating", "InProgress"), BLOCKED)
+    monkeypatch.setattr(private_endpoints, "_UPDATING_SECONDS", 0)
+    assert progress() == ("Succeeded", "Succeeded")
 
 
 def test_deleting_an_hsms_connection_is_a_long_running_operation_in_strict_mode(hsm):

@@ -10,6 +10,7 @@ writes therefore leaves an endpoint that admits nobody, and a retry completes th
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
@@ -37,6 +38,8 @@ _TARGET: Final = "privateLinkServiceId"
 _PARENT_TYPES: Final = (vaults.TYPE, hsm_documents.TYPE)
 _OPERATION: Final = "kv-operation"
 """The query parameter with which a connection's URL gives the status of a change to it."""
+_UPDATING_SECONDS: Final = 20.0
+"""How long an approval or rejection is in progress in strict mode. az waits for about ten seconds."""
 
 
 class PrivateEndpoints:
@@ -51,6 +54,8 @@ class PrivateEndpoints:
         self._stored = StoredResources(documents, _endpoint, None).type(TYPE)
         self._changing = threading.Lock()
         """Keeps another change from running between the writes to an endpoint and to its target."""
+        self._decided_at: dict[str, float] = {}
+        """The monotonic time of each recent approval or rejection in strict mode, by the connection's key."""
 
     def types(self) -> Sequence[ResourceType]:
         """Return the types. An endpoint's children, such as DNS zone groups, are recorded types."""
@@ -60,7 +65,7 @@ class PrivateEndpoints:
         for parent in _PARENT_TYPES:
             name = f"{parent}/{CONNECTIONS}"
             types.append(
-                ResourceType(name, _find, _connections, put=self._decide, delete=self._remove, get=_get)
+                ResourceType(name, _find, _connections, put=self._decide, delete=self._remove, get=self._get)
             )
         return types
 
@@ -92,6 +97,25 @@ class PrivateEndpoints:
         if endpoint and (target := _target_of(JsonFields(endpoint))):
             self._targets[target.type.lower()].disconnect(call, target)
 
+    def _get(self, call: ArmCall) -> Response:
+        connection = _find(call)
+        operation = call.request.query.get(_OPERATION)
+        if connection is None:
+            if operation == "delete":
+                return Response(204)
+            raise not_found(call.id)
+        status = "Succeeded"
+        if call.id.key in self._in_progress():
+            status = "InProgress"
+            connection["properties"]["provisioningState"] = "Updating"
+        if operation == "update":
+            return Response(200, {"status": status}, POLL_SOON)
+        return Response(200, connection)
+
+    def _in_progress(self) -> dict[str, float]:
+        oldest = time.monotonic() - _UPDATING_SECONDS
+        return {key: decided for key, decided in self._decided_at.items() if decided > oldest}
+
     def _decide(self, call: ArmCall) -> Response:
         """Approve or reject a connection. Only its endpoint can create one."""
         with self._changing:
@@ -102,6 +126,8 @@ class PrivateEndpoints:
             if connection is None:
                 raise not_found(call.id)
             self._tell_endpoint(call, connection, connection["properties"][STATE])
+            if call.engine.compat.enforces(compat_rules.HSM_POLLING):
+                self._decided_at = {**self._in_progress(), call.id.key: time.monotonic()}
         # The change already applies, but Azure's clients expect it to be in progress.
         connection["properties"]["provisioningState"] = "Updating"
         return Response(200, connection, {"Azure-AsyncOperation": _status_url(call, "update"), **POLL_SOON})
@@ -158,18 +184,6 @@ def _connections(call: ArmCall) -> list[Document]:
 
 def _find(call: ArmCall) -> Document | None:
     return next((item for item in _connections(call) if item["name"].lower() == call.id.name.lower()), None)
-
-
-def _get(call: ArmCall) -> Response:
-    connection = _find(call)
-    operation = call.request.query.get(_OPERATION)
-    if connection is None:
-        if operation == "delete":
-            return Response(204)
-        raise not_found(call.id)
-    if operation == "update":
-        return Response(200, {"status": "Succeeded"})
-    return Response(200, connection)
 
 
 def _status_url(call: ArmCall, operation: str) -> str:
