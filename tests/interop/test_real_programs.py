@@ -38,6 +38,7 @@ EXAMPLES = [
     pytest.param(("bicep",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep")]),
     pytest.param(("azure-policy",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep", "terraform")]),
     pytest.param(("terraform-identity",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
+    pytest.param(("terraform-private",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
     pytest.param(("terraform-encryption",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
     pytest.param(
         (str(ROOT / "tests/interop/recorded_types"),),
