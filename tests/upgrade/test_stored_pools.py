@@ -181,7 +181,12 @@ def test_vaults_secrets_and_certificates_are_unchanged(stored: StoredPool, snaps
 def test_resource_groups_tags_and_resources_are_unchanged(
     stored: StoredPool, snapshot: dict[str, Any]
 ) -> None:
-    assert lost(stored.content["resources"]["documents"], snapshot["resources"]) == {}
+    # The type of a deleted Managed HSM now has Azure's letter case.
+    before = json.dumps(stored.content["resources"]["documents"])
+    before = before.replace(
+        '"Microsoft.KeyVault/deletedManagedHSMs"', '"Microsoft.Keyvault/deletedManagedHSMs"'
+    )
+    assert lost(json.loads(before), snapshot["resources"]) == {}
     assert snapshot["secret"] == "stored before"
 
 

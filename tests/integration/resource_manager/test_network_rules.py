@@ -13,7 +13,7 @@ from hsm_pool.cloud.resource_manager.providers import private_endpoints
 from hsm_pool.common import firewall
 from hsm_pool.errors import InvalidField
 from hsm_pool.node.supervision.firewall_files import FirewallFiles
-from tests.integration.resource_manager.test_private_endpoints import (
+from tests.support.endpoint_site import (
     BLOCKED,
     CONTRIBUTOR,
     PRIVATE,

@@ -39,7 +39,7 @@ class Resources:
         settings = SimpleNamespace(pool_id=self.served.serving.keyring().pool_id)
         partition: Any = SimpleNamespace(serving=lambda: self.served.serving, settings=settings)
         self.vaults = Vaults(partition)
-        compatibility = SimpleNamespace(enforces=lambda _: False)
+        compatibility = SimpleNamespace(enforces=lambda _: False, now_ms=self.served.serving.now_ms)
         services: Any = SimpleNamespace(
             vaults=self.vaults, roles=Roles(partition), compatibility=compatibility
         )
@@ -112,7 +112,9 @@ def test_a_vault_is_not_reached_through_another_group(resources: Resources, own:
         resources.ask("PUT", wrong, body)
     assert errors.code_of_error(taken.value) == "VaultAlreadyExists"
     resources.ask("DELETE", wrong)
-    assert resources.ask("PATCH", in_group(own.upper(), "teamvault"), {}) == created
+    patched = resources.ask("PATCH", in_group(own.upper(), "teamvault"), {})
+    created["systemData"]["lastModifiedAt"] = patched["systemData"]["lastModifiedAt"]
+    assert patched == created
 
     resources.ask("DELETE", in_group(own))
     recover = {"properties": {"createMode": "recover"}}
