@@ -329,7 +329,8 @@ HSM_RESOURCE: Final = CompatRule(
 HSM_POLLING: Final = CompatRule(
     "hsm-polling",
     "Azure returns 202 with no body when a Managed HSM is created, updated or recovered, and when one of its "
-    "private endpoint connections is deleted.",
+    "private endpoint connections is deleted. An approved or rejected connection of a vault or Managed HSM "
+    "stays in the state Updating for a while.",
     "Poll the URL in the Location header until it stops returning 202, and then get the resource.",
     "The recorded tests of azure-cli.",
     detectable=False,
