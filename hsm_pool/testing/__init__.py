@@ -327,11 +327,12 @@ def mhsm_calls(_mhsm_pool: ManagedHSM) -> Calls:
 
 
 @pytest.fixture
-def managed_hsm_chaos(_mhsm_pool: ManagedHSM) -> Iterator[Chaos]:
+def managed_hsm_chaos(_mhsm_pool: ManagedHSM, request: pytest.FixtureRequest) -> Iterator[Chaos]:
     """Lets a test kill, pause or disconnect partitions of the ``managed_hsm`` pool.
 
     The pool is returned to a healthy state after the test.
     """
-    chaos = _mhsm_pool.chaos()
+    notes = request.config.stash[_NOTES]  # pytest hides the output of a test that passes
+    chaos = _mhsm_pool.chaos(lambda line: notes.append(f"{request.node.nodeid}: {line}"))
     yield chaos
     chaos.heal()

@@ -8,7 +8,7 @@ import secrets
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path
@@ -184,9 +184,9 @@ class ManagedHSM:
         """Return a new gRPC client that authenticates as the pool's client ``name``."""
         return Pool(self.connection, name, **options)
 
-    def chaos(self) -> Chaos:
-        """Return a fault injector for this pool."""
-        return Chaos(self)
+    def chaos(self, note: Callable[[str], None] = print) -> Chaos:
+        """Return a fault injector for this pool. ``note`` is told which writes it could not check."""
+        return Chaos(self, note)
 
     @property
     def _rest(self) -> RestConnection:
@@ -236,11 +236,12 @@ class ProxiedManagedHSM(ManagedHSM):
 class Chaos:
     """Kills, pauses or disconnects one of the pool's three partitions, while the other two keep serving."""
 
-    def __init__(self, pool: ManagedHSM) -> None:
+    def __init__(self, pool: ManagedHSM, note: Callable[[str], None] = print) -> None:
         from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
         self._pool = PoolUnderTest(pool.directory)
         self._stopped: list[tuple[int, int]] = []
+        self._note = note
 
     def kill(self, partition: int) -> None:
         """Kill a partition (SIGKILL). It restarts automatically."""
@@ -282,7 +283,7 @@ class Chaos:
         """
         from hsm_pool.tools.chaos.background import inject_faults
 
-        with inject_faults(self._pool.directory, faults, every_seconds, seed) as injected:
+        with inject_faults(self._pool.directory, faults, every_seconds, seed, self._note) as injected:
             yield injected
 
     strikes = inject_faults

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import threading
 import warnings
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
@@ -25,9 +25,16 @@ _LINES_MAX: Final = 20
 
 @contextmanager
 def inject_faults(
-    directory: Path, faults: Sequence[str], every_seconds: float, seed: int | None
+    directory: Path,
+    faults: Sequence[str],
+    every_seconds: float,
+    seed: int | None,
+    note: Callable[[str], None] = print,
 ) -> Iterator[list[FaultRecord]]:
-    """Inject faults into a running pool. See ``managed_hsm_chaos.inject_faults`` for the arguments."""
+    """Inject faults into a running pool. See ``managed_hsm_chaos.inject_faults`` for the arguments.
+
+    ``note`` receives a line that names the writes which were not checked, if there are any.
+    """
     plan = Plan(faults=tuple(faults) or DEFAULT_FAULTS, every_seconds=every_seconds)
     pool, stop = PoolUnderTest(directory), threading.Event()
     for name in plan.named_faults():
@@ -59,4 +66,4 @@ def inject_faults(
     if "acknowledged_writes_lost" in writes.not_checked:
         warnings.warn("chaos: lost writes were not checked: no audit log is complete", stacklevel=1)
     elif writes.not_checked:
-        print(f"chaos: not checked: {', '.join(writes.not_checked)}")
+        note(f"chaos: not checked: {', '.join(writes.not_checked)}")

@@ -134,7 +134,8 @@ class Result:
         load = f"{self.operations:,} operations"
         if self.plan.workloads == ("program",):
             load = f"{self.details['program']['runs']:,} runs of the program"
-        text = f"{load}, {self.faults_injected} faults"
+        noun = "fault" if self.faults_injected == 1 else "faults"
+        text = f"{load}, {self.faults_injected} {noun}"
         if "idle_periods_asleep" in self.not_checked:
             return f"{text}, {len(self.idle_periods)} idle periods (sleep not checked)"
         if self.idle_periods:

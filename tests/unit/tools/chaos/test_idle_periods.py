@@ -217,7 +217,7 @@ def test_the_report_counts_and_describes_the_periods() -> None:
     document = result.as_document()
     assert (document["idle_periods"], document["idle_periods_asleep"]) == (2, 1)
     assert "--idle=15" in document["replay"].split()
-    assert result.counted == "9 operations, 1 faults, 2 idle periods (1 asleep)"
+    assert result.counted == "9 operations, 1 fault, 2 idle periods (1 asleep)"
     assert "<td>idle for 16.0 s, the pool slept; kill-node, node agent 1, at the end</td>" in page(result)
     assert "<title>idle for 30.0 s, the pool did not sleep</title>" in page(result)
 

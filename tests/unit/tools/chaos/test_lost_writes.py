@@ -183,6 +183,14 @@ def test_the_checker_does_not_use_up_an_injected_error(target, administrator, pr
     assert [fault.matched for fault in administrator.list_faults()] == [0]
 
 
+def test_the_caller_is_told_what_was_not_checked(target, program):
+    notes = []
+    with inject_faults(target.directory, ["kill-partition"], 3600, 1, notes.append):
+        program.create_key("updated", key_type="EC", curve="P-256")
+        program.update_key("updated", tags={"a": "b"})
+    assert notes == ["chaos: not checked: the program's KeyUpdate writes"]
+
+
 def test_an_incomplete_log_is_a_warning_and_not_a_pass(target, program, monkeypatch):
     monkeypatch.setattr(Committed, "add", lambda log, _: setattr(log, "has_gap", True))
     with (
