@@ -79,7 +79,7 @@ def create(output: str, partition: int, common: CommonOptions) -> None:
             "parts": backup.parts,
             "bytes": backup.bytes_written,
         },
-        text=f"{format_count(backup.keys, 'key')} in {output} ({backup.bytes_written:,} bytes)",
+        text=f"{format_count(backup.keys, 'object')} in {output} ({backup.bytes_written:,} bytes)",
         next_steps=f"mhsm backup check --from {quote(output)}",
     )
 
@@ -98,7 +98,7 @@ def check(location: str, common: CommonOptions) -> None:
     command = "restore-key NAME" if counts.keys_replaced else "restore"
     common.report(
         {"keys": counts.keys, "keys_replaced": counts.keys_replaced, **_manifest_summary(manifest)},
-        text=f"{format_count(counts.keys, 'key')} can be restored; "
+        text=f"{format_count(counts.keys, 'object')} can be restored; "
         f"a full restore destroys the {counts.keys_replaced} here",
         next_steps=f"mhsm backup {command} --from {quote(location)}",
     )
@@ -128,9 +128,8 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
             lmk_hint = "\nmhsm payment status"
         elif source_pool_id != pool.connection.pool_id:
             lmk_hint = "\nif the backup has Payment HSM LMKs, restart the pool with --payment to use them"
-        prompt = (
-            f"destroy the {format_count(counts.keys_replaced, 'key')} of this pool and restore {counts.keys}?"
-        )
+        replaced = format_count(counts.keys_replaced, "object")
+        prompt = f"destroy the {replaced} of this pool and restore {counts.keys}?"
         if not yes and not confirmed(prompt, f"mhsm backup restore --from {quote(location)} --yes"):
             fail("nothing was done")
         with interruptible(), progress_bars(as_json=common.as_json) as progress:
@@ -140,7 +139,7 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
                 _fail_if_restoring(pool, location)
                 raise
         principals, steps = _find_lost_access(pool, source, source_pool_id)
-    text = "1 key is restored" if counts.keys == 1 else f"{counts.keys} keys are restored"
+    text = "1 object is restored" if counts.keys == 1 else f"{counts.keys} objects are restored"
     common.report(
         {"restore": restore_progress.to_document(state), "principals_without_access": principals},
         text=text,

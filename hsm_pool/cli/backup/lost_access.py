@@ -10,7 +10,7 @@ import json
 from collections import defaultdict
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.client import principal_names
@@ -34,6 +34,12 @@ class LostAccess:
     principal_id: str
     name: str
     commands: list[str]
+
+
+class _Grant(NamedTuple):
+    create: str
+    """The command that repeats a role assignment or access policy. It lacks only --assignee."""
+    delete: str
 
 
 def save_names(connection: Connection, location: Location) -> None:
@@ -64,7 +70,11 @@ def find(pool: Pool, location: Location, source_pool_id: str) -> list[LostAccess
             new_id = "NEW-OBJECT-ID"
             if name:
                 new_id = object_id(connection.pool_id, name)
-            commands = [f"{grant} --assignee {new_id}" for grant in grants]
+            commands = [f"{grant.create} --assignee {new_id}" for grant in grants]
+            if (
+                name
+            ):  # otherwise the next recovery would offer this access again, even if it was revoked since
+                commands += [grant.delete for grant in grants]
             found.append(LostAccess(principal_id, name, commands))
     return found
 
@@ -74,7 +84,7 @@ def next_steps(lost: LostAccess) -> list[str]:
     if lost.principal_id.startswith(_CLIENT):
         hint = f"{lost.principal_id} has its roles, but needs a certificate of this pool"
     elif lost.name:
-        hint = f"{lost.name} has a new object id in this pool; to give it the access that it had, run:"
+        hint = f"{lost.name} has a new object id in this pool; to move its access to that id, run:"
     else:
         hint = (
             f"{lost.principal_id} is unknown in this pool; if that principal has a new object id "
@@ -91,14 +101,15 @@ def _saved_names(location: Location) -> list[str]:
         return []  # missing or damaged; the commands then have a placeholder
 
 
-def _grant_commands(pool: Pool) -> dict[str, list[str]]:
-    """Return, by principal, the commands that repeat its grants. They lack only --assignee."""
-    commands: dict[str, list[str]] = defaultdict(list)
+def _grant_commands(pool: Pool) -> dict[str, list[_Grant]]:
+    """Return each principal's grants."""
+    commands: dict[str, list[_Grant]] = defaultdict(list)
     for assignment in pool.list_role_assignments(""):
         options = f" --role {quote(assignment.role_definition_id)} --scope {quote(assignment.scope)}"
         if assignment.condition:
             options += f" --condition {quote(' '.join(assignment.condition.splitlines()))}"
-        commands[assignment.principal_id].append(f"mhsm role assignment create{options}")
+        delete = f"mhsm role assignment delete {quote(assignment.name)} --scope {quote(assignment.scope)}"
+        commands[assignment.principal_id].append(_Grant(f"mhsm role assignment create{options}", delete))
     for vault in pool.list_vaults():
         # A vault can have several policies for one principal, and set-policy replaces them all.
         permissions: dict[str, str] = defaultdict(str)
@@ -106,5 +117,7 @@ def _grant_commands(pool: Pool) -> dict[str, list[str]]:
             for permission in policy.permissions:
                 permissions[policy.principal_id] += f" --permission {quote(permission)}"
         for principal_id, options in permissions.items():
-            commands[principal_id].append(f"mhsm vault set-policy {quote(vault.name)}{options}")
+            create = f"mhsm vault set-policy {quote(vault.name)}{options}"
+            delete = f"mhsm vault set-policy {quote(vault.name)} --assignee {quote(principal_id)}"
+            commands[principal_id].append(_Grant(create, delete))
     return commands

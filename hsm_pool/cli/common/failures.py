@@ -11,6 +11,7 @@ from hsm_pool.cloud.client import CloudError, OutcomeUnknown
 from hsm_pool.errors import (
     AlreadyActivated,
     AvailabilityError,
+    BackupRefused,
     Cause,
     CeremonyState,
     DisallowedByPolicy,
@@ -59,6 +60,10 @@ _ALWAYS: dict[type[Exception], tuple[str, int]] = {
     NotAClientDirectory: ("use --data-dir to select the operator's directory\nmhsm help machines", FAILED),
     NoClient: ("mhsm client create --help", FAILED),
     PoolLocked: ("mhsm security-domain init-recovery --output attempt.json", LOCKED),
+    BackupRefused: (
+        "a lost pool's backup needs a new pool with its security domain\nmhsm help recovery",
+        FAILED,
+    ),
     QuorumMissing: ("mhsm security-domain submit-share --help", QUORUM),
     SubmissionRefused: ("give each officer's own certificate and key, once", QUORUM),  # on this machine
     NotTestingPool: ("create one in another --data-dir\nmhsm help test-controls", FAILED),

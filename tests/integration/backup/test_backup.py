@@ -442,14 +442,14 @@ def test_the_backup_commands(
     location = str(tmp_path / "backup")
     assert '"keys": 8' in mhsm("backup", "create", "--output", location, *at, "--json").stdout
     assert mhsm("backup", "create", "--output", location, *at, check=False).returncode == 1
-    assert "8 keys can be restored" in mhsm("backup", "check", "--from", location, *at).stdout
+    assert "8 objects can be restored" in mhsm("backup", "check", "--from", location, *at).stdout
     mhsm("key", "backup", "wrap", "--output", str(tmp_path / "wrap.backup"), *at)
     mhsm("key", "delete", "wrap", *at)
     mhsm("key", "purge", "wrap", "--yes", *at)
     mhsm("key", "restore", "--file", str(tmp_path / "wrap.backup"), *at)
     assert "there was no restore" in mhsm("backup", "status", *at).stdout
     assert mhsm("backup", "cancel", *at, check=False).returncode == 1
-    assert "8 keys are restored" in mhsm("backup", "restore", "--yes", "--from", location, *at).stdout
+    assert "8 objects are restored" in mhsm("backup", "restore", "--yes", "--from", location, *at).stdout
     assert "done" in mhsm("backup", "status", *at).stdout
     interrupt_a_restore(Path(location), at)
     mhsm("key", "purge", "gone", "--yes", *at)

@@ -142,6 +142,8 @@ def test_no_hint_prevents_the_recovery_and_the_restore_returns_the_same_access(
         run(new, command)
     assert access(new, "app") == access(lost, "app")
     run(new, "key list --as billing")
+    for listing in ("role assignment list --json", "vault list --json"):
+        assert principal(lost, "app") not in run(new, listing).stdout
 
     # The list of names is optional and not authenticated: a wrong name must not get another's access.
     for content in ('["intruder"]', "damaged", None):
