@@ -56,6 +56,11 @@ def test_keys_and_jobs_of_an_hsm_need_no_api_version(hsm: RestClient, owner: Res
     assert "api-version" in in_vault.value["error"]["message"]
 
 
+def test_a_vaults_own_routes_need_no_api_version(hsm: RestClient, owner: RestSession) -> None:
+    reply = hsm.call("GET", "/_mhsm/policyFacts/keys", version="", Host="shop.vault.localhost")
+    assert reply.status == 200, reply.value
+
+
 def operations(client: RestClient, method: str, path: str, body: Any = None) -> set[str]:
     reply = client.call(method, path, body)
     assert reply.status == 200, reply.value

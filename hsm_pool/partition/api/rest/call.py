@@ -30,9 +30,8 @@ from security_domain.errors import InvalidFile
 API_VERSION: Final = re.compile(r"7\.\d(-preview(\.\d)?)?|20\d\d-\d\d-\d\d(-preview)?", re.ASCII)
 """Matches every API version that Managed HSM clients send. All versions have the same routes here."""
 OWN_ROUTES: Final = "/_mhsm/"
-"""Prefix of the simulator's own routes."""
+"""Prefix of the simulator's own routes, which need no api-version."""
 _API_VERSION_OPTIONAL: Final = (
-    OWN_ROUTES,
     "/keys/<name>",  # Microsoft's OpenSSL engine and provider omit it
     "/securitydomain/download/pending",  # Terraform's azurerm provider omits it
     "/securitydomain/upload/pending",
@@ -245,6 +244,8 @@ class RestCall:
 
 
 def requires_api_version(route_path: str, *, in_vault: bool) -> bool:
+    if route_path.startswith(OWN_ROUTES):
+        return False
     return in_vault or not route_path.startswith(_API_VERSION_OPTIONAL)
 
 
