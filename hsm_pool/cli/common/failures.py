@@ -46,6 +46,7 @@ _SHARE_REFUSED_BECAUSE = {
     "mhsm security-domain status\nmhsm security-domain fetch-file --output FILE",
 }
 DOWNLOAD = inactive_pool.DOWNLOAD
+_OTHER_DOMAIN = "a lost pool's backup needs a new pool with its security domain\nmhsm help recovery"
 _STOP = "stop: find out who produced it; mhsm help attestation"
 _OTHER_MEASUREMENT = (
     "the partition runs a different version of mhsm: pass --firmware-repository with the publisher's "
@@ -60,10 +61,7 @@ _ALWAYS: dict[type[Exception], tuple[str, int]] = {
     NotAClientDirectory: ("use --data-dir to select the operator's directory\nmhsm help machines", FAILED),
     NoClient: ("mhsm client create --help", FAILED),
     PoolLocked: ("mhsm security-domain init-recovery --output attempt.json", LOCKED),
-    BackupRefused: (
-        "a lost pool's backup needs a new pool with its security domain\nmhsm help recovery",
-        FAILED,
-    ),
+    BackupRefused: (_OTHER_DOMAIN, FAILED),
     QuorumMissing: ("mhsm security-domain submit-share --help", QUORUM),
     SubmissionRefused: ("give each officer's own certificate and key, once", QUORUM),  # on this machine
     NotTestingPool: ("create one in another --data-dir\nmhsm help test-controls", FAILED),

@@ -187,7 +187,7 @@ def test_the_caller_is_told_what_was_not_checked(target, program):
     notes = []
     with inject_faults(target.directory, ["kill-partition"], 3600, 1, notes.append):
         program.create_key("updated", key_type="EC", curve="P-256")
-        program.update_key("updated", tags={"a": "b"})
+        program.update_key("keys/updated", tags={"a": "b"})
     assert notes == ["chaos: not checked: the program's KeyUpdate writes"]
 
 
