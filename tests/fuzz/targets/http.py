@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import deque
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import MagicMock
 
@@ -63,7 +64,7 @@ def _respond(request: HttpRequest) -> HttpResponse:
     headers = {"WWW-Authenticate": _CHALLENGE(host)}
     with contextlib.suppress(InvalidField, NoSuchPath, NoSuchMethod):
         _, names = (_VAULT_ROUTER if vault_of(host) else _ROUTER).find(request.method, request.parts)
-        call = RestCall(request, None, names)  # type: ignore[arg-type]
+        call = RestCall(request, SimpleNamespace(vault=vault_of(host)), names)  # type: ignore[arg-type]
         headers["Location"] = call.url("/keys", maxresults=call.page_size())
         call.position()
         call.page("/keys", [], "last")

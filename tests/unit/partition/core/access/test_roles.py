@@ -110,7 +110,7 @@ def test_the_built_in_roles_are_azures() -> None:
     )
     for name, role in found.items():
         actions = {action.value for action in role.data_actions}
-        assert actions == role_tables.ALLOWED[name.removeprefix("Managed HSM ")], name
+        assert actions == role_tables.LISTED[name.removeprefix("Managed HSM ")], name
     assert {action.value for action in DataAction} == role_tables.ACTIONS
 
 
