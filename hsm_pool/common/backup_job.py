@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 JOBS_PATH: Final = "/backup-jobs"
-RUNNING: Final = "running"
-"""In place of a job id, selects any backup or restore that is in progress, except a pre-check."""
+OVERLAP_HEADER: Final = "x-mhsm-overlaps"
+"""In the response that starts a job, it shows that another backup or restore was in progress."""
 
 Status = Literal["InProgress", "Succeeded", "Failed"]
 

@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final, NamedTuple
 
 from hsm_pool.cloud import internal_errors
-from hsm_pool.common.backup_job import RUNNING, BackupJob, Status
+from hsm_pool.common.backup_job import BackupJob, Status
 from hsm_pool.errors import MHSMError
 
 JOB_SECONDS_MAX: Final = 3_000.0
@@ -33,6 +33,10 @@ _SHORTEST_SECONDS: Final = 2.0
 
 class TooManyJobs(Exception):
     """The maximum number of jobs is already in progress."""
+
+
+class JobOverlaps(Exception):
+    """A backup or restore is in progress, and the request is ``exclusive``."""
 
 
 class Outcome(NamedTuple):
@@ -83,32 +87,37 @@ class BackupCourier:
         self._lock = threading.Lock()
         self._last_centiseconds = 0
 
-    def begin(self, request: Mapping[str, Any]) -> dict[str, Any]:
+    def begin(self, request: Mapping[str, Any]) -> tuple[dict[str, Any], bool]:
         """Start a job; see :meth:`BackupJobs.begin` for the request format.
 
+        Returns:
+            The job's status, and whether it overlaps another job. Pre-checks overlap nothing.
+
         Raises:
+            JobOverlaps: It would overlap another job, and the request does not allow that.
             TooManyJobs: The maximum number of jobs is already in progress.
         """
+        is_check = request.get("kind") in {"check_backup", "check_restore"}
         with self._lock:
+            transfers = [known.status().status for known in self._jobs.values() if not known.is_check]
+            overlaps = not is_check and "InProgress" in transfers
+            if overlaps and request.get("exclusive"):
+                raise JobOverlaps
             if sum(known.in_progress for known in self._jobs.values()) >= _RUNNING_MAX:
                 raise TooManyJobs
             self._last_centiseconds = max(self._last_centiseconds + 1, int(time.time() * 100))
-            is_check = request.get("kind") in {"check_backup", "check_restore"}
             job = _Job({**request, "centiseconds": self._last_centiseconds}, is_check)
             self._jobs[job.job_id] = job
             finished = [job_id for job_id, known in self._jobs.items() if not known.in_progress]
             for job_id in finished[: max(0, len(self._jobs) - _RETAINED_JOBS_MAX)]:
                 del self._jobs[job_id]
         threading.Thread(target=self._run, args=(job,), name=f"backup-{job.job_id}", daemon=True).start()
-        return asdict(job.status())
+        return asdict(job.status()), overlaps
 
     def get(self, job_id: str) -> dict[str, Any] | None:
         """Return a job's status, or None if the id is unknown."""
         with self._lock:
             job = self._jobs.get(job_id)
-            if job_id == RUNNING:
-                transfers = (known for known in self._jobs.values() if not known.is_check)
-                job = next((known for known in transfers if known.status().status == "InProgress"), None)
         return asdict(job.status()) if job else None
 
     def _run(self, job: _Job) -> None:

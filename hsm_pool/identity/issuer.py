@@ -54,12 +54,12 @@ from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.settings import API_CERTIFICATE
 from hsm_pool.common import azure_hosts, development_authority, logs
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.backup_job import JOBS_PATH
+from hsm_pool.common.backup_job import JOBS_PATH, OVERLAP_HEADER
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.common.settings import REQUESTED_RESOURCE_CLAIM, TokenIssuerSettings, listened_on
 from hsm_pool.identity import attestation_authority, azure_directory
 from hsm_pool.identity.attestation_authority import AttestationAuthority
-from hsm_pool.identity.backup_courier import DOWNLOADS, BackupCourier, Outcome, TooManyJobs
+from hsm_pool.identity.backup_courier import DOWNLOADS, BackupCourier, JobOverlaps, Outcome, TooManyJobs
 from hsm_pool.identity.issuer_files import (
     ATTESTATION_KEY,
     KEYS_PATH,
@@ -381,9 +381,12 @@ class _Handler(RequestHandler):
             self._send_json(403, {"error": "access_denied"})
             return
         try:
-            self._send_json(202, self.server.courier.begin(json.loads(body)))
+            job, overlaps = self.server.courier.begin(json.loads(body))
+            self._send_json(202, job, [(OVERLAP_HEADER, "true")] if overlaps else [])
         except (ValueError, KeyError, TypeError, RecursionError):
             self._send_json(400, {"error": "invalid_request"})
+        except JobOverlaps:
+            self._send_json(409, {"error": "job_in_progress"})
         except TooManyJobs:
             self._send_json(429, {"error": "too_many_jobs"})
 

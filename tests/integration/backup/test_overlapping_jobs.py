@@ -2,55 +2,52 @@
 
 from __future__ import annotations
 
+import socket
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from hsm_pool.common.backup_job import RUNNING, BackupJob
 from hsm_pool.identity import backup_courier
-from hsm_pool.identity.backup_courier import BackupCourier, Outcome
+from hsm_pool.identity.backup_courier import BackupCourier, JobOverlaps, Outcome
 from tests.support.rest_client import RestClient
-from tests.support.running_pool import until
+from tests.support.running_pool import RunningPool, until
 
-STORAGE = {"storageResourceUri": "https://localhost/account/backups", "useManagedIdentity": True}
+JSON = {"Content-Type": "application/json"}
 
 
-@pytest.fixture
-def courier(monkeypatch):
-    """A courier whose jobs run until the test ends, or sets ``finish``."""
+def test_only_a_transfer_in_progress_is_overlapped(monkeypatch):
     monkeypatch.setattr(backup_courier, "_SHORTEST_SECONDS", 0)
     finish = threading.Event()
-    created = BackupCourier(lambda _: finish.wait(60) and Outcome())
-    created.finish = finish
-    yield created
-    finish.set()
-
-
-def test_only_a_transfer_in_progress_counts(courier):
-    courier.begin({"kind": "check_backup"})
-    assert courier.get(RUNNING) is None
-    job = courier.begin({"kind": "restore_key"})
-    assert courier.get(RUNNING)["job_id"] == job["job_id"]
-    courier.finish.set()
-    until(lambda: courier.get(RUNNING) is None, 30, "the end of the job")
-
-
-@pytest.mark.parametrize(("strict", "status"), [(False, 202), (True, 409)])
-def test_a_second_job_is_a_finding(api_pool, courier, monkeypatch, strict, status):
-    services = api_pool.servers[0].services
-    monkeypatch.setattr(services.backup_jobs, "is_busy", lambda: courier.get(RUNNING) is not None)
-    monkeypatch.setattr(
-        services.backup_jobs, "begin", lambda kind, *_, **__: BackupJob(**courier.begin({"kind": kind}))
+    courier = BackupCourier(lambda _: finish.wait(60) and Outcome())
+    try:
+        started = [courier.begin({"kind": kind}) for kind in ("check_backup", "restore_key", "check_restore")]
+        assert [overlaps for _, overlaps in started] == [False] * 3
+        with pytest.raises(JobOverlaps):
+            courier.begin({"kind": "backup", "exclusive": True})
+        started.append(courier.begin({"kind": "backup"}))
+        assert started[-1][1]
+    finally:
+        finish.set()
+    until(
+        lambda: all(courier.get(job["job_id"])["ended_at"] for job, _ in started), 30, "the end of the jobs"
     )
-    monkeypatch.setattr(services.compatibility, "strict_rules", ("one-backup-job",) if strict else ())
-    caller = RestClient(api_pool)
-    with api_pool.client("administrator") as administrator:
+    assert not courier.begin({"kind": "backup", "exclusive": True})[1]
 
-        def is_reported():
-            return "one-backup-job" in {finding.rule for finding in administrator.compat_findings()}
 
-        administrator.clear_compat_findings()
-        assert [caller.call("POST", path, STORAGE).status for path in ("/backup", "/prebackup")] == [202, 202]
-        assert not is_reported()
-        assert caller.call("POST", "/backup", STORAGE).status == status
-        assert is_reported()
+@pytest.mark.pool
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.parametrize(("option", "statuses"), [("--no-strict", [202] * 3), ("--strict", [202, 409, 409])])
+def test_simultaneous_jobs_are_a_finding(make_pool, officers, option, statuses):
+    pool: RunningPool = make_pool(options=(option,))
+    pool.up()
+    pool.activate(officers, 2)
+    caller = RestClient(pool)
+    with socket.create_server(("127.0.0.1", 0)) as silent, ThreadPoolExecutor(3) as threads:
+        url = f"https://127.0.0.1:{silent.getsockname()[1]}/account/backups"
+        body = {"storageResourceUri": url, "useManagedIdentity": True}
+        replies = threads.map(lambda index: caller.at(index).call("POST", "/backup", body, **JSON), range(3))
+        assert sorted(reply.status for reply in replies) == statuses
+    with pool.client("administrator") as administrator:
+        assert "one-backup-job" in {finding.rule for finding in administrator.compat_findings()}

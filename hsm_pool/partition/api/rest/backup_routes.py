@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import Any, Final
 
 from hsm_pool import limits
@@ -65,18 +66,27 @@ class BackupRoutes:
         operation = "backup" if kind in {"backup", "check_backup"} else "restore"
         request.url("")  # reject an invalid Host header before the job starts
         address, host = request.http.address, request.http.headers.get("host", "")
-        location = _storage(storage)
-        if kind not in {"check_backup", "check_restore"} and self._jobs.is_busy():
-            self._report_overlap(request, operation)
-        job = self._jobs.begin(kind, request.token, location, folder, key, address=address, host=host)
-        return _job_response(request, job, operation, 202)
-
-    def _report_overlap(self, request: RestCall, operation: str) -> None:
         rule = compat_rules.ONE_BACKUP_JOB
         message = f"started a {operation} while another job was in progress"
-        self._compatibility.record(rule, "", message, request.http.headers.get("user-agent", ""))
-        if self._compatibility.enforces(rule):
-            raise Violation(rule, message, 409, "Conflict", error_type=RestoreState).error()
+        user_agent = request.http.headers.get("user-agent", "")
+        report = partial(self._compatibility.record, rule, "", message, user_agent)
+        try:
+            job, overlaps = self._jobs.begin(
+                kind,
+                request.token,
+                _storage(storage),
+                folder,
+                key,
+                address=address,
+                host=host,
+                exclusive=self._compatibility.enforces(rule),
+            )
+        except RestoreState:
+            report()
+            raise Violation(rule, message, 409, "Conflict", error_type=RestoreState).error() from None
+        if overlaps:
+            report()
+        return _job_response(request, job, operation, 202)
 
     def _backup_status(self, request: RestCall) -> Response:
         return _job_response(request, self._jobs.get(request.names["job"]), "backup")

@@ -15,9 +15,9 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, Final, Literal
 
 from hsm_pool.common import issuer_server
-from hsm_pool.common.backup_job import JOBS_PATH, RUNNING, BackupJob
+from hsm_pool.common.backup_job import JOBS_PATH, OVERLAP_HEADER, BackupJob
 from hsm_pool.common.settings import PartitionSettings
-from hsm_pool.errors import BackupJobNotFound, CourierMissing, CourierUnavailable, Overloaded
+from hsm_pool.errors import BackupJobNotFound, CourierMissing, CourierUnavailable, Overloaded, RestoreState
 
 _SECONDS: Final = 5.0
 _BYTES_MAX: Final = 64 * 1024
@@ -46,8 +46,17 @@ class BackupJobs:
         self._identity = settings.client_plane
 
     def begin(
-        self, kind: Kind, token: str, storage: Storage, folder: str, key: str, *, address: str, host: str
-    ) -> BackupJob:
+        self,
+        kind: Kind,
+        token: str,
+        storage: Storage,
+        folder: str,
+        key: str,
+        *,
+        address: str,
+        host: str,
+        exclusive: bool,
+    ) -> tuple[BackupJob, bool]:
         """Submit a job to the backup courier, the service that copies backups to and from Blob Storage.
 
         Args:
@@ -58,14 +67,27 @@ class BackupJobs:
             key: The key to restore, for a selective restore.
             address: The source address of the request, which identifies an isolated run.
             host: The request's Host header.
+            exclusive: Whether to reject the job if a backup or restore is in progress.
+
+        Returns:
+            The job, and whether it overlaps such a job.
 
         Raises:
+            RestoreState: The job is exclusive, and would overlap another.
             CourierMissing: The pool does not run the cloud process, which hosts the courier.
             CourierUnavailable: The courier is unreachable or rejected the request.
             Overloaded: The courier has reached its job limit.
         """
-        request = {"kind": kind, "token": token, "storage": asdict(storage), "folder": folder, "key": key}
-        request |= {"address": address, "host": host}
+        request = {
+            "kind": kind,
+            "token": token,
+            "storage": asdict(storage),
+            "folder": folder,
+            "key": key,
+            "address": address,
+            "host": host,
+            "exclusive": exclusive,
+        }
         return self._request(self._url, json.dumps(request).encode())
 
     def get(self, job_id: str) -> BackupJob:
@@ -78,17 +100,10 @@ class BackupJobs:
         """
         if not _JOB_ID.fullmatch(job_id):
             raise BackupJobNotFound("no backup or restore job has this id")
-        return self._request(f"{self._url}/{job_id}", None)
+        job, _ = self._request(f"{self._url}/{job_id}", None)
+        return job
 
-    def is_busy(self) -> bool:
-        """Return whether a backup or restore is in progress. Raises the same errors as :meth:`begin`."""
-        try:
-            self._request(f"{self._url}/{RUNNING}", None)
-        except BackupJobNotFound:
-            return False
-        return True
-
-    def _request(self, url: str, content: bytes | None) -> BackupJob:
+    def _request(self, url: str, content: bytes | None) -> tuple[BackupJob, bool]:
         if not self._url:
             raise CourierMissing(
                 "Blob Storage is available only if the pool runs the development token issuer: "
@@ -98,12 +113,14 @@ class BackupJobs:
         try:
             with opener.open(url, content, timeout=_SECONDS) as response:
                 fields: dict[str, Any] = json.loads(response.read(_BYTES_MAX))
-                return BackupJob(**fields)
+                return BackupJob(**fields), OVERLAP_HEADER in response.headers
         except urllib.error.HTTPError as error:
             if error.code == 404:
                 raise BackupJobNotFound(
                     "no such job: the backup or restore job may have been lost in a pool restart"
                 ) from None
+            if error.code == 409:
+                raise RestoreState("another backup or restore job is in progress") from None
             if error.code == 429:
                 raise Overloaded(
                     "the cloud process, which transfers backups, has reached its job limit"
