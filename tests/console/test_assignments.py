@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from hsm_pool.console.clients import Clients
+from hsm_pool.node.supervision.firewall_files import FirewallFiles
 from tests.console import served
 from tests.console.served import Visitor
 from tests.support.azure_rbac import (
@@ -55,6 +56,18 @@ def test_a_denial_names_the_scopes_that_lack_a_role(console, api_pool, administr
     assert re.search(r"Owner subscription \S+ Lacks the permission", page)
     assert re.search(rf"Secrets User vault {other_name} \S+ Applies to another scope", page)
     assert f"these scopes: vault {name}, its resource group, subscription, whole pool." in page
+
+
+def test_a_denial_by_the_hsms_firewall_suggests_no_role(console, api_pool):
+    caller = Principal(api_pool)
+    FirewallFiles().update(api_pool.directory, {"publicNetworkAccess": "Disabled"})
+    try:
+        assert caller.rest.call("GET", "/keys", Host="any.managedhsm.azure.net").status == 403
+    finally:
+        FirewallFiles().update(api_pool.directory, {})
+    page = newest_request(console, caller, "Denied")
+    assert "firewall does not admit the caller" in page
+    assert "Missing permission" not in page
 
 
 def test_an_allowed_request_names_the_scope_that_granted_it(console, api_pool, administrator, vault):
