@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
@@ -29,8 +30,9 @@ def azure_lines(connection: Connection, records: Iterable[AuditRecord]) -> Itera
             continue
         if vault not in resources:
             path = f"vaults/{vault}" if vault else "managedHSMs/unknown"
-            group = f"/subscriptions/{connection.pool_id}/resourceGroups/unknown"
-            resources[vault] = Resource(f"{group}/providers/Microsoft.KeyVault/{path}", connection.pool_id)
+            tenant_id = str(uuid.UUID(connection.pool_id))
+            group = f"/subscriptions/{tenant_id}/resourceGroups/unknown"
+            resources[vault] = Resource(f"{group}/providers/Microsoft.KeyVault/{path}", tenant_id)
         yield from to_lines(record, resources[vault])
 
 

@@ -65,7 +65,10 @@ def create(
         MHSMError: The caller may not read the first pool's logs, or none of its partitions responds.
     """
     connection, inventory, gaps = pool.connection, Inventory(), set[str]()
-    first = connection.gateway.hsm_name if connection.gateway else cloud_settings.DEFAULT_NAME
+    if connection.gateway:
+        first = connection.gateway.hsm_name
+    else:  # such as a Managed HSM that Resource Manager created
+        first = cloud_settings.load(Path(connection.data_directory)).hsm_name
 
     def report_gap(hsm: str, reason: str) -> None:
         gaps.add(f"{hsm}: {reason}")
