@@ -298,7 +298,7 @@ def crypto_cases() -> Iterator[Case]:
     yield Case("encrypt: algorithm that wraps", "Encrypt", encrypt("keys/oct", "A256KW", b""), algorithm)
     yield Case("wrap: algorithm that encrypts", "WrapKey", wrap("keys/oct", "A256GCM", bytes(32)), algorithm)
     yield Case("sign: not permitted", "Sign", sign("keys/verifier"), not_permitted)
-    yield Case("sign: an oct key", "Sign", sign("keys/oct"), not_permitted)
+    yield Case("sign: an oct key", "Sign", sign("keys/oct"), algorithm)
     yield Case("encrypt: not permitted", "Encrypt", encrypt("keys/decrypter", "A256GCM", b""), not_permitted)
     yield Case("wrap: not permitted", "WrapKey", wrap("keys/decrypter", "A256KW", bytes(32)), not_permitted)
     for state in ("disabled", "early", "expired"):

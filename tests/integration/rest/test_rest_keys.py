@@ -182,7 +182,7 @@ def test_the_setting_is_persisted(user: RestClient) -> None:
         body_of(user.call("PATCH", path, {"value": value}))
         assert [body_of(user.at(index).call("GET", path))["value"] for index in range(3)] == [value] * 3
     refused(user.call("PATCH", path, {"value": "perhaps"}), 400, "BadParameter")
-    refused(user.call("GET", "/settings/other"), 400, "BadParameter")
+    refused(user.call("GET", "/settings/other"), 400, "InvalidSetting")
 
 
 @pytest.mark.parametrize(
