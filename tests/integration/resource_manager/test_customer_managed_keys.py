@@ -7,12 +7,11 @@ from dataclasses import replace
 
 import pytest
 
-from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.key_client import Cause, KeyProblem
 from hsm_pool.errors import InvalidField
+from hsm_pool.node.supervision.firewall_files import FirewallFiles
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from tests.support.vault_site import PLACED, WITH_IDENTITY, Site
-from tests.unit.cloud.resource_manager import S
 
 pytestmark = pytest.mark.usefixtures("no_hedging")
 
@@ -139,16 +138,20 @@ def test_only_the_service_passes_the_firewall_and_only_with_the_bypass(encrypted
 
 
 @pytest.mark.full
-def test_a_managed_hsm_admits_the_service_only_with_the_bypass(site):
-    site.cloud.call("PUT", f"{S}/resourceGroups/Bank", PLACED).result()
-    site.cloud.create("closed", publicNetworkAccess="Disabled", networkAcls={"bypass": "None"}).result()
-    request = site.principal, "closed.managedhsm.azure.net", "/keys/key"
-    with pytest.raises(KeyProblem) as denial:
-        site.cloud.keys.call(*request)
-    assert denial.value.cause is Cause.DENIED
-    site.cloud.create("closed", publicNetworkAccess="Disabled").result()
-    with pytest.raises(ApiError, match="not running"):
-        site.cloud.keys.call(*request)
+def test_a_managed_hsm_admits_the_service_only_with_the_bypass(site, pool):
+    def denial(bypass):
+        settings = {"publicNetworkAccess": "Disabled", "networkAcls": {"bypass": bypass}}
+        FirewallFiles().update(pool.directory, settings)
+        try:
+            with pytest.raises(KeyProblem) as raised:
+                site.cloud.keys.call(site.principal, "first.managedhsm.azure.net", "/keys/key")
+        finally:
+            FirewallFiles().update(pool.directory, {})
+        assert raised.value.cause is Cause.DENIED
+        return str(raised.value)
+
+    assert "networkAcls.bypass is not AzureServices" in denial("None")
+    assert "not authorized to access" in denial("AzureServices"), "only its role is missing"
 
 
 @pytest.mark.full
