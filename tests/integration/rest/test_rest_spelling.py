@@ -226,7 +226,7 @@ def route_cases() -> list[Any]:
 def test_a_body_in_another_case_has_the_same_effect(route, pool, session, monkeypatch) -> None:
     """Whatever two responses to the documented spelling agree on is also in the response between them."""
     job = BackupJob("0" * 32, "InProgress", 0, None, "", "", "")
-    monkeypatch.setattr(pool.servers[0].services.backup_jobs, "_request", lambda *_: job)
+    monkeypatch.setattr(pool.servers[0].services.backup_jobs, "_request", lambda *_: (job, False))
     context = cases.Context(session, route)
 
     def response(*, respell: bool) -> dict[Any, str]:

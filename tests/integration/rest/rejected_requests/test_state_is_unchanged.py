@@ -161,9 +161,9 @@ def state(pool, monkeypatch) -> Callable[[], Any]:
     """Return a function for the replicated records and the backup jobs that were started."""
     jobs: list[bytes] = []
 
-    def start_job(_: str, content: bytes) -> BackupJob:
+    def start_job(_: str, content: bytes) -> tuple[BackupJob, bool]:
         jobs.append(content)
-        return BackupJob("0" * 32, "InProgress", 0, None, "", "", "")
+        return BackupJob("0" * 32, "InProgress", 0, None, "", "", ""), False
 
     def records() -> dict[Any, Any]:
         """Leave out purged vaults, which a background job removes."""
