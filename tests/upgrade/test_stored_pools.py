@@ -24,6 +24,7 @@ from google.protobuf.json_format import MessageToDict
 
 from hsm_pool import __version__
 from hsm_pool.client.connection import load_connection
+from hsm_pool.client.development_client import object_id
 from hsm_pool.client.payment import PaymentHost
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.tokens import development_attestation
@@ -89,6 +90,18 @@ def assert_same_keys_and_roles(before: dict[str, Any], after: dict[str, Any]) ->
         assert lost(before[part], after[part]) == {}, part
     for part in ("keys", "versions"):
         assert after[part].keys() == before[part].keys()
+
+
+def with_moved_principals(content: dict[str, Any], source: Path, target: Path) -> dict[str, Any]:
+    """Give the two built-in principals their ids in the target pool, as a restore from another pool does."""
+    pool_ids = [
+        json.loads((directory / "mhsm/pool.json").read_text())["pool_id"] for directory in (source, target)
+    ]
+    text = json.dumps(content)
+    for name in ("development", "administrator"):
+        old_id, new_id = (object_id(pool_id, name) for pool_id in pool_ids)
+        text = text.replace(old_id, new_id)
+    return json.loads(text)
 
 
 def assert_same_payment_responses(stored: StoredPool) -> None:
@@ -660,8 +673,9 @@ def test_the_full_backup_restores_in_a_new_pool(created: StoredPool, tmp_path: P
             "mhsm backup restore --from backup --yes",
         )
         restored = read_objects(new)
-        assert_same_keys_and_roles(new.content, restored)
-        assert lost(new.content.get("vaults", {}), restored["vaults"]) == {}
+        expected = with_moved_principals(new.content, created.directory, tmp_path)
+        assert_same_keys_and_roles(expected, restored)
+        assert lost(expected.get("vaults", {}), restored["vaults"]) == {}
         if "payment" in new.content:
             assert_same_payment_responses(new)
         with new.client() as pool:
