@@ -57,9 +57,9 @@ def fetch(binary: Path, on_progress: Callable[[str], None], *, build: bool = Fal
         NotFetched: No source provided a usable binary. The message says why each one failed.
         OSError: The destination cannot be written.
     """
-    sources = {"Go": _from_go, "apt": _from_apt, "conda-forge": _from_conda}
-    if not build or shutil.which("go") is None:
-        del sources["Go"]
+    sources = {"apt": _from_apt, "conda-forge": _from_conda}
+    if build and shutil.which("go"):
+        sources = {"Go": _from_go, **sources}
     reasons = []
     for name, source in sources.items():
         with tempfile.TemporaryDirectory(prefix="mhsm-etcd-") as directory:
@@ -67,8 +67,6 @@ def fetch(binary: Path, on_progress: Callable[[str], None], *, build: bool = Fal
                 install(source(Path(directory), on_progress), binary)
             except NotFetched as error:
                 reasons.append(f"{name}: {error}")
-                if name == "Go":
-                    on_progress(f"etcd was not built: {error}")
             else:
                 return
     raise NotFetched(f"no usable etcd could be fetched ({'; '.join(reasons)})")
@@ -120,7 +118,8 @@ def _from_go(work: Path, on_progress: Callable[[str], None]) -> bytes:
         ("get", f"{_GO_MODULE}@{_RELEASE}"),
         ("build", "-trimpath", "-o", "etcd", _GO_MODULE),
     ):
-        if failure := _run(work, "go", *arguments):
+        if failure := _run(work, "go", *arguments, **_GO_VARIABLES):
+            on_progress(f"etcd was not built: {failure}")
             raise NotFetched(failure)
     return _read_binary(work / "etcd")
 
@@ -183,7 +182,7 @@ def _create_apt_state(work: Path) -> list[str]:
     return [f"--option={option}={work / name}" for option, name in _APT_STATE_DIRECTORIES.items()]
 
 
-def _run(work: Path, *command: str) -> str:
+def _run(work: Path, *command: str, **variables: str) -> str:
     """Run a command in a directory; return its last line of stderr if it fails, or "" if it succeeds."""
     # When run as root, apt otherwise downloads as a user that cannot write to this directory.
     options = ("--option=APT::Sandbox::User=root",) if command[0] == "apt-get" else ()
@@ -191,7 +190,7 @@ def _run(work: Path, *command: str) -> str:
         result = subprocess.run(
             [command[0], *options, *command[1:]],
             cwd=work,
-            env=os.environ | _GO_VARIABLES,
+            env=os.environ | variables,
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
