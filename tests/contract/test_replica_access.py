@@ -11,7 +11,9 @@ import pytest
 import hsm_pool
 
 PACKAGE = Path(hsm_pool.__file__).parent
-INTERNAL = re.compile(r"replica\.(\w+\.)?_\w+$|replica\.(renewals|turns)$")
+NEEDS_LOCK = r"observe_(?!exit)\w+|renewal_\w+|expire|surrender|sleep|load|release_confirmed"
+"""The methods by which the parts of a replica record an event."""
+INTERNAL = re.compile(rf"replica\.((\w+\.)?_\w+|renewals|turns|\w+\.({NEEDS_LOCK}))$")
 
 
 def forbidden_uses(source: str) -> list[str]:
@@ -23,7 +25,13 @@ def forbidden_uses(source: str) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "source", ["replica._monitor", "self._replica.peers._tracker", "p.serving().replica.renewals"]
+    "source",
+    [
+        "replica._monitor",
+        "self._replica.peers._tracker",
+        "p.serving().replica.renewals",
+        "replica.lease.expire",
+    ],
 )
 def test_direct_access_is_detected(source: str) -> None:
     assert forbidden_uses(f"{source}, replica.snapshot.state, self._replica.lease.stopped") == [source]

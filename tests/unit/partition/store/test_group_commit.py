@@ -232,6 +232,41 @@ def test_queued_write_waits_a_limited_time_for_the_previous_caller(
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
+def test_renewal_that_confirms_a_peers_transaction_is_not_delayed(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The peer's response waits for that renewal, although the newest transaction is this partition's."""
+    partitions.write([0], 1)
+    replica = partitions.replicas[0]
+    state = partitions.followers[0]._state
+    write_head = state.write_head
+    saving = threading.Event()
+    resumed = threading.Event()
+    delayed = threading.Event()
+
+    def write_head_when_resumed(*arguments: object) -> None:
+        saving.set()
+        assert resumed.wait(60)
+        write_head(*arguments)
+
+    monkeypatch.setattr(state, "write_head", write_head_when_resumed)
+    with ThreadPoolExecutor(3) as threads:
+        writes = []
+        for name, index in (("blocks-the-renewer", 1), ("peers", 2), ("own", 0)):
+            sequence = replica.snapshot.head.sequence + 1
+            submit = partitions.committers[index].submit
+            writes.append(threads.submit(submit, Mutation(create(name, 1)), Deadline.after(60)))
+            assert replica.wait_applied(sequence, 60)
+            assert saving.wait(60)
+        monkeypatch.setattr(replica.turns, "await_next_transaction", delayed.set)
+        resumed.set()
+    for write in writes:
+        write.result()
+    until(lambda: partitions.followers[0]._saved_sequence == sequence, 60, "the renewal")
+    assert not delayed.is_set()
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
 def test_permanently_rejected_write_fails_and_blocks_no_others(partitions: Partitions) -> None:
     """G8 regression: the transaction was retried forever and blocked later writes."""
     partitions.write([0], 1)
