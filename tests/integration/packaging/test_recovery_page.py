@@ -22,7 +22,7 @@ def test_the_page_is_short_and_uses_the_readmes_program_and_download() -> None:
     assert len(page.split()) <= 700
     (program,) = re.findall(r"(?s)```python\n.*?```", page)
     assert program in readme
-    (options,) = re.findall(r'security-domain-download" (.*\n)', page)
+    (options,) = re.findall(r'security-domain-download" (.*\\\n.*\n)', page)
     assert f"mhsm security-domain download {options}" in readme
 
 
