@@ -94,7 +94,10 @@ seed_file_option = click.option(
 )
 
 
-def _validate_principal(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
+def validate_principal(_context: click.Context, _parameter: click.Parameter, name: str | None) -> str:
+    """Return the principal that ``--as`` names, or "" if the option is omitted and has no default."""
+    if name is None:
+        return ""
     if application := microsoft_applications.find(name):
         return application.application_id
     if not development_client.PRINCIPAL_NAME.fullmatch(name):
@@ -111,7 +114,7 @@ principal_option = click.option(
     metavar="NAME",
     default=development_client.NAME,
     show_default=True,
-    callback=_validate_principal,
+    callback=validate_principal,
     help="Sign in as this principal, or as one of Microsoft's applications. A principal other than the "
     "default has only the roles that you assign to it.",
 )

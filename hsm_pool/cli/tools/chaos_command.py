@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
-from click.core import ParameterSource
 
 from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, NO_VERDICT, UNKNOWN, USAGE, Failure, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, json_option
@@ -106,7 +105,13 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
 )
 @cloud_options.temporary_name_option
 @cloud_options.seed_file_option
-@cloud_options.principal_option
+@click.option(
+    "--as",
+    "principal",
+    metavar="NAME",
+    callback=cloud_options.validate_principal,
+    help="Give the program the variables of mhsm run --as NAME, instead of those of mhsm env.",
+)
 @click.option(
     "--isolate", is_flag=True, help="Run the program in its own network, as mhsm run --isolate does."
 )
@@ -148,8 +153,6 @@ def chaos(
     from hsm_pool.tools.chaos.hosts import NoHosts
     from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, DEFAULT_WORKLOADS, REGION_FAULTS, Plan, PlanRefused
 
-    if click.get_current_context().get_parameter_source("principal") is ParameterSource.DEFAULT:
-        principal = ""
     if (listed or judge) and any((name, seed_file, principal, isolate, allowed_hosts)):
         raise click.UsageError(
             "--name, --seed-file, --as, --isolate and --allow-host need a run; omit --list and --judge"
