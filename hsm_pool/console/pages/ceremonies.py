@@ -197,7 +197,7 @@ def _verify(visit: Visit) -> Form:
 
     def run(_: Values) -> Done:
         required = _idle_pool(visit).verify_security_domain(partition).required
-        return Done(f"Began the verification. It needs {required} shares.")
+        return Done(f"Began the proof of quorum. It needs {required} shares.")
 
     command = [*_COMMAND, "verify", "--partition", str(partition), "--output", "attempt.json"]
     description = "A quorum of officers proves that it can open the security domain. Nothing changes."
