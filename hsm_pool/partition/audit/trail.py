@@ -73,6 +73,10 @@ class AuditTrail:
         self._thread = threading.Thread(target=self._run, name="audit-checkpoint", daemon=True)
 
     def start(self) -> None:
+        # A log without a checkpoint looks tampered with, so the first one cannot wait for the thread.
+        if self.history.newest is None:
+            with contextlib.suppress(OSError):  # the thread retries, and logs the error
+                self._checkpoint()
         self._thread.start()
 
     def close(self) -> None:
@@ -130,9 +134,7 @@ class AuditTrail:
         """Create a checkpoint if there are new audit records, and ask the other partitions to cosign it."""
         self._flush_pending()
         try:
-            created = self._checkpoint()
-            if created is not None:
-                self._missing = {peer.index for peer in self._settings.peers}
+            self._checkpoint()
             newest = self.history.newest
             for index in sorted(self._missing):
                 if newest and self._request_cosignature(newest, index):
@@ -141,20 +143,20 @@ class AuditTrail:
             # The next step retries. Verification reports records that no checkpoint covers yet.
             _log.warning("no checkpoint could be written", reason=error.strerror)
 
-    def _checkpoint(self) -> Note | None:
+    def _checkpoint(self) -> None:
         """Sign and store a checkpoint of the audit log, after waiting for its records to be flushed to disk.
 
-        Return None if there are no new records, or if they are not flushed in time.
+        Do nothing if there are no new records, or if they are not flushed in time.
         """
         newest = self.history.newest
         size = self.log.size
         if newest and newest.checkpoint.size >= size:
-            return None
+            return
         if not self.log.wait_synced(size, _SYNC_SECONDS):
-            return None
+            return
         note = self.signer.sign(self.history.next(self.origin, size, self.log.root_of(size)))
         self.history.append(note, self.signer.public)
-        return note
+        self._missing = {peer.index for peer in self._settings.peers}
 
     def _request_cosignature(self, note: Note, index: int) -> bool:
         """Ask one peer to cosign a checkpoint. Return False if the request should be retried later."""

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.common.audit_export import PEERS_AFTER
-from hsm_pool.partition.audit import files
+from hsm_pool.partition.audit import files, trail
 from hsm_pool.partition.audit.checkpoint import FIRST_PREVIOUS, Checkpoint, CheckpointInvalid
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.audit.verify import Report, Verifier
@@ -167,6 +167,22 @@ def test_all_checkpoints_dropped_is_detected(copied: Path, honest: Honest) -> No
     (path,) = (copied / "nodes/0/audit").glob("checkpoints-*")
     path.unlink()
     assert "there is no checkpoint" in _texts(verify(copied, honest.pool_id))
+
+
+def test_logs_verify_as_soon_as_they_have_started(
+    tmp_path: Path, provisioned: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(trail, "_CHECKPOINT_SECONDS", 3600)
+    logs = ThreeLogs(tmp_path, provisioned)
+    try:
+        for started in logs.trails:
+            started.start()
+        logs.mutate()
+        assert verify(tmp_path, logs.pool_id).findings == []
+        logs.checkpoint()
+    finally:
+        logs.close()
+    assert verify(tmp_path, logs.pool_id).findings == []
 
 
 def test_a_deleted_log_is_detected(copied: Path, honest: Honest) -> None:
