@@ -376,7 +376,7 @@ def test_a_backup_stays_incomplete_if_its_partition_is_killed(filled: RunningPoo
     assert "started but not finished" in mhsm("backup", "check", "--from", location, *at, check=False).stderr
     assert {path.name: path.read_bytes() for path in (tmp_path / "backup").iterdir()} == before
     mhsm("backup", "create", "--output", f"{location}-2", *at)
-    assert "keys can be restored" in mhsm("backup", "check", "--from", f"{location}-2", *at).stdout
+    assert "objects can be restored" in mhsm("backup", "check", "--from", f"{location}-2", *at).stdout
 
 
 @pytest.mark.full
