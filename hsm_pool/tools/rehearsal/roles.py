@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hsm_pool.client import development_client, principal_names
 from hsm_pool.client.pool import Pool
 
 _KEY_SCOPES = ("/keys/rehearsal-00000", "/keys/rehearsal-00001")
@@ -26,15 +27,15 @@ def create(administrator: Pool) -> None:
 
 def record(administrator: Pool) -> set[bytes]:
     """Return all of the pool's role definitions and assignments, serialized."""
-    definitions = [
-        role.SerializeToString(deterministic=True) for role in administrator.list_role_definitions()
-    ]
-    assignments = [
-        assignment.SerializeToString(deterministic=True)
-        for scope in ("/", *_KEY_SCOPES)
-        for assignment in administrator.list_role_assignments(scope)
-    ]
-    return {*definitions, *assignments}
+    # A restore moves the built-in principals' assignments to their IDs in the new pool.
+    pool_id = administrator.connection.pool_id
+    names = {development_client.object_id(pool_id, name): name for name in principal_names.BUILT_IN}
+    recorded = {role.SerializeToString(deterministic=True) for role in administrator.list_role_definitions()}
+    for scope in ("/", *_KEY_SCOPES):
+        for assignment in administrator.list_role_assignments(scope):
+            assignment.principal_id = names.get(assignment.principal_id, assignment.principal_id)
+            recorded.add(assignment.SerializeToString(deterministic=True))
+    return recorded
 
 
 def mismatches(before: set[bytes], administrator: Pool) -> list[str]:

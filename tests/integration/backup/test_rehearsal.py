@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
 
@@ -23,7 +24,6 @@ def rehearse(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.full
 @pytest.mark.longer_with_soak
 def test_a_lost_pool_is_recovered_whole(soak: bool, seed: int) -> None:
     """G1, G4: every key, version and attribute is recovered; signatures and ciphertexts interoperate."""
@@ -49,6 +49,8 @@ def test_the_comparison_can_fail() -> None:
     """A comparison that finds nothing whatever happens would prove nothing."""
 
     class Empty:
+        connection = SimpleNamespace(pool_id="0" * 32)
+
         def list_keys(self) -> list[object]:
             return []
 
