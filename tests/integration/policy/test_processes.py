@@ -2,8 +2,10 @@
 
 import os
 import signal
+import socket
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -14,6 +16,7 @@ from tests.support.policy_rules import (
     HSM_KEY_EXPIRY,
 )
 from tests.support.rest_client import RestClient
+from tests.support.running_pool import until
 from tests.support.second_hsm import SECOND, SecondHsm
 from tests.support.vault_client import body_of
 
@@ -49,6 +52,18 @@ def paused(process_id):
         os.kill(process_id, signal.SIGCONT)
 
 
+def await_removal_from_the_shared_port(pool):
+    """Wait until no new connection reaches a paused partition. A paused supervisor could not ensure that."""
+    address = ("127.0.0.1", urlsplit(pool.connection.rest.url).port)
+
+    def is_removed():
+        with suppress(ConnectionError):
+            socket.create_connection(address, 10).close()  # the supervisor acts only on queued connections
+        return "partition is not accepting connections" in (pool.directory / "supervisor.log").read_text()
+
+    until(is_removed, 30, "the removal of the paused partition")
+
+
 def test_a_pool_that_is_inactive_paused_or_locked(make_pool, officers):
     pool = make_pool()
     owner = GatewayClient(pool.directory)
@@ -62,8 +77,10 @@ def test_a_pool_that_is_inactive_paused_or_locked(make_pool, officers):
     stale = RestClient(pool, name="development").at(1)
     body_of(stale.call("POST", "/keys/key/create", {"kty": "EC-HSM"}))
     # Without the supervisor's copy, only replication can tell the paused partition.
-    with paused(pool.connection.supervisor_process_id), ThreadPoolExecutor(1) as sender:
+    with ExitStack() as stack, ThreadPoolExecutor(1) as sender:
         with pool.paused(1, "partition"):
+            await_removal_from_the_shared_port(pool)
+            stack.enter_context(paused(pool.connection.supervisor_process_id))
             assign(owner, HSM_KEY_EXPIRY)
             write = sender.submit(stale.call, "POST", "/keys/stale/create", {"kty": "EC-HSM"})
             assert denies_keys(pool)
