@@ -38,15 +38,6 @@ EXAMPLES = [
     pytest.param(("az-rbac",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("az-web-app",), marks=[pytest.mark.full, pytest.mark.needs("az")]),
     pytest.param(("bicep",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep")]),
-    pytest.param(("azure-policy",), marks=[pytest.mark.full, pytest.mark.needs("az", "bicep", "terraform")]),
-    pytest.param(("terraform-identity",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
-    pytest.param(("terraform-private",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
-    pytest.param(("terraform-encryption",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
-    pytest.param(
-        (str(ROOT / "tests/interop/recorded_types"),),
-        id="recorded-types",
-        marks=[pytest.mark.full, pytest.mark.needs("terraform")],
-    ),
     pytest.param(("az",), marks=[*_TWO_POOLS, pytest.mark.needs("az", "azurite")]),
     pytest.param(("disaster-recovery",), marks=[*_TWO_POOLS, pytest.mark.needs("az", "azurite")]),
     pytest.param(("regions",), marks=[*_TWO_POOLS, pytest.mark.needs("python-sdk")]),
@@ -63,6 +54,27 @@ EXAMPLES = [
 def test_examples_pass(names: tuple[str, ...]) -> None:
     code, output = run_examples(*names)
     assert (code, results(output)) == (0, [("passed", name) for name in names]), output
+
+
+@pytest.mark.pool
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.needs("terraform")
+@pytest.mark.timeout(TIMEOUT_SECONDS + 180)
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param("azure-policy", marks=pytest.mark.needs("az", "bicep")),
+        "terraform-identity",
+        "terraform-private",
+        "terraform-encryption",
+        pytest.param(str(ROOT / "tests/interop/recorded_types"), id="recorded-types"),
+    ],
+)
+def test_terraform_example_passes(name: str) -> None:
+    """These mostly wait for the provider's polls. One process runs them all, so the other uses the CPUs."""
+    code, output = run_examples(name)
+    assert (code, results(output)) == (0, [("passed", name)]), output
 
 
 @pytest.mark.pool

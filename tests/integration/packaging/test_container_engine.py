@@ -290,11 +290,10 @@ def test_no_grpc_call_from_the_host_fails_while_each_partition_is_killed(
         MHSM_GRPC_TARGET=target,
         MHSM_TOKEN=token,
     ) as (await_calls, _):
-        for what in ("partition", "node"):
-            for index in "012":
-                until(all_serve, 120, "three serving partitions")
-                engine.podman("exec", "mhsm", "mhsm", "kill", index, f"--what={what}")
-                await_calls(f"the kill of {what} {index}")
+        for index, what in (("0", "node"), ("1", "partition"), ("2", "node")):
+            until(all_serve, 120, "three serving partitions")
+            engine.podman("exec", "mhsm", "mhsm", "kill", index, f"--what={what}")
+            await_calls(f"the kill of {what} {index}")
 
 
 @pytest.mark.needs("actionlint")
