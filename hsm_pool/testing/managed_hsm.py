@@ -196,7 +196,7 @@ class ManagedHSM:
         return Pool(self.connection, name, **options)
 
     def chaos(self, note: Callable[[str], None] = print) -> Chaos:
-        """Return a fault injector for this pool. ``note`` is told which writes it could not check."""
+        """Return a fault injector for this pool. ``note`` is told what it could not check."""
         return Chaos(self, note)
 
     @property

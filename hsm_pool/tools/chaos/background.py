@@ -14,6 +14,7 @@ from typing import Final
 from hsm_pool.errors import AccessError, StateError
 from hsm_pool.tools.chaos.faults import FAULTS
 from hsm_pool.tools.chaos.gate import Gate
+from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.lost_writes import LostWrites
 from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, Plan, PlanRefused
@@ -33,7 +34,7 @@ def inject_faults(
 ) -> Iterator[list[FaultRecord]]:
     """Inject faults into a running pool. See ``managed_hsm_chaos.inject_faults`` for the arguments.
 
-    ``note`` receives a line that names the writes which were not checked, if there are any.
+    ``note`` receives lines that say what was not checked.
     """
     plan = Plan(faults=tuple(faults) or DEFAULT_FAULTS, every_seconds=every_seconds)
     pool, stop = PoolUnderTest(directory), threading.Event()
@@ -67,3 +68,5 @@ def inject_faults(
         warnings.warn("chaos: lost writes were not checked: no audit log is complete", stacklevel=1)
     elif writes.not_checked:
         note(f"chaos: not checked: {', '.join(writes.not_checked)}")
+    if all(fault.victims.startswith(NO_VICTIMS) for fault in injector.injected):
+        note("chaos: not checked: recovery from faults, because the block ended before the first fault")

@@ -188,7 +188,10 @@ def test_the_caller_is_told_what_was_not_checked(target, program):
     with inject_faults(target.directory, ["kill-partition"], 3600, 1, notes.append):
         program.create_key("updated", key_type="EC", curve="P-256")
         program.update_key("keys/updated", tags={"a": "b"})
-    assert notes == ["chaos: not checked: the program's KeyUpdate writes"]
+    assert notes == [
+        "chaos: not checked: the program's KeyUpdate writes",
+        "chaos: not checked: recovery from faults, because the block ended before the first fault",
+    ]
 
 
 def test_an_incomplete_log_is_a_warning_and_not_a_pass(target, program, monkeypatch):
