@@ -158,18 +158,18 @@ def named(name: str) -> Algorithm:
 
 def find(name: str, key_type: KeyType, curve: Curve, size_bits: int, operation: KeyOperation) -> Algorithm:
     """Look up an algorithm by name and check that it supports the key and the operation."""
-    algorithm = named(name)
-    if operation not in algorithm.operations or not _supports_key(algorithm, key_type, curve, size_bits):
-        matching = (
-            a
-            for a in ALGORITHMS
-            if operation in a.operations and _supports_key(a, key_type, curve, size_bits)
-        )
-        supported = ", ".join(a.name for a in matching) or "no algorithm"
-        key = _contract_kind(key_type, curve, size_bits)
-        text = f"the key is {key}: for {contract_name(operation)} it supports {supported}, not {name}"
-        raise AlgorithmNotSupported(enum_message(text), field="algorithm")
-    return algorithm
+    found = _BY_NAME.get(name)
+    if found and operation in found.operations and _supports_key(found, key_type, curve, size_bits):
+        return found
+    matching = (
+        a for a in ALGORITHMS if operation in a.operations and _supports_key(a, key_type, curve, size_bits)
+    )
+    supported = ", ".join(a.name for a in matching) or "no algorithm"
+    key = _contract_kind(key_type, curve, size_bits)
+    text = f"the key is {key}: for {contract_name(operation)} it supports {supported}"
+    if found:  # an unknown name is the caller's text, of any length
+        text += f", not {name}"
+    raise AlgorithmNotSupported(enum_message(text), field="algorithm")
 
 
 def _supports_key(algorithm: Algorithm, key_type: KeyType, curve: Curve, size_bits: int) -> bool:

@@ -168,6 +168,8 @@ def test_error_names_the_key_type_and_its_valid_options() -> None:
         errors.AlgorithmNotSupported, match=r"oct-256: for wrapKey it supports A256KW, A256KWPAD, CKM_"
     ):
         algorithms.find("A128KW", KeyType.OCT, Curve.NONE, 256, KeyOperation.WRAP_KEY)
+    with pytest.raises(errors.AlgorithmNotSupported, match=r"for sign it supports ES256$"):
+        algorithms.find("unknown", KeyType.EC, Curve.P256, 256, KeyOperation.SIGN)
     with pytest.raises(
         errors.InvalidField, match="type oct must have one of these sizes in bits: 128, 192, 256"
     ):
