@@ -382,9 +382,9 @@ def _report(
     else:
         for log in result.logs:
             echo(
-                f"partition {log.partition}: {log.records} records from record {log.first_record} on, "
-                f"{log.checkpoints} checkpoints ({log.cosigned} cosigned), "
-                f"covered up to record {log.covered}"
+                f"partition {log.partition}: {format_count(log.records, 'record')} from index "
+                f"{log.first_record}, of which {max(0, log.covered - log.first_record)} are covered by "
+                f"{format_count(log.checkpoints, 'checkpoint')} ({log.cosigned} cosigned)"
             )
         for name, count in sorted(result.repeated_names.items()):
             echo(
