@@ -13,8 +13,8 @@ from typing import Final
 
 from hsm_pool.errors import AccessError, StateError
 from hsm_pool.tools.chaos.faults import FAULTS
-from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS
+from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.lost_writes import LostWrites
 from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, Plan, PlanRefused
