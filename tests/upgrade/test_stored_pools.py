@@ -6,6 +6,7 @@ The tests share each pool. Content that any of them changes is compared with the
 from __future__ import annotations
 
 import base64
+import copy
 import json
 import re
 import shutil
@@ -259,7 +260,9 @@ def test_a_deleted_managed_hsm_recovers_with_its_keys(stored: StoredPool) -> Non
     assert not cloud.ask("POST", check_name, {"name": "second"})["nameAvailable"]
     cloud.ask("PUT", GROUP, LOCATION)  # another test deletes the group
     cloud.ask("PUT", HSM, {**LOCATION, "properties": {"createMode": "recover"}})
-    assert lost(before["hsm"], cloud.wait_for_hsm("Active")) == {}
+    hsm = copy.deepcopy(before["hsm"])
+    hsm.get("systemData", {}).pop("lastModifiedAt", None)  # the recovery is a write
+    assert lost(hsm, cloud.wait_for_hsm("Active")) == {}
     assert lost(before["key"], cloud.ask("GET", KEY)) == {}
     signed = {"alg": "ES256", "digest": resource_content.DIGEST, "value": before["signature"]}
     assert cloud.ask("POST", f"{KEY}/verify", signed)["value"] is True
