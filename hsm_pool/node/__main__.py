@@ -14,7 +14,7 @@ from pathlib import Path
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
-from hsm_pool.node.supervision import agent
+from hsm_pool.node.supervision import agent, processes
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.partition.sandbox import confinement, hardening, system_calls
 
@@ -34,6 +34,7 @@ def main() -> int:
     if arguments.partition_user is not None and arguments.store_user is not None:
         users = NodeUsers(os.getuid(), arguments.partition_user, arguments.store_user)
     hardening.harden_process()
+    processes.use_batch_scheduling()
     settings = store_member.with_binary(settings_module.load(NodeSettings, arguments.settings))
     hardening.filter_system_calls(system_calls.NODE_AGENT)
     partition = settings_module.load(PartitionSettings, Path(settings.partition_settings_file))

@@ -60,6 +60,18 @@ def minimal_environment() -> dict[str, str]:
     return defaults | {name: os.environ[name] for name in inherited if name in os.environ}
 
 
+def use_batch_scheduling() -> None:
+    """Give the calling thread, and the threads and processes that it starts later, the policy SCHED_BATCH.
+
+    A thread that wakes up then does not preempt a running one. Otherwise the threads of a pool keep
+    interrupting the thread that woke them, often only to wait for a lock that it holds. The policy does not
+    lower their share of the CPU; see sched(7). A policy that the user has chosen is kept.
+    """
+    with suppress(OSError):  # some sandboxes support only the default policy
+        if os.sched_getscheduler(0) == os.SCHED_OTHER:
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+
+
 @dataclass(frozen=True, slots=True)
 class RunAs:
     """The user id (also used as the group id) and the capabilities that a process runs with."""

@@ -48,6 +48,14 @@ def threads(process_id: int) -> list[dict[str, str]]:
     return found
 
 
+def test_partitions_and_store_members_use_batch_scheduling(pool: RunningPool) -> None:
+    if os.sched_getscheduler(0) != os.SCHED_OTHER:
+        pytest.skip("the pool keeps the scheduling policy of this test run")
+    for row in status(pool)["partitions"]:
+        for part in ("partition", "store_member"):
+            assert os.sched_getscheduler(row["process_ids"][part]) == os.SCHED_BATCH
+
+
 @needs_landlock
 @pytest.mark.full
 def test_a_relative_pythonpath_does_not_open_the_sandboxes(make_pool, monkeypatch) -> None:
