@@ -62,6 +62,8 @@ CHANNEL_OPTIONS = (
     ("grpc.max_reconnect_backoff_ms", 300),
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.max_receive_message_length", 64 * 1024 * 1024),
+    # The thread that iterates over a watch receives its events itself, instead of being woken by another.
+    ("SingleThreadedUnaryStream", 1),
 )
 
 
@@ -276,18 +278,14 @@ class EtcdClient:
         """
         endpoint = self._watched = self._best()
         revisions = _Revisions(len(self._prefix))
-        requests = _OneRequest(
-            rpc_pb2.WatchRequest(
-                create_request=rpc_pb2.WatchCreateRequest(
-                    key=self._key(""),
-                    range_end=_after_prefix(self._key("")),
-                    start_revision=start_revision,
-                    # Otherwise a lagging watcher gets 1,000 revisions in one message of unbounded size.
-                    fragment=True,
-                )
-            )
+        request = rpc_pb2.WatchCreateRequest(
+            key=self._key(""),
+            range_end=_after_prefix(self._key("")),
+            start_revision=start_revision,
+            # Otherwise a lagging watcher gets 1,000 revisions in one message of unbounded size.
+            fragment=True,
         )
-        call = endpoint.watch.Watch(iter(requests))
+        call = endpoint.watch.Watch(rpc_pb2.WatchRequest(create_request=request))
         watcher = threading.Thread(
             target=lambda: (stop.wait(), call.cancel()), name="watch-cancel", daemon=True
         )
@@ -306,7 +304,6 @@ class EtcdClient:
                 self._failed(endpoint)
             raise Ambiguous(_code(error)) from None
         finally:
-            requests.end()
             call.cancel()
             stop.set()
             watcher.join()
@@ -508,21 +505,6 @@ class _Revisions:
         if self._changes:
             yield Revision(self._revision, tuple(self._changes))
             self._changes = []
-
-
-class _OneRequest:
-    """A gRPC request stream that sends one message and then stays open until :meth:`end` is called."""
-
-    def __init__(self, request: rpc_pb2.WatchRequest) -> None:
-        self._request = request
-        self._ended = threading.Event()
-
-    def __iter__(self) -> Iterator[rpc_pb2.WatchRequest]:
-        yield self._request
-        self._ended.wait()
-
-    def end(self) -> None:
-        self._ended.set()
 
 
 def _member_status(response: rpc_pb2.StatusResponse) -> MemberStatus:
