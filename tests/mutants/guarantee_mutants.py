@@ -349,10 +349,20 @@ MUTANTS: tuple[Mutant, ...] = (
         "a header written outside the hash chain is accepted",
         "G6",
         "hsm_pool/partition/store/replica.py",
-        "                    if not key.startswith(chain.FRESH_PREFIX):\n",
-        "                    if not key.startswith((chain.FRESH_PREFIX, chain.HEADER_KEY)):\n",
+        "            elif values:\n",
+        "            elif values.keys() - {chain.HEADER_KEY}:\n",
         (f"{_ROTATION}::test_a_rolled_back_header_is_detected",),
         fails_with=_NOT_QUARANTINED,
+    ),
+    Mutant(
+        "a transaction confirms its predecessor before that is saved to disk",
+        "G6",
+        "hsm_pool/partition/store/confirmations.py",
+        "        renewal = self.next_renewal()\n",
+        "        renewal = self._replica.renewals.build(self._counter + 1)\n",
+        (
+            "tests/unit/partition/store/test_group_commit.py::test_transaction_confirms_its_predecessor_only_after_saving_it",
+        ),
     ),
     Mutant(
         "keys are served while the pool is being restored",

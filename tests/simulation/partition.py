@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
@@ -70,6 +71,8 @@ RULES = {verb: authorize(CALLER, method) for verb, method in METHODS.items()}
 MATERIAL = SealedMaterial(1, b"n" * 12, b"c" * 32)
 DIGEST = bytes(32)
 _WAITS = {"wait_seconds": "waits for a turn", "confirmation_wait_seconds": "delayed confirmations"}
+_CARRYING_SHARE = 0.25
+"""The share of processes whose transactions always carry a renewal. Three writers at once are too rare."""
 
 
 PRIVATE_KEY = loaded_keys.load(KeyType.EC, generate(KeyType.EC, Curve.P256, 256).material)
@@ -152,14 +155,22 @@ class Partition:
         state = StateDirectory(self._directory)
         replica = new_replica(self._keys, self.index, state.incarnation, mutation_log=self.records)
         self._count_turns(replica)
+        if self.pool.scheduler.draw.random() < _CARRYING_SHARE:
+            replica.turns._order.carries_confirmation = lambda _: True
         serving: _Serving = object.__new__(_Serving)
         serving.pool = self.pool
         serving.replica = replica
-        serving.committer = new_committer(self.link, replica)
         follower = Follower(cast("Any", self.link), replica, state, self._tampered)
+        serving.committer = new_committer(self.link, replica, partial(self._confirmation, follower))
         self.incarnation = state.incarnation
         self.replica, self._serving = replica, serving
         follower.start()
+
+    def _confirmation(self, follower: Follower) -> dict[str, bytes]:
+        puts = follower.confirmations.for_transaction()
+        if puts:
+            self.pool.counts["carried renewals"] += 1
+        return puts
 
     def _count_turns(self, replica: Replica) -> None:
         """Count the waits of the round robin, to show that the schedules reach them."""

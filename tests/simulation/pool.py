@@ -336,6 +336,8 @@ class Pool:
         ):
             if committed_at + LEASE_SECONDS_MAX < since:
                 break
+            if len(revision.changes) > 1:
+                continue  # a renewal within a transaction grants no lease
             for change in revision.changes:
                 if change.key == f"{chain.FRESH_PREFIX}{partition.index}":
                     renewal = record_pb2.Renewal.FromString(change.value or b"")

@@ -43,6 +43,7 @@ PREEMPTED = frozenset(SLOW_MODULES).union(
         "services.vaults.vaults",
         "store.applied",
         "store.committer",
+        "store.confirmations",
         "store.follower",
         "store.clock",
         "store.idleness",

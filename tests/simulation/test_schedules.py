@@ -42,6 +42,7 @@ def test_no_schedule_breaks_a_guarantee(request: pytest.FixtureRequest, seed: in
     assert "bursts at a sleeping pool" in done.stdout, "the pool never slept"
     assert "waits for a turn" in done.stdout, "the committers never took turns"
     assert "delayed confirmations" in done.stdout
+    assert "carried renewals" in done.stdout
     vault_events = ("rotations", "starts from a peer", "starts from a seal", "merge ok", "cancel ok")
     missing = [event for event in vault_events if event not in done.stdout]
     assert size == "quick" or not missing, "the vault scenario did not reach these events"

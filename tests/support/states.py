@@ -43,8 +43,8 @@ def new_replica(keys: PoolKeys, index: int, incarnation: int, **arguments: Any) 
     return Replica(keys, index, incarnation, **defaults | arguments)
 
 
-def new_committer(store: Any, replica: Replica) -> Committer:
-    return Committer(store, replica, update_policy=ignore, on_violation=ignore)
+def new_committer(store: Any, replica: Replica, confirmation: Any = dict) -> Committer:
+    return Committer(store, replica, confirmation=confirmation, update_policy=ignore, on_violation=ignore)
 
 
 def publish(replica: Replica, **fields: Any) -> None:

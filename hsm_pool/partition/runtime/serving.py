@@ -72,11 +72,15 @@ class Serving:
             on_header=on_header,
             on_loaded=on_loaded,
         )
+        self._follower = Follower(store, self.replica, state, on_tampered)
         self.committer = Committer(
-            store, self.replica, update_policy=self.update_policy, on_violation=on_violation
+            store,
+            self.replica,
+            confirmation=self._follower.confirmations.for_transaction,
+            update_policy=self.update_policy,
+            on_violation=on_violation,
         )
         self.policy_updates = PolicyUpdates(azure_policy_file, self.replica, self.committer)
-        self._follower = Follower(store, self.replica, state, on_tampered)
         self._purge_protection_file = purge_protection_file
         self._housekeeper = Housekeeper(
             self.replica,

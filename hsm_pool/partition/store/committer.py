@@ -1,6 +1,6 @@
 """Group commit: one thread that batches mutations into etcd transactions (guarantee G1, durability).
 
-Each transaction costs four etcd writes: the transaction itself, and one lease renewal from each of the three
+Each transaction costs up to four etcd writes: itself, and one lease renewal from each of the three
 partitions to confirm that it was applied. To spread that cost over more mutations, the thread does not start
 the next transaction at once. It waits until the other partitions have applied the previous one, and then
 waits briefly for that transaction's callers to submit new mutations. All mutations that arrive meanwhile form
@@ -19,7 +19,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import structlog
@@ -145,6 +145,7 @@ class Committer:
     This class is thread-safe. Call :meth:`close` to stop the thread.
 
     Args:
+        confirmation: Returns the puts of a lease renewal to send with a transaction; they may be empty.
         update_policy: Runs on the caller's thread before a command that Azure Policy governs is queued.
         on_violation: Receives each violation of an unenforced assignment by a committed write.
     """
@@ -154,6 +155,7 @@ class Committer:
         store: EtcdClient,
         replica: Replica,
         *,
+        confirmation: Callable[[], Mapping[str, bytes]],
         update_policy: Callable[[Deadline], None],
         on_violation: Callable[[Operation, Violation], None],
     ) -> None:
@@ -161,6 +163,7 @@ class Committer:
         self._replica = replica
         self.room: StoreRoom | None = None
         """etcd's space usage when it was last polled; None before the first poll."""
+        self._confirmation = confirmation
         self._update_policy = update_policy
         self._on_violation = on_violation
         self._queue: deque[_Submission] = deque()
@@ -460,8 +463,9 @@ class Committer:
             Refused: etcd rejected the transaction.
             Stopped: The partition shut down before the outcome was known.
         """
+        puts = {**transaction.puts, **self._confirmation()}
         try:
-            result = self._store.transact(chain.HEAD_KEY, head.value, transaction.puts, transaction.deletes)
+            result = self._store.transact(chain.HEAD_KEY, head.value, puts, transaction.deletes)
             ambiguous = False
             if isinstance(result, Conflict):
                 _log.debug("commit conflict", sequence=transaction.sequence)

@@ -16,6 +16,7 @@ from hsm_pool import limits
 from hsm_pool.errors import AuditUnavailable
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain, loading
+from hsm_pool.partition.store.confirmations import Confirmations, as_puts
 from hsm_pool.partition.store.etcd_client import Ambiguous, Compacted, Conflict, EtcdClient
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import RolledBack, Tampered
@@ -49,13 +50,12 @@ class Follower:
         self._replica = replica
         self._state = state
         self._on_tampered = on_tampered
+        self.confirmations = Confirmations(replica, state)
         self._stopping = threading.Event()
         self._renew_now = replica.renewal_due
         self._watch_stop = threading.Event()
         self._revision_regressed = threading.Event()
         """Set when the store may have lost revisions that this partition has applied."""
-        self._saved_sequence = 0
-        self._disk_writable = True
         self._loaded = threading.Event()
         self._threads = [
             threading.Thread(target=self._guarded(target), name=name, daemon=True)
@@ -181,20 +181,18 @@ class Follower:
     def _renew(self) -> None:
         self._loaded.wait()
         replica = self._replica
-        counter = 0
         surrendered = False
         silent_until = 0.0
         while not self._stopping.is_set():
-            # A peer's response may be waiting for the confirmation of any earlier transaction.
-            if replica.snapshot.head.sequence == self._saved_sequence + 1:
+            # Only the newest transaction's confirmation may wait, because peers' responses need the others.
+            if replica.snapshot.head.sequence <= self.confirmations.saved_sequence + 1:
                 replica.turns.await_next_transaction()
             self._renew_now.clear()
             # No one waits for a surrendered or sleeping partition. It still renews occasionally, because that
             # is the only way to detect a stuck watch, which would hide that it was resumed.
             silent = surrendered if replica.lease.withdrawn else replica.renewals.may_stay_asleep()
             if not silent or boot_time() >= silent_until:
-                counter += 1
-                surrendered = self._renew_once(counter)
+                surrendered = self._renew_once()
                 asleep = replica.renewals.sleep_if_idle()
                 silent_until = boot_time() + (limits.IDLE_RENEWAL_SECONDS if asleep else _SILENT_SECONDS)
             waking = (
@@ -205,19 +203,14 @@ class Follower:
             # A long wait would not count the time for which the machine is suspended.
             self._renew_now.wait(_WAKING_SECONDS if waking else limits.RENEWAL_SECONDS)
 
-    def _renew_once(self, counter: int) -> bool:
+    def _renew_once(self) -> bool:
         """Write one lease renewal to etcd, and return whether it surrendered the lease."""
         replica = self._replica
-        renewal = replica.renewals.build(counter)
-        if not self._save_head(renewal.applied_sequence, renewal.head_digest):
+        renewal = self.confirmations.next_renewal()
+        if renewal is None:
             return False
         try:
-            result = self._store.transact(
-                None,
-                None,
-                {f"{chain.FRESH_PREFIX}{replica.index}": renewal.SerializeToString(deterministic=True)},
-                read_key=chain.HEAD_KEY,
-            )
+            result = self._store.transact(None, None, as_puts(renewal), read_key=chain.HEAD_KEY)
         except Ambiguous as error:
             _log.debug("renewal ambiguous", cause=str(error))
             return False
@@ -229,7 +222,7 @@ class Follower:
             self._revision_regressed.set()
             self._watch_stop.set()
             return False
-        replica.lease.renewal_committed(counter, result.read)
+        replica.lease.renewal_committed(renewal.counter, result.read)
         arrived = replica.wait_until(
             lambda: replica.revision >= result.revision or self._stopping.is_set(), _STALL_SECONDS
         )
@@ -240,24 +233,3 @@ class Follower:
             self._store.watch_stalled()
             self._watch_stop.set()
         return renewal.surrendered
-
-    def _save_head(self, sequence: int, digest: bytes) -> bool:
-        """Save the last applied position in the hash chain to disk; return whether that succeeded.
-
-        This must happen before a lease renewal reports the position, so that a later start can detect a
-        rollback of the store (guarantee G6, tamper detection).
-
-        If the disk is full or failing, the partition loses its lease. The process keeps running, because it
-        may hold the last copy of the pool's keys.
-        """
-        if sequence == self._saved_sequence:
-            return True
-        try:
-            self._state.write_head(self._replica.snapshot.keys, sequence, digest)
-        except OSError as error:
-            if self._disk_writable:
-                _log.error("lease not renewed: the local disk cannot be written", reason=error.strerror)
-            self._disk_writable = False
-            return False
-        self._saved_sequence, self._disk_writable = sequence, True
-        return True

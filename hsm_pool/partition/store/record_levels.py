@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-CURRENT: Final = 9
+CURRENT: Final = 10
 """The record level that this release supports."""
 
 VAULTS_AND_EXTERNAL_KEYS: Final = 1
@@ -30,3 +30,5 @@ AZURE_POLICY: Final = 7
 EKM_ADMINISTRATOR: Final = 8
 """Below this level, the role EKM Administrator and Azure's names for its data actions grant nothing."""
 REGIONS: Final = 9
+CARRIED_RENEWALS: Final = 10
+"""From this level on, a partition accepts a transaction and a renewal in one etcd revision."""

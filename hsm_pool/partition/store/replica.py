@@ -97,7 +97,7 @@ class Replica:
         self.clock = PoolClock(self._monitor, index, self._applied, self.idleness, wall_time_ms)
         self.lease = Lease(self._monitor, self.idleness, self.clock, mutation_log)
         self.peers = Peers(self._monitor, index, incarnation, self._applied, self.idleness, self.lease)
-        self.turns = TurnTaking(self._monitor, index, self.lease, self.renewal_due)
+        self.turns = TurnTaking(self._monitor, index, self.lease, self.peers, self.renewal_due)
         self.renewals = Renewals(
             monitor=self._monitor,
             index=index,
@@ -194,6 +194,7 @@ class Replica:
             Tampered: The revision does not match the hash chain.
         """
         values = {change.key: change.value for change in revision.changes}
+        renewals = [values.pop(key) for key in list(values) if key.startswith(chain.FRESH_PREFIX)]
         with self._monitor:
             if revision.revision <= self.revision:
                 return
@@ -202,15 +203,13 @@ class Replica:
                 self.turns.observe_transaction(applied.writer, applied.sequence)
                 self.lease.observe_drain(leaving=self.index in self.snapshot.state.pool().drained)
                 self.peers.observe_transaction(applied.sequence, applied.names)
-            else:
-                for key in values:
-                    if not key.startswith(chain.FRESH_PREFIX):
-                        raise Tampered(
-                            f"etcd entry {key.split('/')[0]} was changed, but the hash chain has no record "
-                            "of the change"
-                        )
-            for key, value in values.items():
-                if key.startswith(chain.FRESH_PREFIX) and value is not None:
+            elif values:
+                entry = next(iter(values)).split("/")[0]
+                raise Tampered(
+                    f"etcd entry {entry} was changed, but the hash chain has no record of the change"
+                )
+            for value in renewals:
+                if value is not None:
                     self.renewals.observe(self.renewals.parse(value), from_watch=True)
             self._applied.advance(revision.revision)
             self.peers.release_confirmed()

@@ -12,17 +12,22 @@ from hsm_pool import limits
 from hsm_pool.partition.core.cluster.round_robin import TURN_SECONDS, RoundRobin
 from hsm_pool.partition.core.cluster.turns import LOSSES_MIN, WAIT_SECONDS_MAX, Turns
 from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.lease import Lease
 from hsm_pool.partition.store.monitor import Monitor
+from hsm_pool.partition.store.peers import Peers
 from mhsm.record.v1 import record_pb2
 
 _ROUND_SECONDS_MAX = limits.PARTITIONS * TURN_SECONDS
 
 
 class TurnTaking:
-    def __init__(self, monitor: Monitor, index: int, lease: Lease, renewal_due: threading.Event) -> None:
+    def __init__(
+        self, monitor: Monitor, index: int, lease: Lease, peers: Peers, renewal_due: threading.Event
+    ) -> None:
         self._monitor = monitor
         self._lease = lease
+        self._peers = peers
         self._renewal_due = renewal_due
         self._order = RoundRobin(index)
         self._turns = Turns(index)
@@ -48,8 +53,13 @@ class TurnTaking:
         self._wait(self._turns.wait_seconds, WAIT_SECONDS_MAX)
 
     def await_next_transaction(self) -> None:
-        """Under contention, wait until one renewal can confirm this partition's transaction and the next."""
+        """Under contention, wait for the next transaction if that saves a renewal."""
         self._wait(self._order.confirmation_wait_seconds, TURN_SECONDS)
+
+    def carries_confirmation(self) -> bool:
+        """Return whether the transaction that this partition is about to send must include a renewal."""
+        with self._monitor:
+            return self._order.carries_confirmation(boot_time())
 
     def _wait(self, delay: Callable[[float], float], seconds_max: float) -> None:
         """Wait until ``delay``, a function of the time and of the observed events, returns 0."""
@@ -63,6 +73,7 @@ class TurnTaking:
                 self._monitor.wait_for(is_over, max(0.001, min(delay(now), until - now)))
 
     def observe_transaction(self, writer: int, sequence: int) -> None:
+        self._order.may_carry = self._peers.record_level() >= record_levels.CARRIED_RENEWALS
         self._order.observe_transaction(writer, boot_time())
         self._turns.observe_transaction(writer, sequence)
 

@@ -3,6 +3,7 @@
 Partitions that commit at the same time lose transactions to each other, and each transaction that wins costs
 a renewal from every partition. They therefore commit in turns, in the order of their indexes. A partition
 also confirms its own transaction together with the next one, because its response does not need that renewal.
+The next writer sends its confirmation within its transaction, so only one renewal per transaction remains.
 
 A partition takes turns only under *contention*: a peer has committed while it had a write in progress itself.
 A single client never causes that, because it writes again only after every partition has applied its last
@@ -19,9 +20,9 @@ from hsm_pool import limits
 
 TURN_SECONDS: Final = 0.05
 """How long after a transaction the others wait for the partition whose turn it is."""
-CONFIRMATION_SECONDS: Final = 0.015
-"""How long a writer's confirmation waits for the next transaction. This is shorter than a turn, because the
-next writer needs that confirmation first if it uses the same records.
+CONFIRMATION_SECONDS: Final = 0.025
+"""How long a confirmation waits for the next transaction. This is shorter than a turn, because the next writer
+needs that confirmation first if it reads the same records.
 """
 CONTENTION_SECONDS: Final = 0.25
 """How long the partitions take turns after the last sign of contention."""
@@ -34,6 +35,8 @@ class RoundRobin:
         self._index = index
         self.is_writing = False
         """Whether this partition has a write that is queued, in flight or not yet confirmed."""
+        self.may_carry = False
+        """Whether every partition accepts a transaction that carries a renewal."""
         self._contended_until = 0.0
         self._writers: set[int] = set()
         """The partitions that used their last turn."""
@@ -48,11 +51,23 @@ class RoundRobin:
         self._last_writer = writer
         self._written_at = now
 
+    def carries_confirmation(self, now: float) -> bool:
+        """Return whether this partition is next, and confirms the last transaction within its own.
+
+        All partitions must be writing. With only two, each response would wait for the other's callers.
+        """
+        is_next = (self._last_writer + 1) % limits.PARTITIONS == self._index
+        all_write = len(self._writers) == limits.PARTITIONS
+        return self.may_carry and is_next and all_write and now < self._contended_until
+
     def confirmation_wait_seconds(self, now: float) -> float:
         """Return how much longer a renewal waits for the next transaction, or 0."""
-        if self._last_writer != self._index:
-            return 0.0
-        return min(self.wait_seconds(now), max(0.0, self._written_at + CONFIRMATION_SECONDS - now))
+        seconds = max(0.0, self._written_at + CONFIRMATION_SECONDS - now)
+        if self._last_writer == self._index:
+            return min(seconds, self.wait_seconds(now))
+        if self.carries_confirmation(now):
+            return seconds
+        return 0.0
 
     def wait_seconds(self, now: float) -> float:
         """Return how much longer this partition waits for its turn, or 0."""

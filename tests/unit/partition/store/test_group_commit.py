@@ -17,9 +17,10 @@ import pytest
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import CommitUnknown, PayloadTooLarge
+from hsm_pool.partition.core.cluster import round_robin
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, object_name
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.store import chain, committer, loading
+from hsm_pool.partition.store import chain, committer, loading, record_levels
 from hsm_pool.partition.store.committer import Mutation
 from hsm_pool.partition.store.etcd_client import (
     Ambiguous,
@@ -32,6 +33,7 @@ from hsm_pool.partition.store.etcd_client import (
 from hsm_pool.partition.store.follower import Follower
 from hsm_pool.partition.store.sealing import PoolKeys
 from hsm_pool.partition.store.state_file import StateDirectory
+from mhsm.record.v1 import record_pb2
 from tests.support.core_commands import create, oid
 from tests.support.running_pool import until
 from tests.support.states import new_committer, new_replica
@@ -137,7 +139,10 @@ class Partitions:
             Follower(store, replica, StateDirectory(directory / str(replica.index)), self.tampered.append)  # type: ignore[arg-type]
             for replica in self.replicas
         ]
-        self.committers = [new_committer(store, replica) for replica in self.replicas]  # type: ignore[arg-type]
+        self.committers = [
+            new_committer(store, replica, follower.confirmations.for_transaction)
+            for replica, follower in zip(self.replicas, self.followers, strict=True)
+        ]
         for follower in self.followers:
             follower.start()
         until(lambda: all(replica.lease.remaining() for replica in self.replicas), 60, "three leases")
@@ -262,8 +267,70 @@ def test_renewal_that_confirms_a_peers_transaction_is_not_delayed(
         resumed.set()
     for write in writes:
         write.result()
-    until(lambda: partitions.followers[0]._saved_sequence == sequence, 60, "the renewal")
+    until(lambda: partitions.followers[0].confirmations.saved_sequence == sequence, 60, "the renewal")
     assert not delayed.is_set()
+
+
+def carried_renewals(store: Store) -> list[record_pb2.Renewal]:
+    with store.lock:
+        revisions = [{change.key: change.value for change in one.changes} for one in store.history]
+    return [
+        record_pb2.Renewal.FromString(value)
+        for values in revisions
+        for key, value in values.items()
+        if chain.HEAD_KEY in values and key.startswith(chain.FRESH_PREFIX)
+    ]
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
+@pytest.mark.parametrize("is_writable", [True, False])
+def test_transaction_confirms_its_predecessor_only_after_saving_it(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch, is_writable: bool
+) -> None:
+    """G6: a partition must be able to detect the rollback of each transaction that it has confirmed."""
+    carrier = partitions.replicas[1]
+    state = partitions.followers[1]._state
+    is_held = threading.Event()
+    resumed = threading.Event()
+
+    def hold_renewer() -> None:
+        is_held.set()
+        assert resumed.wait(60)
+
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    monkeypatch.setattr(carrier.turns, "await_next_transaction", hold_renewer)
+    monkeypatch.setattr(carrier.turns, "carries_confirmation", lambda: True)
+    assert is_held.wait(60)
+    sequence = carrier.snapshot.head.sequence + 1
+    with ThreadPoolExecutor(1) as threads, monkeypatch.context() as patch:
+        if not is_writable:
+            patch.setattr(state, "write_head", fail)
+        first = threads.submit(partitions.write, [0], 1)
+        assert carrier.wait_applied(sequence, 60)
+        partitions.committers[1].submit(Mutation(create("carrier", 1)), Deadline.after(60))
+        assert partitions.replicas[0].wait_applied(sequence + 1, 60)
+        confirmed = partitions.replicas[0].peers._tracker.peers()[1].applied_sequence
+        saved, _ = state.read_head(carrier.snapshot.keys)
+        patch.undo()
+        resumed.set()
+    assert len(first.result()) == 1
+    assert confirmed == saved == (sequence if is_writable else sequence - 1)
+    assert not partitions.tampered
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
+@pytest.mark.parametrize("level", [record_levels.CARRIED_RENEWALS, record_levels.CARRIED_RENEWALS - 1])
+def test_transactions_carry_renewals_only_if_all_partitions_accept_them(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch, level: int
+) -> None:
+    """An older partition would take the renewal for a change that the log entry does not list."""
+    monkeypatch.setattr(record_levels, "CURRENT", level)
+    monkeypatch.setattr(round_robin, "CONTENTION_SECONDS", 60.0)
+    partitions.write([0, 1, 2] * (WRITERS // 3), 20)
+    assert bool(carried_renewals(partitions.store)) == (level == record_levels.CARRIED_RENEWALS)
+    assert not partitions.tampered
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)

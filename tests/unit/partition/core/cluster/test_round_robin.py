@@ -57,8 +57,22 @@ def test_turns_end_when_the_writes_no_longer_overlap():
     assert order.wait_seconds(CONTENTION_SECONDS) == 0
 
 
-def test_only_the_writer_delays_its_confirmation():
+def test_without_carrying_only_the_writer_delays_its_confirmation():
     """The writer's response needs the confirmations of the other two."""
     writers = [0, 1, 2, 0]
     waits = [after_transactions(index, writers).confirmation_wait_seconds(0.0) for index in range(3)]
     assert waits == [CONFIRMATION_SECONDS, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("writers", "carriers"), [([0, 1, 2, 0], [1]), ([0, 1, 2], [0]), ([0, 1, 0], []), ([0, 1, 2, 1], [])]
+)
+def test_next_of_three_writers_confirms_within_its_transaction(writers, carriers):
+    for index in range(3):
+        order = after_transactions(index, writers)
+        order.may_carry = True
+        assert order.carries_confirmation(0.0) == (index in carriers)
+        if index != writers[-1]:
+            assert order.confirmation_wait_seconds(0.0) == (CONFIRMATION_SECONDS if index in carriers else 0)
+        assert order.confirmation_wait_seconds(CONFIRMATION_SECONDS) == 0
+        assert not order.carries_confirmation(CONTENTION_SECONDS)
