@@ -63,6 +63,7 @@ CHANNEL_OPTIONS = (
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.max_receive_message_length", 64 * 1024 * 1024),
     # The thread that iterates over a watch receives its events itself, instead of being woken by another.
+    # gRPC then keeps about 16 KiB of each watch that is cancelled, which happens only at a stall or a reload.
     ("SingleThreadedUnaryStream", 1),
 )
 

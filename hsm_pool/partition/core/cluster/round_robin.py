@@ -21,8 +21,8 @@ from hsm_pool import limits
 TURN_SECONDS: Final = 0.05
 """How long after a transaction the others wait for the partition whose turn it is."""
 CONFIRMATION_SECONDS: Final = 0.025
-"""How long a confirmation waits for the next transaction. This is shorter than a turn, because the next writer
-needs that confirmation first if it reads the same records.
+"""How long a confirmation waits for the next transaction. This is shorter than a turn, because the next
+writer needs that confirmation first if it reads the same records.
 """
 CONTENTION_SECONDS: Final = 0.25
 """How long the partitions take turns after the last sign of contention."""
