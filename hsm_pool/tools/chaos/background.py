@@ -13,7 +13,6 @@ from typing import Final
 
 from hsm_pool.errors import AccessError, StateError
 from hsm_pool.tools.chaos.faults import FAULTS
-from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS
 from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.lost_writes import LostWrites
@@ -57,6 +56,8 @@ def inject_faults(
             finally:
                 stop.set()
         injecting.result()
+        if not any(fault.had_victims for fault in injector.injected):
+            note("chaos: not checked: recovery from faults, because the block ended before the first fault")
         try:
             lost = writes.check()
         except (AccessError, StateError) as error:  # the test may have revoked a role or filled the pool
@@ -68,5 +69,3 @@ def inject_faults(
         warnings.warn("chaos: lost writes were not checked: no audit log is complete", stacklevel=1)
     elif writes.not_checked:
         note(f"chaos: not checked: {', '.join(writes.not_checked)}")
-    if all(fault.victims.startswith(NO_VICTIMS) for fault in injector.injected):
-        note("chaos: not checked: recovery from faults, because the block ended before the first fault")

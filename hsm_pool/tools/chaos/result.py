@@ -39,6 +39,10 @@ class FaultRecord:
     recovered: float = 0.0
     """When all partitions were serving again."""
 
+    @property
+    def had_victims(self) -> bool:
+        return not self.victims.startswith(NO_VICTIMS)
+
 
 @dataclass(slots=True)
 class IdleRecord:
@@ -109,7 +113,7 @@ class Result:
 
     @property
     def faults_injected(self) -> int:
-        return sum(not fault.victims.startswith(NO_VICTIMS) for fault in self.faults)
+        return sum(fault.had_victims for fault in self.faults)
 
     @property
     def not_checked(self) -> list[str]:

@@ -189,8 +189,8 @@ def test_the_caller_is_told_what_was_not_checked(target, program):
         program.create_key("updated", key_type="EC", curve="P-256")
         program.update_key("keys/updated", tags={"a": "b"})
     assert notes == [
-        "chaos: not checked: the program's KeyUpdate writes",
         "chaos: not checked: recovery from faults, because the block ended before the first fault",
+        "chaos: not checked: the program's KeyUpdate writes",
     ]
 
 
