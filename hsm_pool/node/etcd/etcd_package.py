@@ -67,6 +67,8 @@ def fetch(binary: Path, on_progress: Callable[[str], None], *, build: bool = Fal
                 install(source(Path(directory), on_progress), binary)
             except NotFetched as error:
                 reasons.append(f"{name}: {error}")
+                if source is _from_go:  # the fallback is an older etcd, so the user needs the reason
+                    on_progress(f"etcd was not built: {error}")
             else:
                 return
     raise NotFetched(f"no usable etcd could be fetched ({'; '.join(reasons)})")
@@ -119,7 +121,6 @@ def _from_go(work: Path, on_progress: Callable[[str], None]) -> bytes:
         ("build", "-trimpath", "-o", "etcd", _GO_MODULE),
     ):
         if failure := _run(work, "go", *arguments, **_GO_VARIABLES):
-            on_progress(f"etcd was not built: {failure}")
             raise NotFetched(failure)
     return _read_binary(work / "etcd")
 
