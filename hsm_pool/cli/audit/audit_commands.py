@@ -383,7 +383,7 @@ def _report(
         for log in result.logs:
             echo(
                 f"partition {log.partition}: {format_count(log.records, 'record')} from index "
-                f"{log.first_record}, of which {max(0, log.covered - log.first_record)} are covered by "
+                f"{log.first_record}, {max(0, log.covered - log.first_record)} of them covered by "
                 f"{format_count(log.checkpoints, 'checkpoint')} ({log.cosigned} cosigned)"
             )
         for name, count in sorted(result.repeated_names.items()):

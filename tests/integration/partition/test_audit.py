@@ -301,6 +301,9 @@ def test_the_audit_commands_query_export_and_verify(pool: RunningPool, tmp_path:
         assert verified["ok"], verified
         assert len(verified["logs"]) == 3
     assert verified["anchors"] == 6
+    log = json.loads(mhsm("audit", "verify", str(output), *directory, "--json").stdout)["logs"][0]
+    summary = f"partition 0: {log['records']} records from index 0, {log['records_covered']} of them covered"
+    assert summary in mhsm("audit", "verify", str(output), *directory).stdout
 
 
 def _rewritten(export: Path) -> None:
