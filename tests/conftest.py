@@ -71,6 +71,9 @@ def pytest_configure(config: pytest.Config) -> None:
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         # Background jobs ignore SIGINT, and the commands that tests interrupt would inherit that.
         signal.signal(signal.SIGINT, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        # Under nohup, the run must survive SIGHUP. Unlike SIG_IGN, a handler is not inherited.
+        signal.signal(signal.SIGHUP, lambda *_: None)
     for name in [name for name in os.environ if name.startswith("MHSM_") and name not in _OWN_VARIABLES]:
         del os.environ[name]  # the developer's settings for "mhsm up" must not change the pools under test
     hypothesis.core.global_force_seed = config.getoption("--seed")

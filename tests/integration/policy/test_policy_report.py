@@ -172,7 +172,6 @@ def test_an_interrupted_seed_leaves_the_policy_in_force(testing_pool, tmp_path, 
     file = tmp_path / "seed.json"
     file.write_text(json.dumps({"vaults": {"kv1": {"secrets": {f"n{index}": "v" for index in range(3000)}}}}))
     command = [sys.executable, "-m", "hsm_pool.cli", "apply", file, "--baseline=keep", governance.directory]
-    command = ["env", "--default-signal=HUP", *command]  # under nohup, the command would ignore SIGHUP
     with testing_pool.client() as user, subprocess.Popen(command, stdout=subprocess.DEVNULL) as applying:
         until(
             lambda: len(list(user.list_secrets("kv1"))) > len(SEED["vaults"]["kv1"]["secrets"]) + 1,
