@@ -41,51 +41,43 @@ EXAMPLES = [
     pytest.param(("az",), marks=[*_TWO_POOLS, pytest.mark.needs("az", "azurite")]),
     pytest.param(("disaster-recovery",), marks=[*_TWO_POOLS, pytest.mark.needs("az", "azurite")]),
     pytest.param(("regions",), marks=[*_TWO_POOLS, pytest.mark.needs("python-sdk")]),
-    pytest.param(("terraform",), marks=[*_TWO_POOLS, pytest.mark.needs("terraform")]),
+    pytest.param(("terraform-encryption",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
+    # These mostly wait for the provider's polls.
+    pytest.param(
+        ("--parallel", "terraform", "terraform-identity", str(ROOT / "tests/interop/recorded_types")),
+        id="terraform-terraform-identity-recorded-types",
+        marks=[*_TWO_POOLS, pytest.mark.needs("terraform")],
+    ),
+    pytest.param(
+        ("--parallel", "terraform-private", "azure-policy"),
+        id="terraform-private-azure-policy",
+        marks=[*_TWO_POOLS, pytest.mark.needs("terraform", "az", "bicep")],
+    ),
 ]
-"""Each group shares one pool."""
+"""The arguments of the script. Each group shares one pool."""
 
 
 @pytest.mark.pool
 @pytest.mark.slow
 @pytest.mark.independent
 @pytest.mark.timeout(TIMEOUT_SECONDS + 180)
-@pytest.mark.parametrize("names", EXAMPLES, ids="-".join)
-def test_examples_pass(names: tuple[str, ...]) -> None:
-    code, output = run_examples(*names)
-    assert (code, results(output)) == (0, [("passed", name) for name in names]), output
-
-
-@pytest.mark.pool
-@pytest.mark.slow
-@pytest.mark.full
-@pytest.mark.needs("terraform")
-@pytest.mark.timeout(TIMEOUT_SECONDS + 180)
-@pytest.mark.parametrize(
-    "name",
-    [
-        pytest.param("azure-policy", marks=pytest.mark.needs("az", "bicep")),
-        "terraform-identity",
-        "terraform-private",
-        "terraform-encryption",
-        pytest.param(str(ROOT / "tests/interop/recorded_types"), id="recorded-types"),
-    ],
-)
-def test_terraform_example_passes(name: str) -> None:
-    """These mostly wait for the provider's polls. One process runs them all, so the other uses the CPUs."""
-    code, output = run_examples(name)
-    assert (code, results(output)) == (0, [("passed", name)]), output
+@pytest.mark.parametrize("arguments", EXAMPLES, ids="-".join)
+def test_examples_pass(arguments: tuple[str, ...]) -> None:
+    code, output = run_examples(*arguments)
+    expected = [("passed", name) for name in arguments if name != "--parallel"]
+    assert (code, results(output)) == (0, expected), output
 
 
 @pytest.mark.pool
 @pytest.mark.full
 @pytest.mark.needs("terraform", "python-sdk")
-def test_a_failure_sets_the_exit_code_and_later_examples_still_run(tmp_path: Path) -> None:
+@pytest.mark.parametrize("options", [[], ["--parallel"]], ids=["serial", "parallel"])
+def test_a_failure_sets_the_exit_code_and_later_examples_run(tmp_path: Path, options: list[str]) -> None:
     """The configuration applies, but its plan is never empty."""
     (tmp_path / "main.tf").write_text(
         'variable "stage" { default = "one" }\nresource "terraform_data" "now" { input = timestamp() }\n'
     )
-    code, output = run_examples(str(tmp_path), "python")
+    code, output = run_examples(*options, str(tmp_path), "python")
     assert "Apply complete" in output
     assert (code, results(output)) == (1, [("FAILED", str(tmp_path)), ("passed", "python")]), output
 
