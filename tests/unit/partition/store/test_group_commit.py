@@ -334,6 +334,18 @@ def test_transactions_carry_renewals_only_if_all_partitions_accept_them(
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
+def test_transaction_never_carries_a_surrender(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """G2: it could overwrite a later renewal, and so hide a lease from a partition that loads the store."""
+    confirmations = partitions.followers[0].confirmations
+    monkeypatch.setattr(partitions.replicas[0].turns, "carries_confirmation", lambda: True)
+    assert confirmations.for_transaction()
+    partitions.replicas[0].lease.stop()
+    assert confirmations.for_transaction() == {}
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
 def test_permanently_rejected_write_fails_and_blocks_no_others(partitions: Partitions) -> None:
     """G8 regression: the transaction was retried forever and blocked later writes."""
     partitions.write([0], 1)
