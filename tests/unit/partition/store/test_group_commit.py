@@ -17,7 +17,7 @@ import pytest
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import CommitUnknown, PayloadTooLarge
-from hsm_pool.partition.core.cluster import round_robin
+from hsm_pool.partition.core.cluster.round_robin import RoundRobin
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, object_name
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.store import chain, committer, loading, record_levels
@@ -254,6 +254,10 @@ def test_renewal_that_confirms_a_peers_transaction_is_not_delayed(
         assert resumed.wait(60)
         write_head(*arguments)
 
+    def record_delay() -> None:
+        if partitions.followers[0].confirmations.saved_sequence < sequence:
+            delayed.set()
+
     monkeypatch.setattr(state, "write_head", write_head_when_resumed)
     with ThreadPoolExecutor(3) as threads:
         writes = []
@@ -263,7 +267,7 @@ def test_renewal_that_confirms_a_peers_transaction_is_not_delayed(
             writes.append(threads.submit(submit, Mutation(create(name, 1)), Deadline.after(60)))
             assert replica.wait_applied(sequence, 60)
             assert saving.wait(60)
-        monkeypatch.setattr(replica.turns, "await_next_transaction", delayed.set)
+        monkeypatch.setattr(replica.turns, "await_next_transaction", record_delay)
         resumed.set()
     for write in writes:
         write.result()
@@ -327,8 +331,9 @@ def test_transactions_carry_renewals_only_if_all_partitions_accept_them(
 ) -> None:
     """An older partition would take the renewal for a change that the log entry does not list."""
     monkeypatch.setattr(record_levels, "CURRENT", level)
-    monkeypatch.setattr(round_robin, "CONTENTION_SECONDS", 60.0)
-    partitions.write([0, 1, 2] * (WRITERS // 3), 20)
+    # Only the level decides; the other conditions depend on timing.
+    monkeypatch.setattr(RoundRobin, "carries_confirmation", lambda order, _: order.may_carry)
+    partitions.write([0, 1, 2], 3)
     assert bool(carried_renewals(partitions.store)) == (level == record_levels.CARRIED_RENEWALS)
     assert not partitions.tampered
 
