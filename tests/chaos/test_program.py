@@ -88,7 +88,9 @@ def chaos(machine, *arguments, code=0):
     return json.loads(machine.run(*MHSM, "chaos", "--json", *arguments, code=code).stdout)
 
 
-@pytest.mark.parametrize("mutant", [UNCOMMITTED, UPDATE], ids=["uncommitted", "update"])
+@pytest.mark.parametrize(
+    "mutant", [UNCOMMITTED, pytest.param(UPDATE, marks=pytest.mark.soak)], ids=["uncommitted", "update"]
+)
 def test_the_readmes_command_fails_if_a_write_is_lost(machine, mutate, mutant):
     """test_readme.py runs the same command on a sound pool."""
     (command,) = re.findall(r"^mhsm chaos .*", (ROOT / "README.md").read_text(), re.MULTILINE)
