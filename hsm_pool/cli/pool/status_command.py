@@ -124,7 +124,8 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
             ceremonies = {
                 index: ceremony for index, ceremony in found.items() if not isinstance(ceremony, str)
             }
-            serving = [row["index"] for row in rows if row["state"] == _SERVING]
+            # A partition without a lease would make the query wait until its deadline.
+            serving = [row["index"] for row in rows if row["state"] == _SERVING and row["fresh"]]
             restore = restore_progress.active_restore(
                 pool, [] if connection.is_machine_directory else serving
             )

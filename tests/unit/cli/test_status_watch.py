@@ -1,4 +1,4 @@
-"""mhsm status --watch while processes are restarted."""
+"""mhsm status while processes are restarted or hold no lease."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
+from hsm_pool.cli.backup import restore_progress
 from hsm_pool.cli.pool import status_command
 from tests.unit.client.protocol_server import Servers
 
@@ -35,3 +36,21 @@ def test_watch_shows_the_current_process_ids(
     )
     assert len(slept) == 2, shown.output
     assert shown.output.count("3999999") == 1
+
+
+@pytest.mark.parametrize(("fresh", "asked"), [([False, False, False], []), ([False, True, True], [1, 2])])
+def test_only_partitions_with_a_lease_are_asked_about_a_restore(
+    servers: Servers, monkeypatch: pytest.MonkeyPatch, fresh: list[bool], asked: list[int]
+) -> None:
+    """While the store had no quorum, that query delayed the status by 15 s."""
+    servers.write_connection_file()
+    read_rows = status_command.read_status_rows
+    queries = []
+
+    def serving_rows(*arguments):
+        return [row | {"state": "SERVING", "fresh": fresh[row["index"]]} for row in read_rows(*arguments)]
+
+    monkeypatch.setattr(status_command, "read_status_rows", serving_rows)
+    monkeypatch.setattr(restore_progress, "active_restore", lambda _, indexes: queries.append(indexes))
+    CliRunner().invoke(status_command.status, ["--json", "--data-dir", str(servers.directory)])
+    assert queries == [asked]
