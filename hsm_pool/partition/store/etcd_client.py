@@ -127,7 +127,7 @@ class _Endpoint:
     address: str
     channel: grpc.Channel
     kv: rpc_pb2_grpc.KVStub
-    watch: rpc_pb2_grpc.WatchStub
+    watch: grpc.UnaryStreamMultiCallable[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
     maintenance: rpc_pb2_grpc.MaintenanceStub
     cluster: rpc_pb2_grpc.ClusterStub
     avoid_until: float = float("-inf")
@@ -151,7 +151,13 @@ class EtcdClient:
             address,
             channel,
             rpc_pb2_grpc.KVStub(channel),
-            rpc_pb2_grpc.WatchStub(channel),
+            # etcd declares a stream of requests. One request is the same on the wire, and its watch stays
+            # open, so gRPC needs no thread to send requests.
+            channel.unary_stream(
+                "/etcdserverpb.Watch/Watch",
+                rpc_pb2.WatchRequest.SerializeToString,
+                rpc_pb2.WatchResponse.FromString,
+            ),
             rpc_pb2_grpc.MaintenanceStub(channel),
             rpc_pb2_grpc.ClusterStub(channel),
         )
@@ -286,7 +292,7 @@ class EtcdClient:
             # Otherwise a lagging watcher gets 1,000 revisions in one message of unbounded size.
             fragment=True,
         )
-        call = endpoint.watch.Watch(rpc_pb2.WatchRequest(create_request=request))
+        call = endpoint.watch(rpc_pb2.WatchRequest(create_request=request))
         watcher = threading.Thread(
             target=lambda: (stop.wait(), call.cancel()), name="watch-cancel", daemon=True
         )

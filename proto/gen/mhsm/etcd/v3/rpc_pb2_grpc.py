@@ -174,7 +174,7 @@ class WatchStub(object):
         Args:
             channel: A grpc.Channel.
         """
-        self.Watch = channel.unary_stream(
+        self.Watch = channel.stream_stream(
                 '/etcdserverpb.Watch/Watch',
                 request_serializer=mhsm_dot_etcd_dot_v3_dot_rpc__pb2.WatchRequest.SerializeToString,
                 response_deserializer=mhsm_dot_etcd_dot_v3_dot_rpc__pb2.WatchResponse.FromString,
@@ -184,9 +184,8 @@ class WatchStub(object):
 class WatchServicer(object):
     """Missing associated documentation comment in .proto file."""
 
-    def Watch(self, request, context):
-        """etcd declares a stream of requests. One request is the same on the wire, and its watch stays open.
-        """
+    def Watch(self, request_iterator, context):
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -194,7 +193,7 @@ class WatchServicer(object):
 
 def add_WatchServicer_to_server(servicer, server):
     rpc_method_handlers = {
-            'Watch': grpc.unary_stream_rpc_method_handler(
+            'Watch': grpc.stream_stream_rpc_method_handler(
                     servicer.Watch,
                     request_deserializer=mhsm_dot_etcd_dot_v3_dot_rpc__pb2.WatchRequest.FromString,
                     response_serializer=mhsm_dot_etcd_dot_v3_dot_rpc__pb2.WatchResponse.SerializeToString,
@@ -210,7 +209,7 @@ class Watch(object):
     """Missing associated documentation comment in .proto file."""
 
     @staticmethod
-    def Watch(request,
+    def Watch(request_iterator,
             target,
             options=(),
             channel_credentials=None,
@@ -220,7 +219,7 @@ class Watch(object):
             wait_for_ready=None,
             timeout=None,
             metadata=None):
-        return grpc.experimental.unary_stream(request, target, '/etcdserverpb.Watch/Watch',
+        return grpc.experimental.stream_stream(request_iterator, target, '/etcdserverpb.Watch/Watch',
             mhsm_dot_etcd_dot_v3_dot_rpc__pb2.WatchRequest.SerializeToString,
             mhsm_dot_etcd_dot_v3_dot_rpc__pb2.WatchResponse.FromString,
             options, channel_credentials,

@@ -83,23 +83,20 @@ class WatchStub:
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
     @_typing.overload
     def __new__(cls, channel: _aio.Channel) -> WatchAsyncStub: ...
-    Watch: _grpc.UnaryStreamMultiCallable[_rpc_pb2.WatchRequest, _rpc_pb2.WatchResponse]
-    """etcd declares a stream of requests. One request is the same on the wire, and its watch stays open."""
+    Watch: _grpc.StreamStreamMultiCallable[_rpc_pb2.WatchRequest, _rpc_pb2.WatchResponse]
 
 @_typing.type_check_only
 class WatchAsyncStub(WatchStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
-    Watch: _aio.UnaryStreamMultiCallable[_rpc_pb2.WatchRequest, _rpc_pb2.WatchResponse]  # type: ignore[assignment]
-    """etcd declares a stream of requests. One request is the same on the wire, and its watch stays open."""
+    Watch: _aio.StreamStreamMultiCallable[_rpc_pb2.WatchRequest, _rpc_pb2.WatchResponse]  # type: ignore[assignment]
 
 class WatchServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
     def Watch(
         self,
-        request: _rpc_pb2.WatchRequest,
+        request_iterator: _MaybeAsyncIterator[_rpc_pb2.WatchRequest],
         context: _ServicerContext,
-    ) -> _typing.Union[_abc.Iterator[_rpc_pb2.WatchResponse], _abc.AsyncIterator[_rpc_pb2.WatchResponse]]:
-        """etcd declares a stream of requests. One request is the same on the wire, and its watch stays open."""
+    ) -> _typing.Union[_abc.Iterator[_rpc_pb2.WatchResponse], _abc.AsyncIterator[_rpc_pb2.WatchResponse]]: ...
 
 def add_WatchServicer_to_server(servicer: WatchServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
