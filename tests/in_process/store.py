@@ -82,7 +82,7 @@ class MemoryStore:
         del number
         with self._changed:
             size = sum(map(len, self._values.values()))
-        return MemberStatus(size, size, alarm=False, corrupt=False, version="3.6.0")
+        return MemberStatus(size, size, alarm=False, corrupt=False, version="3.6.0", revision=0)
 
     nearest_status = member_status
 

@@ -120,6 +120,7 @@ class MemberStatus:
     corrupt: bool
     """Whether the CORRUPT alarm is raised: members disagree, and writes fail until an operator acts."""
     version: str
+    revision: int
 
 
 @dataclass(slots=True)
@@ -519,7 +520,9 @@ def _member_status(response: rpc_pb2.StatusResponse) -> MemberStatus:
         any(rpc_pb2.AlarmType.Name(alarm) in text for text in response.errors)
         for alarm in (rpc_pb2.NOSPACE, rpc_pb2.CORRUPT)
     )
-    return MemberStatus(response.db_size, response.db_size_in_use, full, corrupt, response.version)
+    return MemberStatus(
+        response.db_size, response.db_size_in_use, full, corrupt, response.version, response.header.revision
+    )
 
 
 def _text(key: bytes) -> str:

@@ -25,6 +25,8 @@ from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 QUOTA_BYTES = 24 * 1024 * 1024
+VALUE_BYTES = 64 * 1024
+"""Small, like the pool's records. Larger values leave free pages, so etcd's file would not look full."""
 FAT = {f"{number:02d}" + "\U0001f600" * 254: "\U0001f511" * 256 for number in range(14)}
 
 
@@ -77,9 +79,9 @@ def fill(pool: RunningPool) -> None:
     """Overwrite one key outside the pool's data until its history fills etcd's quota."""
     with store_channel(pool) as channel:
         stub = rpc_pb2_grpc.KVStub(channel)
-        for _ in range(4 * QUOTA_BYTES // 2**20):
+        for _ in range(4 * QUOTA_BYTES // VALUE_BYTES):
             try:
-                stub.Put(rpc_pb2.PutRequest(key=b"/not-the-pool", value=bytes(2**20)), timeout=60)
+                stub.Put(rpc_pb2.PutRequest(key=b"/not-the-pool", value=bytes(VALUE_BYTES)), timeout=60)
             except grpc.RpcError as error:
                 assert "space exceeded" in error.details()
                 return
@@ -88,7 +90,6 @@ def fill(pool: RunningPool) -> None:
 
 def await_free_space(pool: RunningPool) -> None:
     """Wait until all partitions serve, and report free space again."""
-    # A member is defragmented every half a minute at most, and a compaction may come only after the first.
     until(lambda: not store_status(pool).errors, 120, "the end of the quota alarm")
     pool.await_states(["SERVING"] * 3)
     until(

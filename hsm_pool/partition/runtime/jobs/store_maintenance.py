@@ -41,7 +41,7 @@ if that revision is compacted.
 _COMPACT_FULL_SECONDS = 5.0
 """The compaction interval for a full store. Each compaction scans all of its data."""
 _DEFRAGMENT_PAUSE_SECONDS = 30.0
-"""The minimum interval between defragmentations of one etcd member.
+"""The minimum interval between defragmentations of one etcd member, while etcd accepts writes.
 
 It is also the interval at which the size of every member is checked.
 """
@@ -63,7 +63,10 @@ class StoreMaintenance(PeriodicJob):
         """The oldest revision that any partition still needed at the time of the last compaction."""
         self._least_in_use_bytes = 0
         """The lowest etcd usage seen since the last compaction, which may take a while to free space."""
+        self._compacted_revision = 0
         self._defragmented_at: dict[int, float] = {}
+        self._defragmented_revision: dict[int, int] = {}
+        """For each member, the value of ``_compacted_revision`` when its last defragmentation began."""
         self._members_checked_at = boot_time()
         self._corrupt = False
 
@@ -77,7 +80,12 @@ class StoreMaintenance(PeriodicJob):
             room = self._room(status)
             self._committer.room = room
             if self._replica.peers.is_housekeeper() or not self._replica.peers.available():
-                self._compact(room, alarm=status.alarm)
+                if status.alarm:
+                    # Freeing space has priority over a partition that lags. Because the alarm blocks
+                    # writes, etcd has nothing to do when this is repeated.
+                    self._compact_before(status.revision)
+                else:
+                    self._compact(room)
                 if self._own_members and (status.alarm or room.defragmentation_helps or self._check_due()):
                     self._make_room()
         except Ambiguous as error:
@@ -110,23 +118,27 @@ class StoreMaintenance(PeriodicJob):
                 continue
         return self._store.member_status(self._store.endpoint_count - 1)
 
-    def _compact(self, room: StoreRoom, *, alarm: bool) -> None:
+    def _compact(self, room: StoreRoom) -> None:
         """Compact etcd's history if enough time has passed or the database has grown enough.
 
         Revisions that a live partition has not applied yet are kept.
         """
         self._least_in_use_bytes = min(self._least_in_use_bytes or room.in_use_bytes, room.in_use_bytes)
-        seconds = _COMPACT_FULL_SECONDS if alarm or room.full else _COMPACT_SECONDS
+        seconds = _COMPACT_FULL_SECONDS if room.full else _COMPACT_SECONDS
         due = boot_time() >= self._compacted_at + seconds
         grown = room.compaction_due(self._least_in_use_bytes)
         if not (due or grown):
             return
         newest = self._replica.peers.compaction_revision()
-        revision = (newest if alarm or room.full or grown else self._previous_revision) - 1
+        revision = newest if room.full or grown else self._previous_revision
         self._compacted_at, self._previous_revision = boot_time(), newest
         self._least_in_use_bytes = 0
-        if revision > 0:
-            self._store.compact(revision)
+        self._compact_before(revision)
+
+    def _compact_before(self, revision: int) -> None:
+        if revision > 1:
+            self._store.compact(revision - 1)
+            self._compacted_revision = max(self._compacted_revision, revision)
 
     def _make_room(self) -> None:
         """Defragment the etcd members whose database files are close to the quota and would shrink.
@@ -141,7 +153,7 @@ class StoreMaintenance(PeriodicJob):
             except Ambiguous as error:
                 _log.info("a store member is not responding", cause=str(error))
                 continue
-            if self._room(status).defragmentation_helps and self._may_defragment(number, status):
+            if self._defragmentation_due(number, status) and self._may_defragment(number, status):
                 _log.warning("defragmenting a store member", size_bytes=status.size_bytes)
                 self._store.defragment(number, self._stopping)
                 status = self._store.member_status(number)
@@ -152,17 +164,24 @@ class StoreMaintenance(PeriodicJob):
             self._store.disarm()
             _log.warning("the store accepts writes again")
 
+    def _defragmentation_due(self, number: int, status: MemberStatus) -> bool:
+        room = self._room(status)
+        compacted_since = self._defragmented_revision.get(number, 0) < self._compacted_revision
+        if status.alarm and room.file_full and compacted_since:
+            # etcd reports compacted history as free only after its next write, which the alarm blocks.
+            return True
+        earliest = self._defragmented_at.get(number, 0.0) + _DEFRAGMENT_PAUSE_SECONDS
+        return room.defragmentation_helps and boot_time() >= earliest
+
     def _may_defragment(self, number: int, status: MemberStatus) -> bool:
-        now = boot_time()
-        if now < self._defragmented_at.get(number, 0.0) + _DEFRAGMENT_PAUSE_SECONDS:
-            return False
         if not all(
             self._allows_defragmentation(other, status)
             for other in self._store.common_order
             if other != number
         ):
             return False
-        self._defragmented_at[number] = now
+        self._defragmented_at[number] = boot_time()
+        self._defragmented_revision[number] = self._compacted_revision
         fault = etcd_versions.fault(etcd_versions.parse(status.version))
         if fault and fault.defragmenting:
             _log.error("skipped defragmenting a store member", version=status.version, cause=fault.what)

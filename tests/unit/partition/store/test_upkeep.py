@@ -42,6 +42,8 @@ class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer):
         self.version = "3.4.23"
         self.errors: list[str] = []
         self.size_bytes = LARGE_BYTES
+        self.in_use_bytes = 0
+        self.revision = 0
         self.begun = threading.Event()
         self.ended = threading.Event()
         self.quick = False
@@ -55,7 +57,16 @@ class Member(rpc_pb2_grpc.MaintenanceServicer, rpc_pb2_grpc.KVServicer):
 
     def Status(self, _request: Any, _context: Any) -> rpc_pb2.StatusResponse:  # noqa: N802
         """Respond even during defragmentation, as etcd does."""
-        return rpc_pb2.StatusResponse(db_size=self.size_bytes, version=self.version, errors=self.errors)
+        return rpc_pb2.StatusResponse(
+            header=rpc_pb2.ResponseHeader(revision=self.revision),
+            db_size=self.size_bytes,
+            db_size_in_use=self.in_use_bytes,
+            version=self.version,
+            errors=self.errors,
+        )
+
+    def Compact(self, _request: Any, _context: Any) -> rpc_pb2.CompactionResponse:  # noqa: N802
+        return rpc_pb2.CompactionResponse()
 
     def Defragment(self, _request: Any, context: grpc.ServicerContext) -> Any:  # noqa: N802
         self.begun.set()
@@ -193,11 +204,11 @@ def test_compaction_leaves_a_starting_partition_a_minute_to_load(monkeypatch: py
     about = SimpleNamespace(quota_bytes=QUOTA_BYTES, member_peer_urls=())
     upkeep = StoreMaintenance(*cast("Any", (store, about, replica, None)))
     for clock[0] in (5_000.0, 5_059.0, 5_060.0, 5_120.0):
-        upkeep._compact(StoreRoom(1, 1, QUOTA_BYTES), alarm=False)
+        upkeep._compact(StoreRoom(1, 1, QUOTA_BYTES))
     assert compacted == [4_999, 5_059]
     clock[0] = 5_121.0  # when space is short, compaction takes priority
-    upkeep._compact(StoreRoom(QUOTA_BYTES // 2, QUOTA_BYTES // 2, QUOTA_BYTES), alarm=False)
-    upkeep._compact(StoreRoom(QUOTA_BYTES, QUOTA_BYTES, QUOTA_BYTES), alarm=False)
+    upkeep._compact(StoreRoom(QUOTA_BYTES // 2, QUOTA_BYTES // 2, QUOTA_BYTES))
+    upkeep._compact(StoreRoom(QUOTA_BYTES, QUOTA_BYTES, QUOTA_BYTES))
     assert compacted[2:] == [5_120]
 
 
@@ -219,3 +230,24 @@ def test_the_housekeeper_defragments_another_member_although_its_own_has_room(
     upkeep._pass()
     assert other.ended.is_set()
     assert not own.begun.is_set()
+
+
+def test_under_the_alarm_each_compaction_is_followed_by_one_defragmentation(
+    upkeep: StoreMaintenance, members: list[Member], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Regression: etcd kept reporting the compacted history as in use, so the pool never recovered."""
+    monkeypatch.setattr(store_maintenance, "_DEFRAGMENT_PAUSE_SECONDS", 3600.0)
+    peers = SimpleNamespace(is_housekeeper=lambda: True)
+    upkeep._replica = cast("Any", SimpleNamespace(lease=SimpleNamespace(stopped=False), peers=peers))
+    upkeep._committer = cast("Any", SimpleNamespace())
+    for revision, defragments in ((10, True), (10, False), (20, True)):
+        for member in members:
+            member.revision = revision
+            member.errors = ["memberID:1 alarm:NOSPACE "]
+            member.size_bytes = LARGE_BYTES
+            member.in_use_bytes = LARGE_BYTES
+            member.quick = True
+            member.begun.clear()
+        with contextlib.suppress(Ambiguous):  # this stub cannot disarm the alarm
+            upkeep._pass()
+        assert [member.begun.is_set() for member in members] == [defragments] * 3
