@@ -29,7 +29,6 @@ from hsm_pool.client import backup_calls, backups
 from hsm_pool.client.locations import Location, open_location
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, RestoreState
-from hsm_pool.limits import PARTITIONS
 from hsm_pool.tools.interruption import interruptible
 from mhsm.backup.v1 import backup_pb2
 
@@ -165,7 +164,7 @@ def _find_lost_access(
 
 def _fail_if_restoring(pool: Pool, location: str) -> None:
     """After an interruption, exit with the steps to continue the restore, if one is in progress."""
-    state = restore_progress.active_restore(pool, range(PARTITIONS))
+    state = restore_progress.active_restore(pool)
     if state is not None:
         message = f"interrupted: {restore_progress.status_line(state)}"
         next_steps = restore_progress.next_steps(state, location)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Any
 
 from hsm_pool.cli.common.suggestions import quote
@@ -14,10 +13,10 @@ from mhsm.backup.v1 import backup_pb2
 _FINISHED = {backup_pb2.RESTORE_PHASE_DONE, backup_pb2.RESTORE_PHASE_CANCELLED}
 
 
-def active_restore(pool: Pool, serving: Sequence[int]) -> backup_pb2.Restore | None:
-    """Return the restore in progress, or None if there is none, no partition serves or the query fails."""
+def active_restore(pool: Pool, partition: int | None = None) -> backup_pb2.Restore | None:
+    """Return the restore in progress, or None if there is none or the query fails."""
     try:
-        state = pool.call(backup_calls.get_restore(), serving[0]) if serving else None
+        state = pool.call(backup_calls.get_restore(), partition)
     except MHSMError:
         return None
     return None if state is None or state.phase in _FINISHED else state

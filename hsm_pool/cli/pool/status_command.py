@@ -55,6 +55,7 @@ _WIDTH_MAX = 1000
 """A console width that is large enough for any line."""
 _STATUS_BYTES_MAX = 1024 * 1024
 _SERVING = "SERVING"
+_NOT_RESPONDING = frozenset({"UNREACHABLE", "STOPPED"})
 _OTHERS_MIN = 2
 """The number of partitions that must be serving before another may be replaced.
 
@@ -115,20 +116,17 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
             _watch(pool, connection, data_dir)
         while True:
             rows = read_status_rows(pool, connection)
-            responding = [row["index"] for row in rows if row["state"] not in {"UNREACHABLE", "STOPPED"}]
-            # One machine of three may only query the partitions' status.
-            found = ceremony_progress.active_ceremonies(
-                pool, [] if connection.is_machine_directory else responding
-            )
+            found = {}
+            restore = None
+            if not connection.is_machine_directory:  # one machine of three may only query the status
+                found = ceremony_progress.active_ceremonies(pool, ready_for_queries(rows))
+                responded = [index for index in _serving(rows) if not isinstance(found.get(index), str)]
+                if responded:
+                    restore = restore_progress.active_restore(pool, responded[0])
             annotate_activation(rows, found.values())
             ceremonies = {
                 index: ceremony for index, ceremony in found.items() if not isinstance(ceremony, str)
             }
-            # A partition without a lease would make the query wait until its deadline.
-            serving = [row["index"] for row in rows if row["state"] == _SERVING and row["fresh"]]
-            restore = restore_progress.active_restore(
-                pool, [] if connection.is_machine_directory else serving
-            )
             regions = read_regions(connection)
             if as_json:
                 document = _document(connection, rows, ceremonies)
@@ -144,9 +142,8 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
     if not as_json:
         if rows[0]["state"] != "STOPPED":
             _show(connection, rows, ceremonies, verbose=verbose)
-            _show_pool_activity(
-                connection, restore, may_be_starting=not responding and not _resume_commands(rows)
-            )
+            is_silent = all(row["state"] in _NOT_RESPONDING for row in rows)
+            _show_pool_activity(connection, restore, may_be_starting=is_silent and not _resume_commands(rows))
         for line in region_commands.status_lines(regions):
             echo(line)
         steps = [region_commands.next_steps(regions), *next_steps(rows, ceremonies)]
@@ -155,6 +152,20 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
         for step in steps:
             print_next_steps(with_pool_options(step))
     context.exit(code)
+
+
+def _serving(rows: list[dict[str, Any]]) -> list[int]:
+    """Return the indexes of the partitions that are serving and have a lease."""
+    return [row["index"] for row in rows if row["state"] == _SERVING and row["fresh"]]
+
+
+def ready_for_queries(rows: list[dict[str, Any]]) -> list[int]:
+    """Return the indexes of the partitions that respond, except serving ones without a lease.
+
+    Those cannot check the caller's role, so the client would retry each query for several seconds.
+    """
+    others = [row["index"] for row in rows if row["state"] not in {_SERVING, *_NOT_RESPONDING}]
+    return sorted(_serving(rows) + others)
 
 
 def read_regions(connection: Connection) -> region_pair.Status:
@@ -434,7 +445,7 @@ def crash_loop_lines(row: dict[str, Any]) -> Iterator[str]:
 
 def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
     """Yield the commands that replace each partition that cannot recover, if the other two are serving."""
-    serving = {row["index"] for row in rows if row["state"] == _SERVING and row["fresh"]}
+    serving = set(_serving(rows))
     for row in rows:
         lost = row["state"] == "LOCKED" and row["cause"] == Cause.DISK_IS_EMPTY.name
         needed = row["half_replaced"] or lost or row["state"] == "QUARANTINED" or row["store_disk_lost"]
@@ -603,7 +614,7 @@ def _measures(values: Iterable[pool_pb2.HardeningMeasure.ValueType]) -> list[str
 
 
 def _exit_code(rows: list[dict[str, Any]]) -> int:
-    if sum(row["state"] == _SERVING and row["fresh"] for row in rows) >= 2:
+    if len(_serving(rows)) >= 2:
         return 0
     states = {row["state"] for row in rows}
     if _SERVING not in states and states & {"PROVISIONED", "LOCKED"}:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 import time
 from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -48,10 +49,13 @@ def active_ceremonies(
     pool: Pool, partitions: Iterable[int] = range(PARTITIONS)
 ) -> dict[int, security_domain_pb2.Ceremony | str]:
     """Return each partition's ceremony in progress, if any, or the error message if its query fails."""
+    # In parallel, because a query is retried for seconds while its partition has no lease.
+    with ThreadPoolExecutor(PARTITIONS) as threads:
+        queries = {index: threads.submit(pool.get_ceremony, index) for index in partitions}
     ceremonies: dict[int, security_domain_pb2.Ceremony | str] = {}
-    for index in partitions:
+    for index, query in queries.items():
         try:
-            ceremony = pool.get_ceremony(index)
+            ceremony = query.result()
         except MHSMError as error:
             ceremonies[index] = error.message
             continue

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from hsm_pool.cli.pool.status_command import read_status_rows
+from hsm_pool.cli.pool.status_command import read_status_rows, ready_for_queries
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.attempts import common_name
 from hsm_pool.cli.security_domain.begin_ceremony_commands import require_no_ceremony
@@ -108,7 +108,7 @@ def _show(visit: Visit) -> Response:
     visit.title, visit.section = "Ceremonies", "ceremonies"
     pool = visit.pool(ADMINISTRATOR, _POLL_SECONDS)
     rows = read_status_rows(pool, pool.connection)
-    responding = [row["index"] for row in rows if row["state"] != "UNREACHABLE"]
+    responding = ready_for_queries(rows)
     found = ceremony_progress.active_ceremonies(pool, responding)
     if sum(isinstance(each, str) for each in found.values()) == len(responding):
         pool.get_ceremony(responding[0] if responding else 0)  # raises the error that the page shows
@@ -116,7 +116,7 @@ def _show(visit: Visit) -> Response:
     not_checked = [
         row["index"]
         for row in rows
-        if row["state"] == "UNREACHABLE" or isinstance(found.get(row["index"]), str)
+        if row["index"] not in responding or isinstance(found.get(row["index"]), str)
     ]
     # A serving partition has the newest security domain; a locked one may have missed a change.
     activated = [row for state in ("SERVING", "DRAINED", "LOCKED") for row in rows if row["state"] == state]

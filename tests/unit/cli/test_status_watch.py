@@ -9,8 +9,9 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from hsm_pool.cli.backup import restore_progress
 from hsm_pool.cli.pool import status_command
+from hsm_pool.client.pool import Pool
+from mhsm.pool.v1 import pool_pb2
 from tests.unit.client.protocol_server import Servers
 
 
@@ -38,19 +39,30 @@ def test_watch_shows_the_current_process_ids(
     assert shown.output.count("3999999") == 1
 
 
-@pytest.mark.parametrize(("fresh", "asked"), [([False, False, False], []), ([False, True, True], [1, 2])])
-def test_only_partitions_with_a_lease_are_asked_about_a_restore(
-    servers: Servers, monkeypatch: pytest.MonkeyPatch, fresh: list[bool], asked: list[int]
+@pytest.mark.parametrize(
+    ("states", "expected"),
+    [
+        (["no lease"] * 3, []),
+        (["no lease", "SERVING", "LOCKED"], [("GetCeremony", 1), ("GetCeremony", 2), ("GetRestore", 1)]),
+    ],
+)
+def test_a_serving_partition_without_a_lease_gets_no_further_query(
+    servers: Servers, monkeypatch: pytest.MonkeyPatch, states: list[str], expected: list[tuple[str, int]]
 ) -> None:
-    """While the store had no quorum, that query delayed the status by 15 s."""
+    """While the store has no quorum, each such query would delay the status by 5 s."""
     servers.write_connection_file()
-    read_rows = status_command.read_status_rows
     queries = []
 
-    def serving_rows(*arguments):
-        return [row | {"state": "SERVING", "fresh": fresh[row["index"]]} for row in read_rows(*arguments)]
+    def respond(_pool, call, index):
+        if call.method != "GetPartitionStatus":
+            queries.append((call.method, index))
+            return None
+        state = states[index].replace("no lease", "SERVING")
+        return pool_pb2.GetPartitionStatusResponse(
+            state=f"PARTITION_STATE_{state}", fresh=states[index] == "SERVING"
+        )
 
-    monkeypatch.setattr(status_command, "read_status_rows", serving_rows)
-    monkeypatch.setattr(restore_progress, "active_restore", lambda _, indexes: queries.append(indexes))
-    CliRunner().invoke(status_command.status, ["--json", "--data-dir", str(servers.directory)])
-    assert queries == [asked]
+    monkeypatch.setattr(Pool, "_at", respond)
+    shown = CliRunner().invoke(status_command.status, ["--json", "--data-dir", str(servers.directory)])
+    assert len(json.loads(shown.stdout)["partitions"]) == 3
+    assert sorted(queries) == expected
