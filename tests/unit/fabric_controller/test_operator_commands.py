@@ -87,12 +87,13 @@ def test_halt_resume_and_abandon(journal: Journal) -> None:
 def test_an_interrupted_watch_says_that_the_goal_continues(
     journal: Journal,
     number: signal.Signals,
+    request: pytest.FixtureRequest,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     """After Ctrl-C, a closed terminal, or a service manager's signal."""
-    if signal.getsignal(number) is not signal.SIG_DFL:
-        pytest.skip("this test run ignores the signal")
+    inherited = signal.signal(number, signal.SIG_DFL)  # the run may be under nohup
+    request.addfinalizer(lambda: signal.signal(number, inherited))
     monkeypatch.setattr("fabric_controller.controller.is_alive", lambda _: signal.raise_signal(number))
     with journal.exclusive():
         journal.append(goal_entry(RollOut((1,), {1: 4})))

@@ -149,6 +149,15 @@ def test_a_supported_build_is_preferred_to_an_old_package(
     assert ("no longer supported" in installed["warning"]) == (version == "3.4.16")
 
 
+def test_the_reason_is_shown_if_a_built_etcd_is_unusable(programs: Path) -> None:
+    conda_client(programs / "micromamba", GOOD)
+    program(programs / "built", OLD)
+    program(programs / "go", f'#!/bin/sh\n[ "$1" != build ] || cp {programs}/built etcd\n'.encode())
+    result = run()
+    assert "etcd was not built: etcd 3.3.25 is too old" in result.stderr
+    assert user_binary().read_bytes() == GOOD
+
+
 def tar(files: dict[str, bytes], compression: str) -> bytes:
     stream = io.BytesIO()
     with tarfile.open(fileobj=stream, mode=f"w:{compression}") as archive:

@@ -15,7 +15,13 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.node.supervision.processes import Child, is_running, minimal_environment, next_wait_seconds
+from hsm_pool.node.supervision.processes import (
+    Child,
+    is_running,
+    minimal_environment,
+    next_wait_seconds,
+    use_batch_scheduling,
+)
 from tests.support.running_pool import until
 from tests.unit.node.supervision.running_agent import (
     SECONDS_MAX,
@@ -420,3 +426,14 @@ def test_a_partition_that_never_starts_is_retried_with_backoff(node_settings: Pa
             started.add(agent.reported(lambda ids: ids["partition"])["partition"] or 0)
         assert time.monotonic() - began >= 0.05 + 0.1 + 0.2
         assert agent.stop() == 0
+
+
+@pytest.mark.parametrize(("policy", "changes"), [(os.SCHED_OTHER, [os.SCHED_BATCH]), (os.SCHED_IDLE, [])])
+def test_only_the_default_scheduling_policy_is_replaced(
+    monkeypatch: pytest.MonkeyPatch, policy: int, changes: list[int]
+) -> None:
+    chosen = []
+    monkeypatch.setattr(os, "sched_getscheduler", lambda _: policy)
+    monkeypatch.setattr(os, "sched_setscheduler", lambda _process, new, _parameters: chosen.append(new))
+    use_batch_scheduling()
+    assert chosen == changes

@@ -12,7 +12,7 @@ import pytest
 from hsm_pool.client import backups
 from hsm_pool.client.locations import open_location
 from hsm_pool.common.audit_record import AuditRecord
-from hsm_pool.errors import RoleAssignmentNotFound
+from hsm_pool.errors import PermissionDenied, RoleAssignmentNotFound
 from hsm_pool.partition.core import dispatch
 from hsm_pool.testing.calls import Calls
 from hsm_pool.tools.access_report import sources
@@ -191,6 +191,22 @@ def test_the_caller_is_told_what_was_not_checked(target, program):
     assert notes == [
         "chaos: not checked: recovery from faults, because the block ended before the first fault",
         "chaos: not checked: the program's KeyUpdate writes",
+    ]
+
+
+def test_a_block_without_faults_is_reported_even_if_the_writes_cannot_be_checked(target, monkeypatch):
+    def deny(_writes):
+        raise PermissionDenied("the role was revoked")
+
+    monkeypatch.setattr(LostWrites, "check", deny)
+    notes = []
+    with (
+        pytest.warns(UserWarning, match="the role was revoked"),
+        inject_faults(target.directory, ["kill-partition"], 3600, 1, notes.append),
+    ):
+        pass
+    assert notes == [
+        "chaos: not checked: recovery from faults, because the block ended before the first fault"
     ]
 
 
