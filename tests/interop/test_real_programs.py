@@ -42,16 +42,19 @@ EXAMPLES = [
     pytest.param(("disaster-recovery",), marks=[*_TWO_POOLS, pytest.mark.needs("az", "azurite")]),
     pytest.param(("regions",), marks=[*_TWO_POOLS, pytest.mark.needs("python-sdk")]),
     pytest.param(("terraform-encryption",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
-    # These mostly wait for the provider's polls.
+    # Its policies would deny the requests of the other Terraform examples.
+    pytest.param(("azure-policy",), marks=[pytest.mark.full, pytest.mark.needs("terraform", "az", "bicep")]),
+    # These mostly wait for the provider's polls. Two of them create a Managed HSM.
     pytest.param(
-        ("--parallel", "terraform", "terraform-identity", str(ROOT / "tests/interop/recorded_types")),
-        id="terraform-terraform-identity-recorded-types",
-        marks=[*_TWO_POOLS, pytest.mark.needs("terraform")],
-    ),
-    pytest.param(
-        ("--parallel", "terraform-private", "azure-policy"),
-        id="terraform-private-azure-policy",
-        marks=[*_TWO_POOLS, pytest.mark.needs("terraform", "az", "bicep")],
+        (
+            "--parallel",
+            "terraform",
+            "terraform-private",
+            "terraform-identity",
+            str(ROOT / "tests/interop/recorded_types"),
+        ),
+        id="terraform",
+        marks=[pytest.mark.full, pytest.mark.pool(count=3), pytest.mark.needs("terraform")],
     ),
 ]
 """The arguments of the script. Each group shares one pool."""
