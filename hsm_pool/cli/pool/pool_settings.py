@@ -20,7 +20,7 @@ from hsm_pool.client import data_directory
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common import etcd_versions, rest_formats
+from hsm_pool.common import etcd_versions, rest_formats, settings
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.common.settings import (
@@ -98,6 +98,7 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
                     "restore the node's directory, or its pki, platform, owner and *.json: "
                     "everything else in it can be recreated",
                 )
+        _check_partition_settings(directory / "nodes" / str(index) / "partition.json")
     rest_port = _changed_rest_port(directory, options.rest_port)
     if options.rest_formats is None:
         rest_format_options.notify_if_unset(directory)
@@ -121,14 +122,24 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
         ports.set_rest_port(directory, rest_port)
 
 
+def _check_partition_settings(file: Path) -> None:
+    """Exit if the file is invalid. Users edit it, for example to raise the store's quota."""
+    try:
+        settings.load(settings.PartitionSettings, file)
+    except ValueError as error:
+        fail(f"{file} is invalid: {error}", "correct the file, or restore it from a copy")
+
+
 def raise_small_quota(directory: Path) -> None:
     """Raise the store quota of a stopped pool if it is so small that the store could stay full after purges.
 
-    Only a pool that runs all of its etcd members here is changed, because they need the same quota.
+    Only a pool that runs all of its etcd members here is changed, because they need the same quota. If its
+    files disagree on the quota, a warning is printed.
     """
     if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
         return
     changed = {}
+    quotas = set()
     for node in (directory / "nodes" / str(index) for index in range(PARTITIONS)):
         for name, section in (("node.json", "store_member"), ("partition.json", "store")):
             try:
@@ -138,8 +149,15 @@ def raise_small_quota(directory: Path) -> None:
                 if content[section]["quota_bytes"] < STORE_QUOTA_BYTES_NEEDED:
                     content[section]["quota_bytes"] = STORE_QUOTA_BYTES_NEEDED
                     changed[node / name] = content
+                quotas.add(content[section]["quota_bytes"])
             except (OSError, ValueError, LookupError, TypeError):  # the start reports a damaged file
                 return
+    if len(quotas) > 1:
+        echo(
+            "warning: quota_bytes must be the same in each node.json and partition.json, or the pool cannot "
+            "tell when its store is full",
+            err=True,
+        )
     if changed:
         from hsm_pool.node.provisioning import stored_options  # slow: it imports the X.509 library
 

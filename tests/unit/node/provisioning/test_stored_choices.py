@@ -10,9 +10,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
 from hsm_pool import limits
 from hsm_pool.cli.pool.pool_settings import raise_small_quota
+from hsm_pool.cli.pool.up_command import up
 from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.common import settings
 from hsm_pool.common.settings import AttestationAuthority, NodeSettings, PartitionSettings, TraceSettings
@@ -204,4 +206,27 @@ def test_a_small_quota_of_the_pools_own_store_is_raised(
     raise_small_quota(pools[name])
     quotas = {json.loads(file.read_text())[section]["quota_bytes"] for file, section in sections.items()}
     assert quotas == {expected}
-    assert ("raised the store's quota" in capsys.readouterr().err) is (stored != expected)
+    printed = capsys.readouterr().err
+    assert ("raised the store's quota" in printed) is (stored != expected)
+    assert "must be the same" not in printed
+
+
+def set_partition_quota(directory: Path, quota_bytes: int) -> Path:
+    file = directory / "nodes/1/partition.json"
+    content = json.loads(file.read_text())
+    content["store"]["quota_bytes"] = quota_bytes
+    file.write_text(json.dumps(content))
+    return file
+
+
+def test_different_quotas_cause_a_warning(pools: dict[str, Path], capsys: pytest.CaptureFixture[str]) -> None:
+    set_partition_quota(pools["default"], limits.STORE_QUOTA_BYTES_MAX)
+    raise_small_quota(pools["default"])
+    assert "quota_bytes must be the same" in capsys.readouterr().err
+
+
+def test_up_names_a_settings_file_that_is_invalid(pools: dict[str, Path]) -> None:
+    file = set_partition_quota(pools["default"], limits.STORE_QUOTA_BYTES_MAX + 1)
+    result = CliRunner().invoke(up, ["--data-dir", str(pools["default"])])
+    assert result.exit_code == 1
+    assert f"{file} is invalid: quota_bytes must be between" in result.stderr
