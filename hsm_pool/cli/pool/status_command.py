@@ -239,7 +239,7 @@ def _show(
     for row in rows:
         for line in _lines(row):
             echo(f"partition {row['index']}: {line}")
-    for line in (*_machines(connection), *_missing_files(connection)):
+    for line in (*outage_lines(rows), *_machines(connection), *_missing_files(connection)):
         echo(line)
     if reason := _why_no_landlock(connection, rows):
         echo(f"no landlock: {reason}")
@@ -429,7 +429,16 @@ def _lines(row: dict[str, Any]) -> Iterator[str]:
     full = _STORE_FULL if row["store_full"] else ""
     disk = _STORE_DISK_LOST if row["store_disk_lost"] else ""
     yield from filter(None, (row["reason"], replaced, row["audit_failure"], full, disk))
+    for name, what in (("partition", "process"), ("store_member", "store member")):
+        if process_state(row["process_ids"].get(name)) == "paused":
+            yield f"its {what} is paused"
     yield from crash_loop_lines(row)
+
+
+def outage_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
+    """Explain why a pool rejects all calls although the table shows its partitions as serving."""
+    if any(row["state"] == _SERVING for row in rows) and not _serving(rows):
+        yield "no partition has a lease, so calls fail: leases need two working store members"
 
 
 def crash_loop_lines(row: dict[str, Any]) -> Iterator[str]:

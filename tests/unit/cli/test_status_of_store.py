@@ -6,7 +6,7 @@ import os
 import signal
 import subprocess
 
-from hsm_pool.cli.pool.status_command import next_steps, store_lines
+from hsm_pool.cli.pool.status_command import _lines, next_steps, outage_lines, store_lines
 
 
 def test_each_running_etcd_version_is_listed_once_with_its_warning() -> None:
@@ -21,12 +21,23 @@ def test_a_paused_process_gets_the_command_that_resumes_it() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
         row = {"index": 1, "state": "UNREACHABLE", "half_replaced": False, "store_disk_lost": False}
         row["process_ids"] = {"partition": process.pid, "store_member": process.pid}
+        row |= {"reason": "", "store_full": False, "audit_failure": "", "failures": {}}
         running = list(next_steps([row], {}))
         process.send_signal(signal.SIGSTOP)
         os.waitpid(process.pid, os.WUNTRACED)
         try:
             paused = list(next_steps([row], {}))
+            assert list(_lines(row)) == ["its process is paused", "its store member is paused"]
         finally:
             process.kill()
     assert running == []
     assert paused == ["mhsm kill 1 --signal CONT", "mhsm kill 1 --what store --signal CONT"]
+
+
+def test_an_outage_is_explained_only_if_no_serving_partition_has_a_lease() -> None:
+    stale = {"index": 0, "state": "SERVING", "fresh": False}
+    locked = {"index": 1, "state": "LOCKED", "fresh": False}
+    fresh = {"index": 2, "state": "SERVING", "fresh": True}
+    assert "two working store members" in next(outage_lines([stale, locked]))
+    assert list(outage_lines([stale, fresh])) == []
+    assert list(outage_lines([locked])) == []
