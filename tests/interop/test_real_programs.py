@@ -41,9 +41,12 @@ EXAMPLES = [
     pytest.param(("az",), marks=[*_TWO_POOLS, pytest.mark.needs("az", "azurite")]),
     pytest.param(("disaster-recovery",), marks=[*_TWO_POOLS, pytest.mark.needs("az", "azurite")]),
     pytest.param(("regions",), marks=[*_TWO_POOLS, pytest.mark.needs("python-sdk")]),
-    pytest.param(("terraform-encryption",), marks=[pytest.mark.full, pytest.mark.needs("terraform")]),
-    # Its policies would deny the requests of the other Terraform examples.
-    pytest.param(("azure-policy",), marks=[pytest.mark.full, pytest.mark.needs("terraform", "az", "bicep")]),
+    # The policies of the first and the clock of the second would disturb the next group, but not each other.
+    pytest.param(
+        ("--parallel", "azure-policy", "terraform-encryption"),
+        id="azure-policy-terraform-encryption",
+        marks=[pytest.mark.full, pytest.mark.needs("terraform", "az", "bicep")],
+    ),
     # These mostly wait for the provider's polls. Two of them create a Managed HSM.
     pytest.param(
         (
