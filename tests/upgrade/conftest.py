@@ -35,13 +35,13 @@ def program_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Progra
 
 @pytest.fixture(
     params=[
-        pytest.param(release, marks=[] if release.version or release is FIRST else [pytest.mark.soak])
+        pytest.param(release, marks=[] if release in (FIRST, *RELEASES[-2:]) else [pytest.mark.soak])
         for release in RELEASES
     ],
     ids=lambda release: release.commit,
 )
 def release(request: pytest.FixtureRequest) -> Release:
-    """The first release and those with a version number. The ones between them need --soak."""
+    """The first release and the last two. The ones between them need --soak."""
     found: Release = request.param
     return found
 

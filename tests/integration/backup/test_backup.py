@@ -159,8 +159,15 @@ def test_a_restore_killed_before_commit_can_be_retried_or_cancelled(
         assert contents(user) == (at_backup if then == "repeated" else changed)
 
 
-@pytest.mark.parametrize("victims", ["the one that works", "all"])
-@pytest.mark.parametrize("phase", ["REMOVING", "PLACING"])
+@pytest.mark.parametrize(
+    ("phase", "victims"),
+    [
+        ("REMOVING", "the one that works"),
+        ("PLACING", "all"),
+        pytest.param("REMOVING", "all", marks=pytest.mark.soak),
+        pytest.param("PLACING", "the one that works", marks=pytest.mark.soak),
+    ],
+)
 @pytest.mark.full
 def test_a_committed_restore_completes_after_partitions_are_killed(
     filled: RunningPool, tmp_path: Path, phase: str, victims: str, officers: list[TestOfficer]

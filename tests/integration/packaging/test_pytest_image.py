@@ -157,8 +157,11 @@ def test_the_suite_of_the_full_plugin_passes(project):
     assert project.containers() == []
 
 
-@pytest.mark.pool(count=3)
-def test_production_urls_and_the_access_report_under_xdist(project):
+@pytest.mark.parametrize(
+    "processes", [0, pytest.param(2, marks=[pytest.mark.soak, pytest.mark.pool(count=3)])]
+)
+def test_production_urls_and_the_access_report(project, processes):
+    """test_pytest_mhsm.py runs this suite under xdist, without a container."""
     project.write(
         {
             "test_app.py": (ROOT / "tests/support/proxy_suite.py").read_text() + PROXY_TESTS,
@@ -170,7 +173,11 @@ def test_production_urls_and_the_access_report_under_xdist(project):
     )
     project.variables["JAVA_TOOL_OPTIONS"] = "-Dinherited=1"
     project.variables["SSL_CERT_FILE"] = str(project.directory / "own-ca.crt")
-    options = ("--numprocesses=2", f"--mhsm-allow-host={HOST_ADDRESS}", "--mhsm-access-output=access.json")
+    options = (
+        f"--numprocesses={processes}",
+        f"--mhsm-allow-host={HOST_ADDRESS}",
+        "--mhsm-access-output=access.json",
+    )
     output = project.run(*options, "-rP", "-k", "not only_allowed_hosts")
     assert "13 passed" in output
     assert "add --mhsm-allow-host 127.0.0.4" in output
@@ -181,6 +188,7 @@ def test_production_urls_and_the_access_report_under_xdist(project):
 
 
 @pytest.mark.pool(count=2)
+@pytest.mark.soak
 def test_a_client_reaches_each_region(project):
     project.write(
         {

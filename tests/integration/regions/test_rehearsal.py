@@ -102,6 +102,7 @@ def test_commands_and_reports_cover_both_regions(extended_pool, tmp_path):
     assert "no extended region" in run(first, "region cut-link", 1)
 
 
+@pytest.mark.soak
 def test_an_additional_hsm_loses_its_primary(second_hsm, officers):
     second_hsm.put(initialAdminObjectIds=[second_hsm.alice.client_id])
     second_hsm.activate(officers)
@@ -150,6 +151,7 @@ def test_the_light_plugin(run_suite, tmp_path):
     assert "may be missing" not in output
 
 
+@pytest.mark.soak
 def test_the_full_plugin_reuses_an_extended_pool(run_suite):
     assert "started a new pool" in run_suite("--mhsm-reuse", "-k", "not outage")
     assert "reused a pool" in run_suite("--mhsm-reuse", "--mhsm-proxy", "-k", "not outage")

@@ -25,7 +25,6 @@ from hsm_pool.client import calls
 from hsm_pool.errors import AvailabilityError, KeyNotUsable, MHSMError, PartitionQuarantined, PoolLocked
 from mhsm.keys.v1 import keys_pb2
 from mhsm.record.v1 import record_pb2
-from tests.selection import full_only
 from tests.support.running_pool import RunningPool, TestOfficer, until
 from tests.support.store_access import ChainAdvanced, StoreAccess
 
@@ -252,6 +251,8 @@ CASES: list[Case] = [
     (forge_head, ("the head of the chain does not have a valid MAC of this pool",)),
     (garbage_renewal, ("renewal",)),
 ]
+_TIER_OF_CASE = {swap: (), **dict.fromkeys((roll_back, delete, change_header, forge_head), pytest.mark.full)}
+"""One case of each kind of check. Every case costs two restarts of the pool, so the others need --soak."""
 
 MORE_CASES: list[Case] = [
     (copy, ("cannot be decrypted with its id", "changed")),
@@ -377,7 +378,7 @@ def repair(scenario: Scenario) -> None:
 
 @pytest.mark.parametrize(
     ("tamper", "words"),
-    [case if case[0] is swap else full_only(*case) for case in CASES],
+    [pytest.param(*case, marks=_TIER_OF_CASE.get(case[0], pytest.mark.soak)) for case in CASES],
     ids=names(CASES),
 )
 @pytest.mark.guarantee("G6")
