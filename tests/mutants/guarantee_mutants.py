@@ -355,6 +355,16 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with=_NOT_QUARANTINED,
     ),
     Mutant(
+        "a surrender that commits late replaces a newer renewal",
+        "G2",
+        "hsm_pool/partition/store/follower.py",
+        "        if not renewal.surrendered:\n",
+        "        if renewal:\n",
+        (
+            "tests/unit/partition/store/test_group_commit.py::test_late_surrender_does_not_replace_a_newer_renewal",
+        ),
+    ),
+    Mutant(
         "a transaction confirms its predecessor before that is saved to disk",
         "G6",
         "hsm_pool/partition/store/confirmations.py",

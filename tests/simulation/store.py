@@ -12,6 +12,7 @@ from typing import Any
 
 from greenlet import getcurrent
 
+from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.etcd_client import (
     CALL_SECONDS,
     Ambiguous,
@@ -130,7 +131,7 @@ class Link:
         result = self._call(
             lambda: self._store.transact(compare_key, compare_value, puts, deletes, read_key), CALL_SECONDS
         )
-        if compare_key is not None and self.commit_replies_to_lose:
+        if compare_key == chain.HEAD_KEY and self.commit_replies_to_lose:
             self.commit_replies_to_lose -= 1
             raise Ambiguous("the connection broke before the response arrived")
         return result

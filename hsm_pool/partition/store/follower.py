@@ -17,10 +17,11 @@ from hsm_pool.errors import AuditUnavailable
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain, loading
 from hsm_pool.partition.store.confirmations import Confirmations, as_puts
-from hsm_pool.partition.store.etcd_client import Ambiguous, Compacted, Conflict, EtcdClient
+from hsm_pool.partition.store.etcd_client import Ambiguous, Committed, Compacted, Conflict, EtcdClient
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import RolledBack, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
+from mhsm.record.v1 import record_pb2
 
 _log = structlog.get_logger()
 _RECONNECT_SECONDS = 0.05
@@ -210,7 +211,7 @@ class Follower:
         if renewal is None:
             return False
         try:
-            result = self._store.transact(None, None, as_puts(renewal), read_key=chain.HEAD_KEY)
+            result = self._send(renewal)
         except Ambiguous as error:
             _log.debug("renewal ambiguous", cause=str(error))
             return False
@@ -233,3 +234,12 @@ class Follower:
             self._store.watch_stalled()
             self._watch_stop.set()
         return renewal.surrendered
+
+    def _send(self, renewal: record_pb2.Renewal) -> Committed | Conflict:
+        puts = as_puts(renewal)
+        if not renewal.surrendered:
+            return self._store.transact(None, None, puts, read_key=chain.HEAD_KEY)
+        # A request that timed out can commit later. A surrender must not then replace a newer renewal,
+        # because a partition that loads the store would overlook that renewal's lease (guarantee G2).
+        (key,) = puts
+        return self._store.transact(key, self._store.get(key), puts, read_key=chain.HEAD_KEY)

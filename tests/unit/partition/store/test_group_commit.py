@@ -68,12 +68,12 @@ class Store:
         with self.lock:
             if len(puts) + len(deletes) > self.operations_max:
                 raise Refused("too many operations")
-            chance = self.random.random() if compare_key else 1.0
+            chance = self.random.random() if compare_key == chain.HEAD_KEY else 1.0
             if chance < self.lost / 2:
                 raise Ambiguous("lost before")
             if compare_key and self.values.get(compare_key) != compare_value:
                 return Conflict()
-            self.committed += bool(compare_key)
+            self.committed += compare_key == chain.HEAD_KEY
             self.values.update(puts)
             for key in deletes:
                 del self.values[key]
@@ -85,6 +85,10 @@ class Store:
             if chance < self.lost:
                 raise Ambiguous("lost after")
             return Committed(revision.revision, self.values.get(read_key) if read_key else None)
+
+    def get(self, key: str) -> bytes | None:
+        with self.lock:
+            return self.values.get(key)
 
     def load(self, first: str = "", end: str = "", revision: int = 0) -> tuple[int, dict[str, bytes]]:
         with self.lock:
@@ -348,6 +352,40 @@ def test_transaction_never_carries_a_surrender(
     assert confirmations.for_transaction()
     partitions.replicas[0].lease.stop()
     assert confirmations.for_transaction() == {}
+
+
+@pytest.mark.parametrize("partitions", [0.0], indirect=True)
+def test_late_surrender_does_not_replace_a_newer_renewal(
+    partitions: Partitions, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """G2: a partition that loads the store would not wait for the lease that the newer renewal granted."""
+    store = partitions.store
+    replica = partitions.replicas[0]
+    key = f"{chain.FRESH_PREFIX}0"
+    transact = store.transact
+    delayed = []
+
+    def delay_surrenders(compare_key, compare_value, puts, **options):
+        if key in puts and record_pb2.Renewal.FromString(puts[key]).surrendered:
+            delayed.append((compare_key, compare_value, puts))
+            raise Ambiguous("timed out")
+        return transact(compare_key, compare_value, puts, **options)
+
+    monkeypatch.setattr(store, "transact", delay_surrenders)
+    with replica.renewals.monitor:
+        replica.lease.observe_drain(leaving=True)
+    replica.renewal_due.set()
+    until(lambda: delayed, 60, "a surrender")
+    with replica.renewals.monitor:
+        replica.lease.observe_drain(leaving=False)
+    replica.renewal_due.set()
+    until(replica.lease.remaining, 60, "a new lease")
+
+    assert transact(*delayed[0]) == Conflict()
+
+    monkeypatch.setattr(store, "transact", transact)
+    replica.lease.stop()
+    until(lambda: record_pb2.Renewal.FromString(store.get(key)).surrendered, 60, "a timely surrender")
 
 
 @pytest.mark.parametrize("partitions", [0.0], indirect=True)
