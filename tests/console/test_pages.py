@@ -25,6 +25,7 @@ from hsm_pool.client.errors import PoolClosed
 from hsm_pool.client.pool import Pool
 from hsm_pool.console import monitor, objects, text
 from hsm_pool.console.clients import Clients
+from hsm_pool.console.pages import ceremonies
 from hsm_pool.errors import Overloaded, PermissionDenied
 from hsm_pool.partition.services.compat import compatibility
 from mhsm.compat.v1.compat_pb2 import ListFindingsResponse
@@ -715,6 +716,31 @@ def test_a_partition_that_does_not_respond_is_shown_as_not_checked(console, monk
     assert "Ceremonies were not checked at partition 2" in console.text("/ceremonies")
     assert "Not fully checked" in console.text("/compatibility")
     assert "findings may remain" in text_of(console.post("/actions/compat/clear", confirm="yes")).lower()
+
+
+def test_ceremonies_are_not_requested_from_partitions_without_a_lease(console, monkeypatch):
+    """The client would retry each request for several seconds."""
+    read_status_rows = ceremonies.read_status_rows
+    get_ceremony = Pool.get_ceremony
+    without_lease = {2}
+    asked = set()
+
+    def read_rows(*arguments):
+        return [row | {"fresh": row["index"] not in without_lease} for row in read_status_rows(*arguments)]
+
+    def record(client, partition):
+        asked.add(partition)
+        return get_ceremony(client, partition)
+
+    monkeypatch.setattr(ceremonies, "read_status_rows", read_rows)
+    monkeypatch.setattr(Pool, "get_ceremony", record)
+    assert "Ceremonies were not checked at partition 2" in console.text("/ceremonies")
+    assert asked == {0, 1}
+
+    without_lease.update(asked)
+    asked.clear()
+    assert "no partition has a lease" in text_of(console.get("/ceremonies")).lower()
+    assert not asked
 
 
 def test_the_overview_does_not_count_a_partition_that_does_not_respond(pool, monkeypatch):

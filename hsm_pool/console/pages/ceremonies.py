@@ -22,7 +22,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.console.clients import ADMINISTRATOR, Clients
 from hsm_pool.console.forms import PEM_CERTIFICATE, Action, Done, Field, Form, Values
 from hsm_pool.console.visit import Page, Visit, valid_number
-from hsm_pool.errors import InvalidField
+from hsm_pool.errors import InvalidField, NotFresh
 from hsm_pool.limits import PARTITIONS
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, officers
@@ -108,15 +108,15 @@ def _show(visit: Visit) -> Response:
     visit.title, visit.section = "Ceremonies", "ceremonies"
     pool = visit.pool(ADMINISTRATOR, _POLL_SECONDS)
     rows = read_status_rows(pool, pool.connection)
-    responding = ready_for_queries(rows)
-    found = ceremony_progress.active_ceremonies(pool, responding)
-    if sum(isinstance(each, str) for each in found.values()) == len(responding):
-        pool.get_ceremony(responding[0] if responding else 0)  # raises the error that the page shows
+    ready = ready_for_queries(rows)
+    if not ready and any(row["state"] == "SERVING" for row in rows):
+        raise NotFresh("no partition has a lease")
+    found = ceremony_progress.active_ceremonies(pool, ready)
+    if sum(isinstance(each, str) for each in found.values()) == len(ready):
+        pool.get_ceremony(ready[0] if ready else 0)  # raises the error that the page shows
     active = [each for each in found.values() if not isinstance(each, str) and not each.complete]
     not_checked = [
-        row["index"]
-        for row in rows
-        if row["index"] not in responding or isinstance(found.get(row["index"]), str)
+        row["index"] for row in rows if row["index"] not in ready or isinstance(found.get(row["index"]), str)
     ]
     # A serving partition has the newest security domain; a locked one may have missed a change.
     activated = [row for state in ("SERVING", "DRAINED", "LOCKED") for row in rows if row["state"] == state]
