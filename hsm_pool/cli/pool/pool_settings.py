@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import warnings
 from collections.abc import Collection
 from dataclasses import replace
@@ -22,14 +21,13 @@ from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import etcd_versions, rest_formats, settings
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.common.settings import (
     AttestationAuthority,
     PaymentSettings,
     TraceSettings,
     check_external_key_manager,
 )
-from hsm_pool.limits import ATTESTATION_AUTHORITIES_MAX, PARTITIONS, STORE_QUOTA_BYTES_NEEDED
+from hsm_pool.limits import ATTESTATION_AUTHORITIES_MAX
 from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.node.provisioning import ports, stored_rest_formats
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
@@ -128,42 +126,6 @@ def _check_partition_settings(file: Path) -> None:
         settings.load(settings.PartitionSettings, file)
     except ValueError as error:
         fail(f"{file} is invalid: {error}", "correct the file, or restore it from a copy")
-
-
-def raise_small_quota(directory: Path) -> None:
-    """Raise the store quota of a stopped pool if it is so small that the store could stay full after purges.
-
-    Only a pool that runs all of its etcd members here is changed, because they need the same quota. If its
-    files disagree on the quota, a warning is printed.
-    """
-    if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
-        return
-    changed = {}
-    quotas = set()
-    for node in (directory / "nodes" / str(index) for index in range(PARTITIONS)):
-        for name, section in (("node.json", "store_member"), ("partition.json", "store")):
-            try:
-                content = json.loads(read_own_file(node / name, _DESCRIPTION_BYTES_MAX))
-                if content[section] is None:  # an external store
-                    return
-                if content[section]["quota_bytes"] < STORE_QUOTA_BYTES_NEEDED:
-                    content[section]["quota_bytes"] = STORE_QUOTA_BYTES_NEEDED
-                    changed[node / name] = content
-                quotas.add(content[section]["quota_bytes"])
-            except (OSError, ValueError, LookupError, TypeError):  # the start reports a damaged file
-                return
-    if len(quotas) > 1:
-        echo(
-            "warning: quota_bytes must be the same in each node.json and partition.json, or the pool cannot "
-            "tell when its store is full",
-            err=True,
-        )
-    if changed:
-        from hsm_pool.node.provisioning import stored_options  # slow: it imports the X.509 library
-
-        stored_options.store(changed)
-        size = f"{STORE_QUOTA_BYTES_NEEDED >> 30} GiB"
-        echo(f"warning: raised the store's quota to {size}, because a smaller store can stay full", err=True)
 
 
 def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:

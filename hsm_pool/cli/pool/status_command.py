@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NamedTuple, NoReturn
 
 import click
 from rich.console import Console, Group, RenderableType
@@ -91,6 +91,15 @@ COLUMNS = (
     ("agent, partition, store", "process_ids"),
 )
 """Each table column's title, and the JSON field that it shows."""
+
+
+class _Process(NamedTuple):
+    field: str
+    title: str
+    kill_option: str
+
+
+_PAUSABLE = (_Process("partition", "process", ""), _Process("store_member", "store member", " --what store"))
 
 
 @click.command()
@@ -311,11 +320,14 @@ def next_steps(
 def _resume_commands(rows: list[dict[str, Any]]) -> list[str]:
     """Return a command for each paused process."""
     return [
-        f"mhsm kill {row['index']}{option} --signal CONT"
+        f"mhsm kill {row['index']}{process.kill_option} --signal CONT"
         for row in rows
-        for name, option in (("partition", ""), ("store_member", " --what store"))
-        if process_state(row["process_ids"].get(name)) == "paused"
+        for process in _paused(row)
     ]
+
+
+def _paused(row: dict[str, Any]) -> list[_Process]:
+    return [each for each in _PAUSABLE if process_state(row["process_ids"].get(each.field)) == "paused"]
 
 
 def process_state(process_id: int | None) -> str:
@@ -429,9 +441,8 @@ def _lines(row: dict[str, Any]) -> Iterator[str]:
     full = _STORE_FULL if row["store_full"] else ""
     disk = _STORE_DISK_LOST if row["store_disk_lost"] else ""
     yield from filter(None, (row["reason"], replaced, row["audit_failure"], full, disk))
-    for name, what in (("partition", "process"), ("store_member", "store member")):
-        if process_state(row["process_ids"].get(name)) == "paused":
-            yield f"its {what} is paused"
+    for process in _paused(row):
+        yield f"its {process.title} is paused"
     yield from crash_loop_lines(row)
 
 

@@ -33,6 +33,7 @@ from hsm_pool.cli.pool import (
     pool_settings,
     pool_start,
     prerequisites,
+    store_quota,
     up_options,
 )
 from hsm_pool.cli.pool.up_options import SECRET_VARIABLE, CloudOptions, PaymentOptions, PoolOptions
@@ -121,7 +122,7 @@ def up(
         )
         if not start.joined:
             prerequisites.check_stored_pool(directory)
-            pool_settings.raise_small_quota(directory)
+            store_quota.check(directory)
         if foreground:
             stack.enter_context(_in_foreground(directory, start))
         with nullcontext() if start.joined else starting.marked(directory):

@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from hsm_pool import limits
-from hsm_pool.cli.pool.pool_settings import raise_small_quota
+from hsm_pool.cli.pool import store_quota
 from hsm_pool.cli.pool.up_command import up
 from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.common import settings
@@ -203,7 +203,7 @@ def test_a_small_quota_of_the_pools_own_store_is_raised(
                 content[section]["quota_bytes"] = stored
                 file.write_text(json.dumps(content))
                 sections[file] = section
-    raise_small_quota(pools[name])
+    store_quota.check(pools[name])
     quotas = {json.loads(file.read_text())[section]["quota_bytes"] for file, section in sections.items()}
     assert quotas == {expected}
     printed = capsys.readouterr().err
@@ -221,7 +221,7 @@ def set_partition_quota(directory: Path, quota_bytes: int) -> Path:
 
 def test_different_quotas_cause_a_warning(pools: dict[str, Path], capsys: pytest.CaptureFixture[str]) -> None:
     set_partition_quota(pools["default"], limits.STORE_QUOTA_BYTES_MAX)
-    raise_small_quota(pools["default"])
+    store_quota.check(pools["default"])
     assert "quota_bytes must be the same" in capsys.readouterr().err
 
 

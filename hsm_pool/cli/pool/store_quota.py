@@ -1,0 +1,66 @@
+"""Checks the store quota in the settings of a stopped pool, before ``mhsm up`` starts it."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client import data_directory
+from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.limits import PARTITIONS, STORE_QUOTA_BYTES_NEEDED
+
+_FILE_BYTES_MAX = 64 * 1024
+_SECTIONS = {"node.json": "store_member", "partition.json": "store"}
+
+
+@dataclass(frozen=True, slots=True)
+class _SettingsFile:
+    path: Path
+    content: dict[str, Any]
+    quota_bytes: int
+
+
+def check(directory: Path) -> None:
+    """Raise a quota so small that the store could stay full after purges, and warn if the quotas differ.
+
+    This applies only to a pool that runs all of its etcd members here, because they need the same quota.
+    """
+    files = _read(directory)
+    if len({max(file.quota_bytes, STORE_QUOTA_BYTES_NEEDED) for file in files}) > 1:
+        echo(
+            "warning: quota_bytes must be the same in each node.json and partition.json, or the pool cannot "
+            "tell when its store is full",
+            err=True,
+        )
+    if small := [file for file in files if file.quota_bytes < STORE_QUOTA_BYTES_NEEDED]:
+        _raise_quota(small)
+
+
+def _read(directory: Path) -> list[_SettingsFile]:
+    if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
+        return []
+    files = []
+    for index in range(PARTITIONS):
+        for name, section in _SECTIONS.items():
+            path = directory / "nodes" / str(index) / name
+            try:
+                content = json.loads(read_own_file(path, _FILE_BYTES_MAX))
+                if content[section] is None:  # an external store
+                    return []
+                files.append(_SettingsFile(path, content, int(content[section]["quota_bytes"])))
+            except (OSError, ValueError, LookupError, TypeError, OverflowError):
+                return []  # the start reports a damaged file
+    return files
+
+
+def _raise_quota(files: list[_SettingsFile]) -> None:
+    from hsm_pool.node.provisioning import stored_options  # slow: it imports the X.509 library
+
+    for file in files:
+        file.content[_SECTIONS[file.path.name]]["quota_bytes"] = STORE_QUOTA_BYTES_NEEDED
+    stored_options.store({file.path: file.content for file in files})
+    size = f"{STORE_QUOTA_BYTES_NEEDED >> 30} GiB"
+    echo(f"warning: raised the store's quota to {size}, because a smaller store can stay full", err=True)
