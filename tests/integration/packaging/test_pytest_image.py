@@ -188,7 +188,6 @@ def test_production_urls_and_the_access_report(project, processes):
 
 
 @pytest.mark.pool(count=2)
-@pytest.mark.soak
 def test_a_client_reaches_each_region(project):
     project.write(
         {

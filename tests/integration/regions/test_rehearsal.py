@@ -151,7 +151,6 @@ def test_the_light_plugin(run_suite, tmp_path):
     assert "may be missing" not in output
 
 
-@pytest.mark.soak
 def test_the_full_plugin_reuses_an_extended_pool(run_suite):
     assert "started a new pool" in run_suite("--mhsm-reuse", "-k", "not outage")
     assert "reused a pool" in run_suite("--mhsm-reuse", "--mhsm-proxy", "-k", "not outage")
