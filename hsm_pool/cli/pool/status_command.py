@@ -320,9 +320,7 @@ def next_steps(
 def _resume_commands(rows: list[dict[str, Any]]) -> list[str]:
     """Return a command for each paused process."""
     return [
-        f"mhsm kill {row['index']}{process.kill_option} --signal CONT"
-        for row in rows
-        for process in _paused(row)
+        f"mhsm kill {row['index']}{option} --signal CONT" for row in rows for _, _, option in _paused(row)
     ]
 
 
