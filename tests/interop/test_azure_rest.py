@@ -102,13 +102,15 @@ def pool(make_pool: Callable[..., RunningPool], workspace: Path) -> RunningPool:
     return pool
 
 
-def test_a_second_download_and_a_caller_without_a_role_are_rejected(
+def test_a_second_download_needs_the_same_quorum_and_a_ceremony_needs_a_role(
     pool: RunningPool, workspace: Path
 ) -> None:
     client = client_of(pool, 0)
     with pytest.raises(HttpResponseError, match="AlreadyActivated"):
-        custom.security_domain_download(client, certificates(workspace), str(workspace / "second.json"), 2)
+        custom.security_domain_download(client, certificates(workspace), str(workspace / "second.json"), 3)
     assert not (workspace / "second.json").exists()
+    custom.security_domain_download(client, certificates(workspace), str(workspace / "second.json"), 2)
+    assert (workspace / "second.json").read_bytes() == (workspace / "domain.json").read_bytes()
     stranger = client_of(pool, 1, Credential(pool, "stranger"))
     with pytest.raises(HttpResponseError, match="AccessDenied"):
         stranger.get_transfer_key()

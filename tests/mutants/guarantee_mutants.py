@@ -907,7 +907,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "a locked partition returns the unverified security domain file from the store",
         "G4",
         "hsm_pool/partition/ceremony/unverified_download.py",
-        "                raise _missing_keys_error(status)\n            elif",
+        "                raise missing_keys_error(status)\n            elif",
         "                return header\n            elif",
         (f"{_REST}::test_a_pool_that_dies_before_the_first_poll_is_opened_by_its_officers",),
     ),

@@ -146,7 +146,11 @@ def download(
     partition: int,
     common: CommonOptions,
 ) -> None:
-    """Create the security domain. The pool becomes active when every officer has submitted a share."""
+    """Create the security domain. The pool becomes active when every officer has submitted a share.
+
+    An active pool returns its file again if the officers and the quorum are the same. No shares are needed
+    then, and no attempt file is written.
+    """
     refuse_existing(output, attempt_output, azure_output)
     certificates = _certificates(certificate_files, required)
     request_id = request_id or str(uuid.uuid4())
@@ -155,6 +159,11 @@ def download(
         require_no_ceremony(pool, set(range(PARTITIONS)) - {partition})
         with report_interruption(partition, f"or retry the download with --request-id {request_id}"):
             ceremony = pool.download_security_domain(certificates, required, request_id, partition)
+            if azure_output and not ceremony.azure_security_domain_file:
+                fail(
+                    "this pool has no file in Azure's format: its domain was recovered without one",
+                    "omit --azure-output",
+                )
             write_new(output, ceremony.security_domain_file)
             if azure_output:
                 write_new(azure_output, ceremony.azure_security_domain_file)

@@ -36,6 +36,7 @@ from hsm_pool.partition.ceremony.ceremony_attempts import (
     Purpose,
 )
 from hsm_pool.partition.ceremony.ceremony_completion import complete
+from hsm_pool.partition.ceremony.repeated_download import require_same_officers
 from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
@@ -86,7 +87,7 @@ class Ceremonies:
 
         Raises:
             InvalidField: The officer certificates or the quorum are invalid.
-            AlreadyActivated: A different request has activated the pool.
+            AlreadyActivated: A different request has activated the pool, or the officers have changed.
             CeremonyState: Another ceremony is in progress, or the child process died.
             CommitUnknown: The store did not respond in time.
         """
@@ -97,7 +98,8 @@ class Ceremonies:
                 raise CeremonyState(status.refusal().message)
             known = self._partition.activation.activated_by(digest)
             if known is not None:
-                return _completed(known)
+                require_same_officers(known, certificates_der, required)
+                return completed_activation(known)
             status = self._partition.status  # the read of the store may have taken seconds
             if status.state is PartitionState.STARTING:
                 raise status.refusal()
@@ -354,8 +356,8 @@ def _split_by_format(file: bytes) -> tuple[bytes, bytes]:
         raise InvalidField(str(error), field="security_domain_file") from None
 
 
-def _completed(header: record_pb2.PoolHeader) -> Ceremony:
-    """Rebuild the status of the completed activation from the pool header, for a client that retries."""
+def completed_activation(header: record_pb2.PoolHeader) -> Ceremony:
+    """Rebuild the status of the completed activation from the pool header, for a repeated download."""
     file = header.security_domain_file
     officers = container.parse(file).officers
     return Ceremony(

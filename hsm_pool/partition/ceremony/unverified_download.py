@@ -25,11 +25,12 @@ import threading
 from collections.abc import Sequence
 
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import AlreadyActivated, CeremonyState, CommitUnknown, MHSMError, NotActivated
+from hsm_pool.errors import AlreadyActivated, CeremonyState, CommitUnknown, NotActivated
 from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies, request_digest
 from hsm_pool.partition.ceremony.ceremony_attempts import ATTEMPT_ID_BYTES, IN_PROGRESS
 from hsm_pool.partition.ceremony.ceremony_start import start_child
+from hsm_pool.partition.ceremony.repeated_download import missing_keys_error
 from hsm_pool.partition.core.cluster.epochs import HOLDERS_MIN
 from hsm_pool.partition.core.commands import ReplaceSecurityDomain
 from hsm_pool.partition.deadline import Deadline
@@ -75,7 +76,7 @@ class UnverifiedDownload:
             if header is None:
                 self._create_first(certificates_der, required, digest, requester)
             elif status.holding_keys() is None:
-                raise _missing_keys_error(status)
+                raise missing_keys_error(status)
             elif not header.unconfirmed:
                 raise AlreadyActivated("the pool is already active")
             elif header.activation_request_digest != digest:
@@ -103,7 +104,7 @@ class UnverifiedDownload:
         if header is None:
             raise NotActivated("no security domain was downloaded")
         if status.holding_keys() is None:
-            raise _missing_keys_error(status)
+            raise missing_keys_error(status)
         if not header.unconfirmed:
             return True
         if generation is not None and generation != header.generation:
@@ -186,15 +187,3 @@ class UnverifiedDownload:
         replica = serving.replica
         if not replica.wait_until(lambda: len(replica.peers.serving()) >= HOLDERS_MIN, deadline.remaining()):
             raise CommitUnknown("no other partition has received the pool's keys yet; retry the request")
-
-
-def _missing_keys_error(status: Status) -> MHSMError:
-    """Return the error for a download request that reaches a partition without the pool's keys.
-
-    Without the keys, the partition cannot verify the security domain that is stored in etcd, so it must not
-    return it. An attacker who controls etcd could have planted their own security domain there, and the
-    administrator would then unlock the pool with it. That would break guarantee G4 (quorum).
-    """
-    if status.state is PartitionState.PROVISIONED:
-        return CommitUnknown("this partition has not received the pool's keys yet; retry the request")
-    return status.refusal()

@@ -342,10 +342,9 @@ def test_a_retried_download_returns_the_same_file_and_a_new_one_is_rejected(
             assert repeated.complete
             files.add(repeated.security_domain_file)
     assert len(files) == 1
+    provisioned.await_states(["SERVING"] * 3)
     for index in range(3):
         with provisioned.client("administrator", partition=index) as client:
-            with pytest.raises(AlreadyActivated):
-                client.download_security_domain(certificates, 2)
+            assert client.download_security_domain(certificates, 2).security_domain_file in files
             with pytest.raises(AlreadyActivated):
                 client.download_security_domain(certificates, 3, request_id)
-    provisioned.await_states(["SERVING"] * 3)

@@ -315,7 +315,7 @@ def test_a_download_can_be_retried_and_replaced_until_its_first_poll(
     for index in range(3):
         polled = client.at(index).follow(replaced)
         assert (polled.status, polled.value["status"]) == (200, SUCCESS)
-        for body in (lost, wanted, download_body(others, 2)):
+        for body in (lost, download_body(others, required)):
             refused(client.at(index).call("POST", DOWNLOAD, body), 400, "AlreadyActivated")
     with pool.client() as user:
         user.create_key("kept", **EC)

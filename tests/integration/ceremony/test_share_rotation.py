@@ -198,7 +198,7 @@ def test_a_lost_pools_domain_is_recovered_in_a_new_pool(
 ) -> None:
     """G4: the new pool is active, and the same officers unlock it later."""
     with recovered.client("administrator") as client, pytest.raises(AlreadyActivated):
-        client.download_security_domain([officer.certificate_der for officer in officers], 2)
+        client.download_security_domain([officer.certificate_der for officer in officers], 3)
     with recovered.client() as user:
         user.create_key("new", **EC)
     lock(recovered)

@@ -20,7 +20,7 @@ class SecurityDomainService:
         self, request: security_domain_pb2.DownloadSecurityDomainRequest, call: Call
     ) -> security_domain_pb2.DownloadSecurityDomainResponse:
         ceremony = self._domain.download(
-            request.officer_certificates_der, request.required, request.request_id
+            call, request.officer_certificates_der, request.required, request.request_id
         )
         return security_domain_pb2.DownloadSecurityDomainResponse(ceremony=self._message(ceremony))
 

@@ -8,8 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from hsm_pool.errors import CeremonyState, InvalidField
-from hsm_pool.partition.ceremony.ceremonies import Ceremonies
+from hsm_pool.errors import AlreadyActivated, CeremonyState, InvalidField
+from hsm_pool.partition.ceremony import repeated_download
+from hsm_pool.partition.ceremony.ceremonies import Ceremonies, completed_activation
 from hsm_pool.partition.ceremony.ceremony_attempts import Ceremony as Ceremony  # noqa: PLC0414 - a result type
 from hsm_pool.partition.ceremony.ceremony_attempts import Purpose
 from hsm_pool.partition.ceremony.unverified_download import UnverifiedDownload
@@ -49,11 +50,14 @@ class SecurityDomain:
         officers = container.parse(header.security_domain_file).officers
         return header.generation, [officer.certificate_der for officer in officers]
 
-    def download(self, certificates: Iterable[bytes], required: int, request_id: str) -> Ceremony:
-        """Create the security domain; see :meth:`Ceremonies.download`."""
-        return self._ceremonies.download(
-            officer_certificates(certificates), required, values.request_id(request_id)
-        )
+    def download(self, call: Call, certificates: Iterable[bytes], required: int, request_id: str) -> Ceremony:
+        """Create the security domain (:meth:`Ceremonies.download`), or return that of an active pool."""
+        officers = officer_certificates(certificates)
+        try:
+            return self._ceremonies.download(officers, required, values.request_id(request_id))
+        except AlreadyActivated:
+            header = repeated_download.current_header(self._partition, officers, required, call.deadline)
+            return completed_activation(header)
 
     def rotate_shares(self, certificates: Iterable[bytes], required: int) -> Ceremony:
         """Split the security domain's secret among new officers; see :meth:`Ceremonies.rotate_shares`."""
@@ -92,10 +96,19 @@ class SecurityDomain:
         """Create the security domain in one step, as Azure's clients expect; see :class:`UnverifiedDownload`.
 
         Unlike with :meth:`download`, the officers (the holders of the security domain's shares) do not have
-        to prove that they can decrypt their shares.
+        to prove that they can decrypt their shares. An active pool returns its stored file.
         """
         officers = officer_certificates(certificates)
-        header = self._one_step.download(officers, required, call.requester(), call.deadline)
+        try:
+            header = self._one_step.download(officers, required, call.requester(), call.deadline)
+        except AlreadyActivated:
+            header = repeated_download.current_header(self._partition, officers, required, call.deadline)
+        if not header.azure_security_domain_file:
+            raise AlreadyActivated(
+                "the pool is already active, and was recovered without a file in Azure's format. Run mhsm "
+                "security-domain download for the native format, or mhsm security-domain rotate-shares with "
+                "the same officers to create both"
+            )
         return Downloaded(header.azure_security_domain_file, header.generation)
 
     def confirm_download(self, call: Call, generation: int | None) -> bool:

@@ -212,7 +212,7 @@ class DownloadSecurityDomainResponse(_message.Message):
     @_builtins.property
     def ceremony(self) -> Global___Ceremony:
         """The ceremony, with the new security domain file (JSON, see security_domain/FORMAT.md). It is complete if
-        this is a retry of the request that activated the pool.
+        the pool is already active.
         """
 
     def __init__(

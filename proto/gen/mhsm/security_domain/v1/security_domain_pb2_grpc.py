@@ -76,6 +76,7 @@ class SecurityDomainServiceServicer(object):
     def DownloadSecurityDomain(self, request, context):
         """Creates the security domain for the officers' certificates. The pool becomes active when all officers
         have proved that they can decrypt their shares. A retry with the same request_id returns the same file.
+        An active pool returns its file again if the officers and the quorum are the same.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -41,6 +41,7 @@ class SecurityDomainServiceStub:
     DownloadSecurityDomain: _grpc.UnaryUnaryMultiCallable[_security_domain_pb2.DownloadSecurityDomainRequest, _security_domain_pb2.DownloadSecurityDomainResponse]
     """Creates the security domain for the officers' certificates. The pool becomes active when all officers
     have proved that they can decrypt their shares. A retry with the same request_id returns the same file.
+    An active pool returns its file again if the officers and the quorum are the same.
     """
     InitRecovery: _grpc.UnaryUnaryMultiCallable[_security_domain_pb2.InitRecoveryRequest, _security_domain_pb2.InitRecoveryResponse]
     """Starts unlocking a locked pool, or recovering a security domain into a pool that is provisioned but not
@@ -83,6 +84,7 @@ class SecurityDomainServiceAsyncStub(SecurityDomainServiceStub):
     DownloadSecurityDomain: _aio.UnaryUnaryMultiCallable[_security_domain_pb2.DownloadSecurityDomainRequest, _security_domain_pb2.DownloadSecurityDomainResponse]  # type: ignore[assignment]
     """Creates the security domain for the officers' certificates. The pool becomes active when all officers
     have proved that they can decrypt their shares. A retry with the same request_id returns the same file.
+    An active pool returns its file again if the officers and the quorum are the same.
     """
     InitRecovery: _aio.UnaryUnaryMultiCallable[_security_domain_pb2.InitRecoveryRequest, _security_domain_pb2.InitRecoveryResponse]  # type: ignore[assignment]
     """Starts unlocking a locked pool, or recovering a security domain into a pool that is provisioned but not
@@ -128,6 +130,7 @@ class SecurityDomainServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_security_domain_pb2.DownloadSecurityDomainResponse, _abc.Awaitable[_security_domain_pb2.DownloadSecurityDomainResponse]]:
         """Creates the security domain for the officers' certificates. The pool becomes active when all officers
         have proved that they can decrypt their shares. A retry with the same request_id returns the same file.
+        An active pool returns its file again if the officers and the quorum are the same.
         """
 
     @_abc_1.abstractmethod
