@@ -44,6 +44,7 @@ from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.services.pipeline.operations import Kind
 from hsm_pool.partition.store.committer import Mutation
+from hsm_pool.partition.store.confirmations import Confirmations
 from hsm_pool.partition.store.follower import Follower
 from hsm_pool.partition.store.peers import Stopped
 from hsm_pool.partition.store.replica import Replica
@@ -156,18 +157,19 @@ class Partition:
         replica = new_replica(self._keys, self.index, state.incarnation, mutation_log=self.records)
         self._count_turns(replica)
         if self.pool.scheduler.draw.random() < _CARRYING_SHARE:
-            replica.turns._order.carries_confirmation = lambda _: True
+            replica.turns._turns.carries_confirmation = lambda _: True
         serving: _Serving = object.__new__(_Serving)
         serving.pool = self.pool
         serving.replica = replica
-        follower = Follower(cast("Any", self.link), replica, state, self._tampered)
-        serving.committer = new_committer(self.link, replica, partial(self._confirmation, follower))
+        confirmations = Confirmations(replica, state)
+        follower = Follower(cast("Any", self.link), replica, state, confirmations, self._tampered)
+        serving.committer = new_committer(self.link, replica, partial(self._confirmation, confirmations))
         self.incarnation = state.incarnation
         self.replica, self._serving = replica, serving
         follower.start()
 
-    def _confirmation(self, follower: Follower) -> dict[str, bytes]:
-        puts = follower.confirmations.for_transaction()
+    def _confirmation(self, confirmations: Confirmations) -> dict[str, bytes]:
+        puts = confirmations.for_transaction()
         if puts:
             self.pool.counts["carried renewals"] += 1
         return puts
@@ -177,7 +179,7 @@ class Partition:
         wait = replica.turns._wait
 
         def counted(delay: Callable[[float], float], seconds_max: float) -> None:
-            if delay.__self__ is replica.turns._order and delay(boot_time()):
+            if delay.__name__ in _WAITS and delay(boot_time()):
                 self.pool.counts[_WAITS[delay.__name__]] += 1
             wait(delay, seconds_max)
 

@@ -27,6 +27,7 @@ from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper, ReportFirm
 from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
 from hsm_pool.partition.runtime.jobs.store_maintenance import StoreMaintenance
 from hsm_pool.partition.store.committer import Committer, Mutation
+from hsm_pool.partition.store.confirmations import Confirmations
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from hsm_pool.partition.store.follower import Follower
 from hsm_pool.partition.store.replica import Replica
@@ -72,11 +73,12 @@ class Serving:
             on_header=on_header,
             on_loaded=on_loaded,
         )
-        self._follower = Follower(store, self.replica, state, on_tampered)
+        confirmations = Confirmations(self.replica, state)
+        self._follower = Follower(store, self.replica, state, confirmations, on_tampered)
         self.committer = Committer(
             store,
             self.replica,
-            confirmation=self._follower.confirmations.for_transaction,
+            confirmation=confirmations.for_transaction,
             update_policy=self.update_policy,
             on_violation=on_violation,
         )

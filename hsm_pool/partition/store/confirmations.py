@@ -46,8 +46,8 @@ class Confirmations:
         if not self._replica.turns.carries_confirmation():
             return {}
         renewal = self.next_renewal()
-        # The transaction may overwrite a newer renewal. If it said "surrendered", a partition that loads it
-        # would overlook the lease that the newer renewal granted (guarantee G2).
+        # The transaction may overwrite a newer renewal. If it said "surrendered", older firmware that loads
+        # it would overlook the lease that the newer renewal granted (guarantee G2).
         if renewal is None or renewal.surrendered:
             return {}
         return as_puts(renewal)

@@ -45,13 +45,14 @@ class Follower:
         store: EtcdClient,
         replica: Replica,
         state: StateDirectory,
+        confirmations: Confirmations,
         on_tampered: Callable[[str], None],
     ) -> None:
         self._store = store
         self._replica = replica
         self._state = state
         self._on_tampered = on_tampered
-        self.confirmations = Confirmations(replica, state)
+        self._confirmations = confirmations
         self._stopping = threading.Event()
         self._renew_now = replica.renewal_due
         self._watch_stop = threading.Event()
@@ -186,7 +187,7 @@ class Follower:
         silent_until = 0.0
         while not self._stopping.is_set():
             # Only the newest transaction's confirmation may wait, because peers' responses need the others.
-            if replica.snapshot.head.sequence <= self.confirmations.saved_sequence + 1:
+            if replica.snapshot.head.sequence <= self._confirmations.saved_sequence + 1:
                 replica.turns.await_next_transaction()
             self._renew_now.clear()
             # No one waits for a surrendered or sleeping partition. It still renews occasionally, because that
@@ -207,7 +208,7 @@ class Follower:
     def _renew_once(self) -> bool:
         """Write one lease renewal to etcd, and return whether it surrendered the lease."""
         replica = self._replica
-        renewal = self.confirmations.next_renewal()
+        renewal = self._confirmations.next_renewal()
         if renewal is None:
             return False
         try:
@@ -240,6 +241,6 @@ class Follower:
         if not renewal.surrendered:
             return self._store.transact(None, None, puts, read_key=chain.HEAD_KEY)
         # A request that timed out can commit later. A surrender must not then replace a newer renewal,
-        # because a partition that loads the store would overlook that renewal's lease (guarantee G2).
+        # because older firmware that loads the store would overlook that renewal's lease (guarantee G2).
         (key,) = puts
         return self._store.transact(key, self._store.get(key), puts, read_key=chain.HEAD_KEY)

@@ -220,7 +220,9 @@ class Peers:
             self._monitor.notify_ready()
 
     def observe_level(self, renewal: record_pb2.Renewal) -> None:
-        self._levels[renewal.partition_index] = renewal.record_level
+        # A late renewal from before a restart may describe other firmware.
+        if not self._tracker.is_superseded(renewal.partition_index, renewal.incarnation):
+            self._levels[renewal.partition_index] = renewal.record_level
 
     def observe_renewal(self, renewal: record_pb2.Renewal, *, from_watch: bool) -> None:
         now = boot_time()
@@ -231,6 +233,7 @@ class Peers:
             surrendered=renewal.surrendered,
             observed_at=now,
             lease_until=now + _lease_seconds(renewal) if from_watch else 0.0,
+            applied_revision=renewal.applied_revision,
         )
         if self._tracker.observe_renewal(renewal.partition_index, observed):
             self._revisions[renewal.partition_index] = renewal.applied_revision
@@ -251,7 +254,7 @@ class Peers:
         self._tracker.applied(sequence, names, boot_time())
 
     def observe_load(self, sequence: int) -> None:
-        self._tracker.reset(sequence, boot_time())
+        self._tracker.reset(sequence, self._applied.revision, boot_time())
 
     def release_confirmed(self) -> None:
         """Mark as stable the transactions that no partition holds back any more."""

@@ -85,6 +85,7 @@ class Replica:
         on_loaded: Callable[[PoolRecord], None],
     ) -> None:
         self.index = index
+        self._incarnation = incarnation
         self.mutation_log = mutation_log
         self.renewal_due = threading.Event()
         """Set when the partition must renew its lease at once."""
@@ -161,12 +162,19 @@ class Replica:
             self._applied.load(revision, values, loaded)
             self.lease.surrender()
             self.renewals.load(value for key, value in values.items() if key.startswith(chain.FRESH_PREFIX))
-            self.lease.observe_drain(leaving=self.index in pool.drained)
+            self._observe_membership()
             self.peers.observe_load(loaded.head.sequence)
             self._monitor.notify_ready()
         self._on_header(loaded.header)
         self._on_loaded(pool)
         self._request_confirmation()
+
+    def _observe_membership(self) -> None:
+        pool = self.snapshot.state.pool()
+        admission = pool.admissions.get(self.index)
+        # Peers ignore the renewals of a replaced process, so it stays drained when its successor resumes.
+        is_replaced = admission is not None and self._incarnation < admission.incarnation
+        self.lease.observe_drain(leaving=is_replaced or self.index in pool.drained)
 
     def _check_first_start(self, values: Mapping[str, bytes], pool: PoolRecord) -> None:
         """Check that a partition without a local state file is either new or an approved replacement.
@@ -201,7 +209,7 @@ class Replica:
             if chain.HEAD_KEY in values:
                 applied = self._applied.apply(values)
                 self.turns.observe_transaction(applied.writer, applied.sequence)
-                self.lease.observe_drain(leaving=self.index in self.snapshot.state.pool().drained)
+                self._observe_membership()
                 self.peers.observe_transaction(applied.sequence, applied.names)
             elif values:
                 entry = next(iter(values)).split("/")[0]

@@ -1,6 +1,6 @@
 """The waits by which the partitions' committers avoid competing for the head of the chain.
 
-The rules are in ``core.cluster.round_robin`` and ``core.cluster.turns``. Every wait has a limit.
+The rules are in ``core.cluster.turns``. Every wait has a limit.
 """
 
 from __future__ import annotations
@@ -9,8 +9,7 @@ import threading
 from collections.abc import Callable
 
 from hsm_pool import limits
-from hsm_pool.partition.core.cluster.round_robin import TURN_SECONDS, RoundRobin
-from hsm_pool.partition.core.cluster.turns import LOSSES_MIN, WAIT_SECONDS_MAX, Turns
+from hsm_pool.partition.core.cluster.turns import LOSSES_MIN, PRECEDENCE_SECONDS, TURN_SECONDS, Turns
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import record_levels
 from hsm_pool.partition.store.lease import Lease
@@ -27,10 +26,8 @@ class TurnTaking:
     ) -> None:
         self._monitor = monitor
         self._lease = lease
-        self._peers = peers
         self._renewal_due = renewal_due
-        self._order = RoundRobin(index)
-        self._turns = Turns(index)
+        self._turns = Turns(index, lambda: peers.record_level() >= record_levels.CARRIED_RENEWALS)
 
     @property
     def losses(self) -> int:
@@ -45,21 +42,21 @@ class TurnTaking:
 
     def set_writing(self, *, is_writing: bool) -> None:
         with self._monitor:
-            self._order.is_writing = is_writing
+            self._turns.is_writing = is_writing
 
     def await_commit_turn(self) -> None:
         """Wait for the peers that are ahead in the order, and for those that keep losing."""
-        self._wait(self._order.wait_seconds, _ROUND_SECONDS_MAX)
-        self._wait(self._turns.wait_seconds, WAIT_SECONDS_MAX)
+        self._wait(self._turns.wait_seconds, _ROUND_SECONDS_MAX)
+        self._wait(self._turns.precedence_wait_seconds, PRECEDENCE_SECONDS)
 
     def await_next_transaction(self) -> None:
         """Under contention, wait for the next transaction if that saves a renewal."""
-        self._wait(self._order.confirmation_wait_seconds, TURN_SECONDS)
+        self._wait(self._turns.confirmation_wait_seconds, TURN_SECONDS)
 
     def carries_confirmation(self) -> bool:
         """Return whether the transaction that this partition is about to send must include a renewal."""
         with self._monitor:
-            return self._order.carries_confirmation(boot_time())
+            return self._turns.carries_confirmation(boot_time())
 
     def _wait(self, delay: Callable[[float], float], seconds_max: float) -> None:
         """Wait until ``delay``, a function of the time and of the observed events, returns 0."""
@@ -73,9 +70,7 @@ class TurnTaking:
                 self._monitor.wait_for(is_over, max(0.001, min(delay(now), until - now)))
 
     def observe_transaction(self, writer: int, sequence: int) -> None:
-        self._order.may_carry = self._peers.record_level() >= record_levels.CARRIED_RENEWALS
-        self._order.observe_transaction(writer, boot_time())
-        self._turns.observe_transaction(writer, sequence)
+        self._turns.observe_transaction(writer, sequence, boot_time())
 
     def observe_renewal(self, renewal: record_pb2.Renewal) -> None:
         index = renewal.partition_index

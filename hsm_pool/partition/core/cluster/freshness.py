@@ -18,6 +18,12 @@ conditions holds for every other partition (peer):
 
 * The peer gave up its lease, or its node agent reported that its process has exited.
 
+These rules need every renewal, but a partition that loads the store sees only each peer's last *committed*
+one. A request that timed out can commit late and overwrite a newer renewal, so that entry proves nothing
+about the peer's lease. After a load, each peer is therefore assumed to hold a *hidden lease*, which neither a
+surrender nor an exit ends. The assumption lasts for one lease duration, or until a renewal arrives that the
+peer built after the loaded revision.
+
 A record is *pending* while the last write to it is not yet stable, and operations that depend on it wait. All
 partitions use the same rule, so a client can never see the new state on one partition and then the old state
 on another.
@@ -54,6 +60,7 @@ class PeerRenewal:
     This excludes the extension that the renewal itself requests. The sender does not gain that extension
     while its clock is skewed or its etcd watch is stuck.
     """
+    applied_revision: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,7 +72,8 @@ class _Hold:
     """
 
     index: int
-    incarnation: int
+    incarnation: int | None
+    """None for a hidden lease, which a process that was never seen may hold."""
     until: float
 
 
@@ -94,6 +102,8 @@ class FreshnessTracker:
         self._reported: dict[int, int] = {}
         self._queue: deque[_Pending] = deque()
         self._pending: dict[RecordName, int] = {}
+        self._hidden: dict[int, _Hold] = {}
+        self._reloaded_revision = 0
         self._reloaded_sequence = 0
         self.stable_sequence = 0
 
@@ -109,7 +119,15 @@ class FreshnessTracker:
             return False
         self._peers[index] = renewal
         self._reported.pop(index, None)
+        if renewal.applied_revision >= self._reloaded_revision:
+            # The peer built this renewal after every renewal that the load may have missed.
+            self._hidden.pop(index, None)
         return True
+
+    def is_superseded(self, index: int, incarnation: int) -> bool:
+        """Return whether a peer is known to have restarted since this incarnation."""
+        known = self._peers.get(index)
+        return known is not None and incarnation < known.incarnation
 
     def incarnation_seen(self, index: int) -> int:
         """Return the highest known boot count (incarnation) of another partition, or 0 if none is known.
@@ -154,13 +172,15 @@ class FreshnessTracker:
             self._pending[name] = sequence
         self.advance(now)
 
-    def reset(self, sequence: int, now: float) -> None:
-        """Record that the state was reloaded from etcd.
+    def reset(self, sequence: int, revision: int, now: float) -> None:
+        """Record that the state was reloaded from etcd. Call this after observing the loaded renewals.
 
         Reads of every record then wait until no other partition can still serve an older state.
         """
         self._queue.clear()
         self._pending.clear()
+        self._hidden = {index: _Hold(index, None, now + WAIT_SECONDS) for index in self._peers}
+        self._reloaded_revision = revision
         self._reloaded_sequence = sequence
         self._queue.append(_Pending(sequence, (), self._holds()))
         self.stable_sequence = min(self.stable_sequence, sequence - 1)
@@ -211,9 +231,12 @@ class FreshnessTracker:
 
     def running(self) -> frozenset[int]:
         """Return the indexes of the other partitions that have neither given up their lease nor exited."""
-        return frozenset(hold.index for hold in self._holds())
+        return frozenset(hold.index for hold in self._known_holds())
 
     def _holds(self) -> tuple[_Hold, ...]:
+        return (*self._known_holds(), *self._hidden.values())
+
+    def _known_holds(self) -> tuple[_Hold, ...]:
         return tuple(
             _Hold(index, peer.incarnation, peer.observed_at + WAIT_SECONDS)
             for index, peer in self._peers.items()
@@ -221,7 +244,7 @@ class FreshnessTracker:
         )
 
     def _holds_on(self, hold: _Hold) -> bool:
-        return hold.incarnation > self._exited.get(hold.index, 0)
+        return hold.incarnation is None or hold.incarnation > self._exited.get(hold.index, 0)
 
     def _released(self, pending: _Pending, now: float) -> bool:
         for hold in pending.holds:

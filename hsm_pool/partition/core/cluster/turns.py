@@ -1,18 +1,40 @@
-"""Decides when a partition leaves the next transaction to a peer that keeps losing.
+"""Decides in which order partitions with concurrent writes commit and confirm, without I/O.
 
-Transactions compete for the head of the chain, so a batch that is slow to evaluate would lose to every quick
-one. A partition therefore reports its consecutive losses in its lease renewals, and the others let it go
-first. This affects only who commits when, so no guarantee depends on it.
+Partitions that commit at the same time lose transactions to each other, and each transaction that wins costs
+a renewal from every partition. They therefore commit in turns, in the order of their indexes. A partition
+also confirms its own transaction together with the next one, because its response does not need that renewal.
+The next writer sends its confirmation within its transaction, so only one renewal per transaction remains.
+
+A partition takes turns only under *contention*: a peer has committed while it had a write in progress itself.
+A single client never causes that, because it writes again only after every partition has applied its last
+write. No partition waits for a peer that missed its last turn, so a dead or idle peer costs one wait.
+
+A batch that is slow to evaluate would still lose to every quick one. A partition therefore reports its
+consecutive losses in its renewals, and the others give it *precedence*.
+
+No guarantee depends on the waits. A carried renewal does affect guarantee G2, because it can overwrite a
+newer renewal; :mod:`hsm_pool.partition.core.cluster.freshness` allows for that.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from hsm_pool import limits
+
+TURN_SECONDS: Final = 0.05
+"""How long after a transaction the others wait for the partition whose turn it is."""
+CONFIRMATION_SECONDS: Final = 0.025
+"""How long a confirmation waits for the next transaction. This is shorter than a turn, because the next
+writer needs that confirmation first if it reads the same records.
+"""
+CONTENTION_SECONDS: Final = 0.25
+"""How long the partitions take turns after the last sign of contention."""
 LOSSES_MIN: Final = 2
 """One loss is usual when partitions write at the same time, and the next attempt often wins."""
-WAIT_SECONDS_MAX: Final = 1.0
+PRECEDENCE_SECONDS: Final = 1.0
 """How long a batch waits for peers, and how long a report counts. A live peer repeats it twice as often."""
 
 
@@ -23,16 +45,30 @@ class _Claim:
 
 
 class Turns:
-    """Not thread-safe."""
+    """Not thread-safe. ``may_carry`` returns whether all partitions accept a renewal within a transaction."""
 
-    def __init__(self, index: int) -> None:
+    def __init__(self, index: int, may_carry: Callable[[], bool]) -> None:
         self._index = index
+        self._may_carry = may_carry
+        self.is_writing = False
+        """Whether this partition has a write that is queued, in flight or not yet confirmed."""
         self.losses = 0
         """How many transactions in a row this partition's current batch has lost."""
         self._claims: dict[int, _Claim] = {}
         self._last_written: dict[int, int] = {}
+        self._contended_until = 0.0
+        self._writers: set[int] = set()
+        """The partitions that used their last turn."""
+        self._last_writer = index
+        self._written_at = 0.0
 
-    def observe_transaction(self, writer: int, sequence: int) -> None:
+    def observe_transaction(self, writer: int, sequence: int, now: float) -> None:
+        if self.is_writing and writer != self._index:
+            self._contended_until = now + CONTENTION_SECONDS
+        self._writers.difference_update(_between(self._last_writer, writer))
+        self._writers.add(writer)
+        self._last_writer = writer
+        self._written_at = now
         self._last_written[writer] = sequence
         self._claims.pop(writer, None)
         if writer == self._index:
@@ -41,11 +77,11 @@ class Turns:
     def observe_renewal(self, index: int, losses: int, applied_sequence: int, now: float) -> None:
         # A renewal can be stored after the transaction with which its sender has won.
         if losses >= LOSSES_MIN and applied_sequence >= self._last_written.get(index, 0):
-            self._claims[index] = _Claim(losses, now + WAIT_SECONDS_MAX)
+            self._claims[index] = _Claim(losses, now + PRECEDENCE_SECONDS)
         else:
             self._claims.pop(index, None)
 
-    def wait_seconds(self, now: float) -> float:
+    def precedence_wait_seconds(self, now: float) -> float:
         """Return how much longer a peer has precedence, or 0. Two partitions never wait for each other."""
         ahead = (
             claim.expires_at - now
@@ -53,3 +89,33 @@ class Turns:
             if (claim.losses, index) > (self.losses, self._index)
         )
         return max((0.0, *ahead))
+
+    def carries_confirmation(self, now: float) -> bool:
+        """Return whether this partition is next, and confirms the last transaction within its own.
+
+        All partitions must be writing. With only two, each response would wait for the other's callers.
+        """
+        is_next = (self._last_writer + 1) % limits.PARTITIONS == self._index
+        all_write = len(self._writers) == limits.PARTITIONS
+        return is_next and all_write and now < self._contended_until and self._may_carry()
+
+    def confirmation_wait_seconds(self, now: float) -> float:
+        """Return how much longer a renewal waits for the next transaction, or 0."""
+        seconds = max(0.0, self._written_at + CONFIRMATION_SECONDS - now)
+        if self._last_writer == self._index:
+            return min(seconds, self.wait_seconds(now))
+        if self.carries_confirmation(now):
+            return seconds
+        return 0.0
+
+    def wait_seconds(self, now: float) -> float:
+        """Return how much longer this partition waits for its turn, or 0."""
+        if self._writers.isdisjoint(_between(self._last_writer, self._index)):
+            return 0.0
+        return max(0.0, min(self._written_at + TURN_SECONDS, self._contended_until) - now)
+
+
+def _between(first: int, last: int) -> list[int]:
+    """Return the partitions whose turns come after ``first`` and before ``last``, which may be the same."""
+    count = (last - first - 1) % limits.PARTITIONS
+    return [(first + step) % limits.PARTITIONS for step in range(1, count + 1)]

@@ -397,7 +397,7 @@ def test_after_a_reload_everything_is_pending() -> None:
     """G2: changes made while the watch was broken are unknown, so every record is pending."""
     tracker = FreshnessTracker(0)
     tracker.observe_renewal(1, renewal(1, 4, 10.0))
-    tracker.reset(9, 10.1)
+    tracker.reset(9, 30, 10.1)
     assert tracker.pending_sequence(("key", "never seen")) == 9
     tracker.observe_renewal(1, renewal(2, 9, 10.2))
     tracker.advance(10.2)

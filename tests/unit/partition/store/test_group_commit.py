@@ -17,11 +17,12 @@ import pytest
 
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import CommitUnknown, PayloadTooLarge
-from hsm_pool.partition.core.cluster.round_robin import RoundRobin
+from hsm_pool.partition.core.cluster.turns import Turns
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, object_name
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.store import chain, committer, loading, record_levels
 from hsm_pool.partition.store.committer import Mutation
+from hsm_pool.partition.store.confirmations import Confirmations
 from hsm_pool.partition.store.etcd_client import (
     Ambiguous,
     Committed,
@@ -139,14 +140,13 @@ class Partitions:
         self.store = store = Store(first.puts, lost)
         self.tampered: list[str] = []
         self.replicas = [new_replica(PoolKeys(POOL_ID, keys.export()), index, 1) for index in range(3)]
-        self.followers = [
-            Follower(store, replica, StateDirectory(directory / str(replica.index)), self.tampered.append)  # type: ignore[arg-type]
-            for replica in self.replicas
-        ]
-        self.committers = [
-            new_committer(store, replica, follower.confirmations.for_transaction)
-            for replica, follower in zip(self.replicas, self.followers, strict=True)
-        ]
+        self.followers = []
+        self.committers = []
+        for replica in self.replicas:
+            state = StateDirectory(directory / str(replica.index))
+            confirmations = Confirmations(replica, state)
+            self.followers.append(Follower(store, replica, state, confirmations, self.tampered.append))
+            self.committers.append(new_committer(store, replica, confirmations.for_transaction))
         for follower in self.followers:
             follower.start()
         until(lambda: all(replica.lease.remaining() for replica in self.replicas), 60, "three leases")
@@ -259,7 +259,7 @@ def test_renewal_that_confirms_a_peers_transaction_is_not_delayed(
         write_head(*arguments)
 
     def record_delay() -> None:
-        if partitions.followers[0].confirmations.saved_sequence < sequence:
+        if partitions.followers[0]._confirmations.saved_sequence < sequence:
             delayed.set()
 
     monkeypatch.setattr(state, "write_head", write_head_when_resumed)
@@ -275,7 +275,7 @@ def test_renewal_that_confirms_a_peers_transaction_is_not_delayed(
         resumed.set()
     for write in writes:
         write.result()
-    until(lambda: partitions.followers[0].confirmations.saved_sequence == sequence, 60, "the renewal")
+    until(lambda: partitions.followers[0]._confirmations.saved_sequence == sequence, 60, "the renewal")
     assert not delayed.is_set()
 
 
@@ -336,7 +336,7 @@ def test_transactions_carry_renewals_only_if_all_partitions_accept_them(
     """An older partition would take the renewal for a change that the log entry does not list."""
     monkeypatch.setattr(record_levels, "CURRENT", level)
     # Only the level decides; the other conditions depend on timing.
-    monkeypatch.setattr(RoundRobin, "carries_confirmation", lambda order, _: order.may_carry)
+    monkeypatch.setattr(Turns, "carries_confirmation", lambda turns, _: turns._may_carry())
     partitions.write([0, 1, 2], 3)
     assert bool(carried_renewals(partitions.store)) == (level == record_levels.CARRIED_RENEWALS)
     assert not partitions.tampered
@@ -346,8 +346,8 @@ def test_transactions_carry_renewals_only_if_all_partitions_accept_them(
 def test_transaction_never_carries_a_surrender(
     partitions: Partitions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G2: it could overwrite a later renewal, and so hide a lease from a partition that loads the store."""
-    confirmations = partitions.followers[0].confirmations
+    """G2: it could overwrite a later renewal, and so hide a lease from a peer with older firmware."""
+    confirmations = partitions.followers[0]._confirmations
     monkeypatch.setattr(partitions.replicas[0].turns, "carries_confirmation", lambda: True)
     assert confirmations.for_transaction()
     partitions.replicas[0].lease.stop()
@@ -358,7 +358,7 @@ def test_transaction_never_carries_a_surrender(
 def test_late_surrender_does_not_replace_a_newer_renewal(
     partitions: Partitions, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """G2: a partition that loads the store would not wait for the lease that the newer renewal granted."""
+    """G2: older firmware that loads the store would not wait for the lease that the newer renewal granted."""
     store = partitions.store
     replica = partitions.replicas[0]
     key = f"{chain.FRESH_PREFIX}0"
