@@ -355,6 +355,36 @@ MUTANTS: tuple[Mutant, ...] = (
         fails_with=_NOT_QUARANTINED,
     ),
     Mutant(
+        "a load takes each stored renewal for its sender's newest",
+        "G2",
+        "hsm_pool/partition/core/cluster/freshness.py",
+        "(*self._known_holds(), *self._hidden.values())",
+        "self._known_holds()",
+        (
+            "tests/unit/partition/store/test_late_renewals.py::test_late_message_hides_no_lease_from_a_partition_that_reloads",
+        ),
+    ),
+    Mutant(
+        "the exit of an earlier process ends a hidden lease",
+        "G2",
+        "hsm_pool/partition/core/cluster/freshness.py",
+        "_Hold(index, None, now",
+        "_Hold(index, self._peers[index].incarnation, now",
+        (
+            "tests/unit/partition/store/test_late_renewals.py::test_late_message_hides_no_lease_from_a_partition_that_reloads",
+        ),
+    ),
+    Mutant(
+        "a renewal from before a load ends a hidden lease",
+        "G2",
+        "hsm_pool/partition/core/cluster/freshness.py",
+        "if renewal.applied_revision >= self._reloaded_revision:",
+        "if renewal:",
+        (
+            "tests/unit/partition/store/test_late_renewals.py::test_second_late_message_is_not_mistaken_for_the_newest",
+        ),
+    ),
+    Mutant(
         "a surrender that commits late replaces a newer renewal",
         "G2",
         "hsm_pool/partition/store/follower.py",
