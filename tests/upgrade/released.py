@@ -51,6 +51,8 @@ LATEST = RELEASES[-1]
 """The release that the gate checks. The others need --full."""
 WITH_POLICY = replace(VERSION_1_0, commit="00680abf")
 """Adds record level 7 and new documents to 1.0. Only these additions and its public API are tested."""
+WITH_REGIONS = replace(VERSION_1_2, commit="565c6dc1")
+"""The last commit whose regions identify a history by its count. Only its replication is tested."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -129,7 +129,7 @@ class StoredPool:
         still start on these ports.
         """
         ports: set[str] = set()
-        for data in (self.data, *self.data.glob("hsms/*/")):
+        for data in (self.data, *self.data.glob("hsms/*/"), *self.data.glob("regions/*/")):
             for pattern in ("nodes/*/*.json", "token-issuer/token-issuer.json", "cloud.json"):
                 for file in data.glob(pattern):
                     ports.update(re.findall(r'(?:127\.0\.0\.1:|"proxy_port": ?)(\d+)', file.read_text()))
