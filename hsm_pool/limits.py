@@ -610,6 +610,18 @@ AUDIT_LOGS_MAX: Final = 16
 replaced.
 """
 
+CLIENT_CONNECTIONS_MAX: Final = 8_192
+"""Maximum number of connections to each of a partition's gRPC listeners for clients."""
+
+INTERNAL_CONNECTIONS_MAX: Final = 256
+"""Maximum number of connections to each of a partition's other gRPC listeners."""
+
+HANDSHAKES_MAX: Final = 512
+"""Maximum number of TLS handshakes in progress on one REST or payment port. Further connections wait."""
+
+CONNECTION_IDLE_SECONDS: Final = 1.0
+"""How long a connection must have been silent, or in its handshake, before a full listener may close it."""
+
 REST_CONNECTIONS_MAX: Final = 512
 """Maximum number of open REST connections per partition. Past it, the one that has been idle longest is
 closed.
@@ -692,7 +704,7 @@ GATEWAY_PENDING_MAX: Final = 512
 """Maximum number of connections whose CONNECT request is incomplete. Past it, the oldest is closed."""
 
 GATEWAY_TUNNELS_MAX: Final = 4096
-"""Maximum number of open tunnels through the gateway. Beyond this, a CONNECT request gets a 503."""
+"""Maximum number of open tunnels through the gateway. If none is idle, further ones get a 503."""
 
 GATEWAY_WATCHERS_MAX: Final = 256
 """Maximum number of concurrent ``mhsm run`` commands that watch the gateway for rejected connections."""
@@ -706,7 +718,7 @@ BLOB_LOOKUP_SECONDS: Final = 10.0
 """How long the gateway waits to learn whether a storage account is simulated."""
 
 BLOB_CONNECTIONS_MAX: Final = 256
-"""Maximum number of open connections to the blob endpoints. Further ones are closed."""
+"""Maximum number of open connections to the blob endpoints. If none is idle, further ones are closed."""
 
 BLOB_IDLE_SECONDS: Final = 60.0
 """How long a blob endpoint waits for more data from a client or from Azurite."""
