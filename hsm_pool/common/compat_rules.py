@@ -103,6 +103,14 @@ TOKEN_AUDIENCE: Final = CompatRule(
     "https://managedhsm.azure.net/.default for a Managed HSM.",
     f"{_DOCUMENTATION} on authentication.",
 )
+MANAGEMENT_HOST: Final = CompatRule(
+    "management-host",
+    "A Managed HSM's host rejects Resource Manager's paths, including a resource id as a role's scope.",
+    "For a Managed HSM's role, use the scope /, /keys or /keys/NAME. For an Azure role, such as a vault's, "
+    "use az role assignment instead of az keyvault role assignment. Send other Resource Manager requests to "
+    "management.azure.com.",
+    "A maintainer's reply in the Azure CLI's issue tracker. Azure's status and message were not observed.",
+)
 VERSION_ORDER: Final = CompatRule(
     "version-order",
     "Azure lists the versions in a vault by their random ids, not by age.",

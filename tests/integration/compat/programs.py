@@ -208,6 +208,20 @@ def token_for_storage(azure: Azure, correct: bool) -> None:
     azure.send("GET", "/secrets", scope=VAULT_SCOPE if correct else "https://storage.azure.com/.default")
 
 
+@case("management-host", 400, "use az role assignment")
+def assign_a_vault_role_at_the_hsm(azure: Azure, correct: bool) -> None:
+    scope = f"/subscriptions/s/resourceGroups/g/providers/Microsoft.KeyVault/vaults/{azure.vault}"
+    path = f"{scope}/providers/Microsoft.Authorization/roleAssignments/{uuid.uuid4()}"
+    secrets_user = "4633458b-17de-408a-b874-0445c86b69e6"
+    azure.send(
+        "PUT",
+        f"https://localhost:{azure.port()}{path}?api-version=2022-04-01",
+        {"properties": {"roleDefinitionId": secrets_user, "principalId": str(uuid.uuid4())}},
+        scope="https://management.azure.com/.default",
+        headers={**JSON, "Host": "management.azure.com" if correct else "Contoso.managedhsm.azure.net:443"},
+    )
+
+
 @case("version-order", None)
 def last_version_as_newest(azure: Azure, correct: bool) -> None:
     secrets = azure.secrets()

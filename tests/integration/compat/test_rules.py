@@ -44,7 +44,8 @@ def test_every_rule_has_a_case() -> None:
 def test_the_mistake_passes_by_default_with_a_finding(azure: Azure, case: Case) -> None:
     case.program(azure, False)
     assert azure.findings() == ({case.rule} if RULES[case.rule].detectable else set())
-    assert {finding.vault for finding in azure.administrator.compat_findings()} <= {azure.vault}
+    vault = "" if case.rule == "management-host" else azure.vault
+    assert {finding.vault for finding in azure.administrator.compat_findings()} <= {vault}
     assert VALUE not in str(azure.administrator.compat_report())
 
 

@@ -63,10 +63,13 @@ def rest_server(
     challenge = Challenge(
         authority, tokens.audience, any_resource=own_issuer, cloud_tenant_id=cloud.tenant_id if cloud else ""
     )
-    routes = [
-        *guard.guard_hsm(services, all_routes(services, cloud.hsm_name if cloud else "")),
+    management_routes = [
         *guard.guard_resources(services, ResourceRoutes(services).routes()),
         *EndpointRoutes(services).routes(),
+    ]
+    routes = [
+        *guard.guard_hsm(services, all_routes(services, cloud.hsm_name if cloud else "")),
+        *guard.guard_management_host(services, management_routes),
         *EventRoutes(services.events).routes(),
         diagnostic_route(services.diagnostics),
         policy_fact_route(services.objects, ObjectKind.KEY),

@@ -16,9 +16,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from hsm_pool.common import compat_rules, microsoft_applications
+from hsm_pool.common import azure_hosts, compat_rules, microsoft_applications
 from hsm_pool.errors import MHSMError, PermissionDenied, RequestError
-from hsm_pool.partition.api.rest.call import FIRST_PAGE, Response, RestCall, Route
+from hsm_pool.partition.api.rest.call import FIRST_PAGE, OWN_ROUTES, Response, RestCall, Route
 from hsm_pool.partition.api.rest.compat import contents, envelope, grants, vault_resources
 from hsm_pool.partition.api.rest.compat.in_progress import InProgress
 from hsm_pool.partition.api.rest.compat.throttling import Meter
@@ -53,6 +53,15 @@ def guard_resources(services: Services, routes: Iterable[Route]) -> list[Route]:
         replace(route, handle=_ResourceGuard(services, route).handle)
         if route.operation.rpartition("/")[2] in vault_resources.CHECKS
         else route
+        for route in routes
+    ]
+
+
+def guard_management_host(services: Services, routes: Iterable[Route]) -> list[Route]:
+    return [
+        route
+        if route.path.startswith(OWN_ROUTES)
+        else replace(route, handle=_ManagementHostGuard(services, route).handle)
         for route in routes
     ]
 
@@ -111,6 +120,19 @@ class _ResourceGuard(_Guard):
         response = self._handle(request)
         self._record(request, violations)
         return response
+
+
+class _ManagementHostGuard(_Guard):
+    """Detects Resource Manager requests at a Managed HSM's Azure host. The pool's own ports serve both."""
+
+    def handle(self, request: RestCall) -> Response:
+        if azure_hosts.data_plane_domain(request.http.headers.get("host", "")) == azure_hosts.HSM_DOMAIN:
+            message = "sent a Resource Manager path or scope to the Managed HSM's host"
+            violations = (Violation(compat_rules.MANAGEMENT_HOST, message),)
+            self._enforce(request, violations)
+            # Recorded even if the request then fails, because that error would not name this cause.
+            self._record(request, violations)
+        return self._handle(request)
 
 
 class _DataPlaneGuard(_Guard):
