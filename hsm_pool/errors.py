@@ -180,12 +180,12 @@ class RequestIdReused(RequestError):
 
 
 class DecryptionFailed(RequestError):
-    """Decryption or key unwrapping failed. The cause is not disclosed."""
+    """Decryption or key unwrapping failed. The cause is disclosed only if the input is malformed."""
 
     reason = "DECRYPTION_FAILED"
 
-    def __init__(self) -> None:
-        super().__init__("the ciphertext could not be decrypted with this key")
+    def __init__(self, message: str = "the ciphertext could not be decrypted with this key") -> None:
+        super().__init__(message)
 
 
 class ShareRefused(RequestError):

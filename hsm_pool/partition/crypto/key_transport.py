@@ -12,8 +12,10 @@ import os
 from cryptography.hazmat.primitives import hashes, keywrap
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
+from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import AlgorithmNotSupported, DecryptionFailed
+from hsm_pool.errors import AlgorithmNotSupported
+from hsm_pool.partition.crypto.decryption_errors import Input, failure
 
 CKM_RSA_AES_KEY_WRAP = "CKM_RSA_AES_KEY_WRAP"
 _HASHES: dict[str, hashes.HashAlgorithm] = {
@@ -51,14 +53,15 @@ def unwrap(private: rsa.RSAPrivateKey, wrapped: bytes) -> SecretBytes:
     """Return key material that was wrapped to an RSA key with CKM_RSA_AES_KEY_WRAP.
 
     Raises:
-        DecryptionFailed: Unwrapping failed. The cause is deliberately not reported.
+        DecryptionFailed: Unwrapping failed. Only a malformed input is named as the cause.
     """
     size = private.key_size // 8
     try:
         one_time = private.decrypt(wrapped[:size], _padding(CKM_RSA_AES_KEY_WRAP))
         return SecretBytes(keywrap.aes_key_unwrap_with_padding(one_time, wrapped[size:]))
     except (keywrap.InvalidUnwrap, ValueError):
-        raise DecryptionFailed from None
+        lengths = range(size + 16, limits.IMPORT_BYTES_MAX + 1, 8)
+        raise failure(CKM_RSA_AES_KEY_WRAP, Input("ciphertext", wrapped, lengths)) from None
 
 
 def _padding(algorithm: str) -> padding.OAEP:

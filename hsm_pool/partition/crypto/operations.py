@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 
 from cryptography.exceptions import InvalidSignature as LibraryInvalidSignature
@@ -20,11 +21,11 @@ from hsm_pool.common.algorithms import Algorithm, Scheme
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import (
     AlgorithmNotSupported,
-    DecryptionFailed,
     DigestLength,
     InvalidField,
     PayloadTooLarge,
 )
+from hsm_pool.partition.crypto.decryption_errors import Input, exactly, failure
 from hsm_pool.partition.crypto.loaded_keys import ECKey, LoadedKey, MLDSAKey, MLKEMKey, OctKey, RSAKey
 
 GCM_NONCE_BYTES = 12
@@ -206,20 +207,30 @@ def decrypt_with_iv(
     """Decrypt what :func:`encrypt_with_iv` encrypted.
 
     Raises:
-        DecryptionFailed: Decryption failed. The cause is deliberately not reported.
+        DecryptionFailed: Decryption failed. Only a malformed input is named as the cause.
         PayloadTooLarge: The ciphertext or the additional data is too large.
         AlgorithmNotSupported: The algorithm is not AES-GCM.
     """
     _check_payload("ciphertext", data.ciphertext, additional_data)
     if algorithm.scheme is not Scheme.AES_GCM or not isinstance(key, OctKey):
         raise _unsupported(algorithm)
-    iv, tag = data.initialization_vector, data.authentication_tag
-    if len(iv) not in limits.GCM_CALLER_IV_BYTES or len(tag) != GCM_TAG_BYTES:
-        raise DecryptionFailed
-    try:
-        return key.gcm.decrypt(iv, data.ciphertext + tag, additional_data)
-    except InvalidTag:
-        raise DecryptionFailed from None
+    return _gcm_decrypt(key, algorithm, data, additional_data, limits.GCM_CALLER_IV_BYTES)
+
+
+def _gcm_decrypt(
+    key: OctKey, algorithm: Algorithm, data: EncryptedData, additional_data: bytes, iv_lengths: range
+) -> bytes:
+    iv = data.initialization_vector
+    tag = data.authentication_tag
+    if len(iv) in iv_lengths and len(tag) == GCM_TAG_BYTES:
+        with suppress(InvalidTag):
+            return key.gcm.decrypt(iv, data.ciphertext + tag, additional_data)
+    raise failure(
+        algorithm.name,
+        Input("ciphertext", data.ciphertext, range(limits.PAYLOAD_BYTES_MAX + 1)),
+        Input("IV", iv, iv_lengths),
+        Input("authentication tag", tag, exactly(GCM_TAG_BYTES)),
+    )
 
 
 def _gcm_encrypt(key: OctKey, nonce: bytes, plaintext: bytes, additional_data: bytes) -> EncryptedData:
@@ -236,28 +247,27 @@ def decrypt(key: LoadedKey, algorithm: Algorithm, data: EncryptedData, additiona
     ciphertext (implicit rejection).
 
     Raises:
-        DecryptionFailed: Decryption failed. The cause is deliberately not reported.
+        DecryptionFailed: Decryption failed. Only a malformed input is named as the cause.
         PayloadTooLarge: The ciphertext or the additional data is too large.
         InvalidField: Additional data or a tag is given for an algorithm other than GCM.
         AlgorithmNotSupported: The algorithm does not support this operation or key type.
     """
     block = AES_BLOCK_BYTES if algorithm.scheme is Scheme.AES_CBC_PADDED else 0
     _check_payload("ciphertext", data.ciphertext, additional_data, block)
-    try:
-        if algorithm.scheme in _RSA_ENCRYPTIONS and isinstance(key, RSAKey):
-            _check_absent(algorithm, additional_data, "additional_data")
-            return _rsa_decrypt(key, algorithm, data.ciphertext)
-        if algorithm.scheme in _CBC and isinstance(key, OctKey):
-            _check_absent(algorithm, additional_data, "additional_data")
-            _check_absent(algorithm, data.authentication_tag, "authentication_tag")
-            return _cbc_decrypt(key, algorithm, data)
-        if algorithm.scheme is Scheme.AES_GCM and isinstance(key, OctKey):
-            nonce, tag = data.initialization_vector, data.authentication_tag
-            if len(nonce) != GCM_NONCE_BYTES or len(tag) != GCM_TAG_BYTES:
-                raise DecryptionFailed
-            return key.gcm.decrypt(nonce, data.ciphertext + tag, additional_data)
-    except (InvalidTag, ValueError):
-        raise DecryptionFailed from None
+    if algorithm.scheme in _RSA_ENCRYPTIONS and isinstance(key, RSAKey):
+        _check_absent(algorithm, additional_data, "additional_data")
+        return _rsa_decrypt(key, algorithm, data.ciphertext, "ciphertext")
+    if algorithm.scheme in _CBC and isinstance(key, OctKey):
+        _check_absent(algorithm, additional_data, "additional_data")
+        _check_absent(algorithm, data.authentication_tag, "authentication_tag")
+        with suppress(ValueError):
+            if data.ciphertext:
+                return _cbc_decrypt(key, algorithm, data)
+        lengths = range(AES_BLOCK_BYTES, limits.PAYLOAD_BYTES_MAX + block + 1, AES_BLOCK_BYTES)
+        iv = Input("IV", data.initialization_vector, exactly(AES_BLOCK_BYTES))
+        raise failure(algorithm.name, Input("ciphertext", data.ciphertext, lengths), iv)
+    if algorithm.scheme is Scheme.AES_GCM and isinstance(key, OctKey):
+        return _gcm_decrypt(key, algorithm, data, additional_data, exactly(GCM_NONCE_BYTES))
     raise _unsupported(algorithm)
 
 
@@ -294,22 +304,15 @@ def unwrap_key(key: LoadedKey, algorithm: Algorithm, wrapped: bytes) -> bytes:
     shared secret. The error is detected in the next step, when AES key unwrap fails its integrity check.
 
     Raises:
-        DecryptionFailed: Unwrapping failed. The cause is deliberately not reported.
+        DecryptionFailed: Unwrapping failed. Only a malformed input is named as the cause.
         AlgorithmNotSupported: The algorithm does not support this operation or key type.
     """
-    try:
-        if algorithm.scheme in _RSA_ENCRYPTIONS and isinstance(key, RSAKey):
-            return _rsa_decrypt(key, algorithm, wrapped)
-        if algorithm.scheme in _KEY_WRAPS and isinstance(key, OctKey):
-            if len(wrapped) > limits.WRAPPED_KEY_BYTES_MAX + 8:
-                raise DecryptionFailed
-            if algorithm.scheme is Scheme.AES_KW_PADDED:
-                return keywrap.aes_key_unwrap_with_padding(key.raw.reveal(), wrapped)
-            return keywrap.aes_key_unwrap(key.raw.reveal(), wrapped)
-        if algorithm.scheme is Scheme.ML_KEM_WRAP and isinstance(key, MLKEMKey):
-            return _kem_unwrap(key, algorithm, wrapped)
-    except (keywrap.InvalidUnwrap, ValueError):
-        raise DecryptionFailed from None
+    if algorithm.scheme in _RSA_ENCRYPTIONS and isinstance(key, RSAKey):
+        return _rsa_decrypt(key, algorithm, wrapped, "wrapped key")
+    if algorithm.scheme in _KEY_WRAPS and isinstance(key, OctKey):
+        return _aes_key_unwrap(key, algorithm, wrapped, 0)
+    if algorithm.scheme is Scheme.ML_KEM_WRAP and isinstance(key, MLKEMKey):
+        return _aes_key_unwrap(key, algorithm, wrapped, _ENCAPSULATED_BYTES[algorithm.size_bits])
     raise _unsupported(algorithm)
 
 
@@ -323,12 +326,21 @@ def kem_key_encryption_key(
     return SecretBytes(HKDF(hashes.SHA256(), length_bytes, None, other_info).derive(shared_secret.reveal()))
 
 
-def _kem_unwrap(key: MLKEMKey, algorithm: Algorithm, wrapped: bytes) -> bytes:
-    size = _ENCAPSULATED_BYTES[algorithm.size_bits]
-    if not size < len(wrapped) <= size + limits.WRAPPED_KEY_BYTES_MAX + 8:
-        raise DecryptionFailed
-    shared_secret = SecretBytes(key.private.decapsulate(wrapped[:size]))
-    return keywrap.aes_key_unwrap(kem_key_encryption_key(shared_secret).reveal(), wrapped[size:])
+def _aes_key_unwrap(key: OctKey | MLKEMKey, algorithm: Algorithm, wrapped: bytes, offset: int) -> bytes:
+    """Unwrap the bytes from ``offset`` on. For ML-KEM, those before it encapsulate the AES key."""
+    padded = algorithm.scheme is Scheme.AES_KW_PADDED
+    shortest = offset + (16 if padded else 24)
+    longest = offset + limits.WRAPPED_KEY_BYTES_MAX + 8
+    lengths = range(shortest, longest + 1, 8)
+    if len(wrapped) in lengths:
+        with suppress(keywrap.InvalidUnwrap, ValueError):
+            if isinstance(key, MLKEMKey):
+                aes_key = kem_key_encryption_key(SecretBytes(key.private.decapsulate(wrapped[:offset])))
+            else:
+                aes_key = key.raw
+            unwrap = keywrap.aes_key_unwrap_with_padding if padded else keywrap.aes_key_unwrap
+            return unwrap(aes_key.reveal(), wrapped[offset:])
+    raise failure(algorithm.name, Input("wrapped key", wrapped, lengths))
 
 
 def _check_wrappable(target: bytes) -> None:
@@ -382,8 +394,11 @@ def _rsa_encrypt(key: RSAKey, algorithm: Algorithm, plaintext: bytes, field: str
     return key.public.encrypt(plaintext, _encryption_padding(algorithm))
 
 
-def _rsa_decrypt(key: RSAKey, algorithm: Algorithm, ciphertext: bytes) -> bytes:
-    return key.private.decrypt(ciphertext, _encryption_padding(algorithm))
+def _rsa_decrypt(key: RSAKey, algorithm: Algorithm, ciphertext: bytes, name: str) -> bytes:
+    with suppress(ValueError):
+        return key.private.decrypt(ciphertext, _encryption_padding(algorithm))
+    bits = key.public.key_size
+    raise failure(f"{algorithm.name} with a {bits}-bit key", Input(name, ciphertext, exactly(bits // 8)))
 
 
 def _cbc_encrypt(key: OctKey, algorithm: Algorithm, iv: bytes, plaintext: bytes) -> bytes:
@@ -399,8 +414,6 @@ def _cbc_encrypt(key: OctKey, algorithm: Algorithm, iv: bytes, plaintext: bytes)
 
 
 def _cbc_decrypt(key: OctKey, algorithm: Algorithm, data: EncryptedData) -> bytes:
-    if not data.ciphertext:
-        raise DecryptionFailed
     decryptor = Cipher(AES(key.raw.reveal()), CBC(data.initialization_vector)).decryptor()
     padded = decryptor.update(data.ciphertext) + decryptor.finalize()
     if algorithm.scheme is Scheme.AES_CBC:

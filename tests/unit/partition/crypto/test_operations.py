@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import functools
 import hashlib
 import itertools
@@ -254,10 +255,9 @@ def kem_failures(keys) -> list[Callable[[], bytes]]:
         other = load(KeyType.AKP, generate(*kind).material)
         wrongs = [
             *(flipped(wrapped, position) for position in (0, size - 1, size, len(wrapped) - 1)),
-            *(wrapped[:length] for length in (0, 1, size - 1, size, size + 8, len(wrapped) - 8)),
+            wrapped[:-8],
             wrapped + bytes(8),
             bytes(len(wrapped)),
-            bytes(70_000),
             operations.wrap_key(other, algorithm, bytes(32)),
         ]
         failures += [functools.partial(operations.unwrap_key, key, algorithm, wrong) for wrong in wrongs]
@@ -269,7 +269,7 @@ def flipped(data: bytes, position: int) -> bytes:
 
 
 def test_every_cause_of_a_failed_decryption_looks_the_same(keys) -> None:
-    """G3: the error and its message are the same for every cause."""
+    """G3: the error and its message are the same for every well-formed input."""
     _, rsa_key = keys[KeyType.RSA, Curve.NONE, 2048]
     _, oct_key = keys[KeyType.OCT, Curve.NONE, 256]
     oaep = next(a for a in ALGORITHMS if a.name == "RSA-OAEP-256")
@@ -285,36 +285,16 @@ def test_every_cause_of_a_failed_decryption_looks_the_same(keys) -> None:
     causes = [
         lambda: operations.decrypt(oct_key, padded, blocks),
         lambda: operations.decrypt(oct_key, padded, data(blocks.ciphertext[:16], bytes(16))),
-        lambda: operations.decrypt(oct_key, padded, data(blocks.ciphertext[:-1], bytes(16))),
-        lambda: operations.decrypt(oct_key, padded, data(b"", bytes(16))),
-        lambda: operations.decrypt(oct_key, padded, data(blocks.ciphertext, bytes(12))),
-        lambda: operations.decrypt(oct_key, padded, data(blocks.ciphertext)),
-        lambda: operations.decrypt(oct_key, plain, data(blocks.ciphertext[:-1], bytes(16))),
-        lambda: operations.decrypt(oct_key, plain, data(b"", bytes(16))),
-        lambda: operations.decrypt(oct_key, plain, data(blocks.ciphertext, bytes(17))),
-        lambda: operations.decrypt(rsa_key, pkcs1, data(b"short")),
         lambda: operations.decrypt(rsa_key, pkcs1, data(b"\xff" * 256)),
-        lambda: operations.unwrap_key(rsa_key, pkcs1, bytes(255)),
         lambda: operations.unwrap_key(oct_key, padded_wrap, wrapped),
-        lambda: operations.unwrap_key(oct_key, padded_wrap, b""),
-        lambda: operations.unwrap_key(oct_key, padded_wrap, bytes(17)),
-        lambda: operations.unwrap_key(oct_key, padded_wrap, bytes(4096)),
         lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext, nonce, bytes(16))),
-        lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext, nonce, tag[:12])),
-        lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext, nonce[:8], tag)),
         lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext, bytes(12), tag)),
         lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext + b"x", nonce, tag)),
-        # Split differently, the concatenation is still the input that the library accepts.
-        lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext + tag[:4], nonce, tag[4:])),
-        lambda: operations.decrypt(oct_key, gcm, data(good.ciphertext[:2], nonce, good.ciphertext[2:] + tag)),
         lambda: operations.decrypt(oct_key, gcm, good, b"other additional data"),
         lambda: operations.decrypt(rsa_key, oaep, data(bytes(256))),
-        lambda: operations.decrypt(rsa_key, oaep, data(b"short")),
         lambda: operations.unwrap_key(rsa_key, oaep, os.urandom(256)),
         lambda: operations.unwrap_key(oct_key, key_wrap, wrapped[:-8]),
         lambda: operations.unwrap_key(oct_key, key_wrap, wrapped[:-1] + bytes([wrapped[-1] ^ 1])),
-        lambda: operations.unwrap_key(oct_key, key_wrap, b""),
-        lambda: operations.unwrap_key(oct_key, key_wrap, bytes(4096)),
         *kem_failures(keys),
     ]
     texts = set()
@@ -324,6 +304,60 @@ def test_every_cause_of_a_failed_decryption_looks_the_same(keys) -> None:
         texts.add((failed.value.message, tuple(failed.value.metadata)))
         assert failed.value.__cause__ is None
     assert len(texts) == 1
+
+
+def decryption_error(operation, *arguments) -> str:
+    with pytest.raises(errors.DecryptionFailed) as failed:
+        operation(*arguments)
+    return failed.value.message
+
+
+@pytest.mark.parametrize(
+    ("name", "lengths", "message"),
+    [
+        ("RSA-OAEP", (9, 0, 0), "ciphertext for RSA-OAEP with a 2048-bit key must be 256 bytes, got 9"),
+        ("RSA1_5", (0, 0, 0), "must be 256 bytes, got none"),
+        ("A256GCM", (5, 12, 0), "authentication tag for A256GCM must be 16 bytes, got none"),
+        ("A256GCM", (5, 8, 12), "IV for A256GCM must be 12 bytes, got 8; the authentication tag"),
+        ("A256CBC", (0, 16, 0), "a multiple of 16, got none"),
+        ("A256CBC", (31, 16, 0), "a multiple of 16, got 31"),
+        ("A256CBC", (32, 17, 0), "IV for A256CBC must be 16 bytes, got 17"),
+        ("A256CBCPAD", (0, 16, 0), "a multiple of 16, got none"),
+        ("A256CBCPAD", (32, 0, 0), "IV for A256CBCPAD must be 16 bytes, got none"),
+    ],
+)
+def test_a_malformed_decrypt_request_names_the_field(keys, name, lengths, message) -> None:
+    kind = (KeyType.RSA, Curve.NONE, 2048) if name.startswith("RSA") else (KeyType.OCT, Curve.NONE, 256)
+    data = operations.EncryptedData(*map(bytes, lengths))
+    assert message in decryption_error(operations.decrypt, keys[kind][1], named(name), data)
+
+
+@pytest.mark.parametrize("tag_bytes", [12, 19])
+def test_a_gcm_tag_cannot_be_split_differently(keys, tag_bytes) -> None:
+    """The concatenation is still the input that the library accepts."""
+    _, key = keys[KeyType.OCT, Curve.NONE, 256]
+    good = operations.encrypt(key, named("A256GCM"), b"plain")
+    joined = good.ciphertext + good.authentication_tag
+    data = operations.EncryptedData(joined[:-tag_bytes], good.initialization_vector, joined[-tag_bytes:])
+    assert f"got {tag_bytes}" in decryption_error(operations.decrypt, key, named("A256GCM"), data)
+
+
+@pytest.mark.parametrize(
+    "algorithm", [a for a in ALGORITHMS if KeyOperation.UNWRAP_KEY in a.operations], ids=lambda a: a.name
+)
+def test_a_malformed_wrapped_key_is_named(keys, algorithm) -> None:
+    key = next(
+        key
+        for (key_type, _, bits), (_, key) in keys.items()
+        if key_type is algorithm.key_type and algorithm.size_bits in {0, bits}
+    )
+    wrapped = operations.wrap_key(key, algorithm, bytes(32))
+    for malformed in (b"", wrapped[:8], wrapped[:-1], wrapped[:-32], bytes(70_000)):
+        message = decryption_error(operations.unwrap_key, key, algorithm, malformed)
+        assert message.startswith(f"the wrapped key for {algorithm.name}")
+        assert message.endswith(f"got {len(malformed) or 'none'}")
+    for encoded in (base64.encodebytes(wrapped), base64.urlsafe_b64encode(wrapped), wrapped.hex().encode()):
+        assert "decode it first" in decryption_error(operations.unwrap_key, key, algorithm, encoded)
 
 
 def test_invalid_pkcs1_padding_is_not_an_oracle(keys) -> None:

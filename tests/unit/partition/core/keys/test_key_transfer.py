@@ -95,12 +95,11 @@ def test_every_unwrap_failure_gets_the_same_error() -> None:
     """G8: one error whatever the cause."""
     good, secret = ciphertext(EXCHANGE.public_key(), b"s" * 32), b"s" * 32
     other = rsa.generate_private_key(65_537, 2048).public_key()
+    for malformed in (b"", good[:200], good[:256], good[:-1]):
+        with pytest.raises(errors.DecryptionFailed, match=r"must be 272 to \d+ bytes and a multiple of 8"):
+            key_transport.unwrap(EXCHANGE, malformed)
     for bad in (
-        b"",
-        good[:200],
-        good[:256],
         good[:-8],
-        good[:-1],
         bytes([good[0] ^ 1]) + good[1:],
         good[:-1] + bytes([good[-1] ^ 1]),
         ciphertext(other, secret),
