@@ -1,0 +1,51 @@
+"""The first 128 bits of the SHA-256 digest of each deterministic self-test's result.
+
+They were recorded from code that passes the published vectors in tests/vectors and tests/payment.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+KNOWN_ANSWERS: Final = {
+    "RS256": "c3c6ff5fff7645e23bdad0680abc8fcc",
+    "RS384": "49dadd225a6be03a8dc2b50750d7fdd6",
+    "RS512": "7af0e1f00e238249fe73cbf8d33ab1ae",
+    "RSNULL": "65f223781ea988a11075034043760cfd",
+    "HS256": "bdd26ed9dd8c57420609eac42c9bd02d",
+    "HS384": "0c46ee6ba827c13be8502f51fe5732d1",
+    "HS512": "a145f38282bfeda5ea8093309f91391e",
+    "A128GCM": "dd686d93fe092e17ec46c09a78b13571",
+    "A192GCM": "12746377e2cf53a73c254c4fff56cc36",
+    "A256GCM": "3a61d5951bbd93287afd042410affba5",
+    "A128CBC": "72c5afa4a34d5b2cd98c335d943577aa",
+    "A192CBC": "c2c0593f8b46e946b67dbc6e08129bde",
+    "A256CBC": "0290af48c08d18631d4d8b9ce3849787",
+    "A128CBCPAD": "f3fef3d235aac6f220bd2d89318046d8",
+    "A192CBCPAD": "70f34b441fab3249386d474f48b7e880",
+    "A256CBCPAD": "6b87d93f8509ae500db6c6e87d8eb320",
+    "A128KW": "08bed35b4cde94409327a8f81b3eb561",
+    "A192KW": "2c6208e7e54d3eadbba2ef9a0f7d5933",
+    "A256KW": "4644f3bed2236f9bf7cfbe78ce18b244",
+    "A128KWPAD": "d8912f5ce659edc47916be8c89e1da39",
+    "A192KWPAD": "6208cac3ab6c1d3d9e67768cf746e2f2",
+    "A256KWPAD": "e33281f7d917ac09ab37cfd0091cdee3",
+    "CKM_AES_KEY_WRAP": "4644f3bed2236f9bf7cfbe78ce18b244",
+    "CKM_AES_KEY_WRAP_PAD": "e33281f7d917ac09ab37cfd0091cdee3",
+    "payment TDES": "e8189eef7399c149929cb206e9a447bd",
+    "payment AES": "589de30b5542e8ce1bf4b4826b19ee4d",
+    "ISO 9797-1 MACs": "5d6d800ab7aac359b6be640a83e4796a",
+    "MDC-2": "1c3ffc574f5b31a7f353278db4dc2a6f",
+    "TDES DUKPT": "6cabaa786c62e8c7f229370448a7304d",
+    "AES DUKPT": "78fb0917195e735769efdae17b4cb9cb",
+    "EMV cryptograms": "c682b401d1c6ca40623abfa6660021a1",
+    "PVV, CVV and IBM 3624": "8726acf9f98f0f6279a52329210da3a4",
+    "variant LMK": "50827fc8b302bb3734bed56960ea5257",
+    "key block B": "7326a5f9fdc69affff899bbd22a6bb44",
+    "key block D": "ee295e6208fceab5c91d380fc8a4feaf",
+    "key block 1": "2a82b5555549498a6967118e4fcecae1",
+    "PIN block 0": "702aa83914ac63f82855facd001f30d1",
+    "PIN block 1": "5d4c56bc54e69fed9bd241caa2c6925d",
+    "PIN block 3": "4ff1b493340b8edeffc9366f93827fad",
+    "PIN block 4": "dfc39939867b587318dc6c23234c2e4e",
+}
