@@ -32,24 +32,18 @@ Evidence that verifies under only one of them is rejected.
 _LABEL = "admission policy"
 
 
-def default_document(
-    security_version_floor: int | None = None, measurements: frozenset[bytes] = frozenset()
-) -> str:
+def default_document(security_version_floor: int | None = None, image: bytes | None = None) -> str:
     """Return the default admission policy as JSON.
 
-    The floor defaults to the security version of the running code. ``measurements`` are the digests of
-    verified firmware images to trust in addition to that code.
+    The floor defaults to the security version of the running code. ``image`` is the digest of a verified
+    firmware image to trust instead of that code.
     """
     floor = running().security_version if security_version_floor is None else security_version_floor
-    admitted = [
-        {"claim": "mhsm.measurement", "equals": value.hex()}
-        for value in sorted({measurement(), *measurements})
-    ]
     conditions = [
         {"claim": "mhsm.product_id", "equals": PRODUCT_ID},
         {"claim": "dbgstat", "equals": DebugStatus.DISABLED_SINCE_BOOT.text},
         {"claim": "mhsm.security_version", "greaterOrEquals": floor},
-        admitted[0] if len(admitted) == 1 else {"anyOf": admitted},
+        {"claim": "mhsm.measurement", "equals": (image or measurement()).hex()},
     ]
     policy = {"version": "1.0.0", "anyOf": [{"authority": AUTHORITY, "allOf": conditions}]}
     return json.dumps(policy, indent=2)
@@ -77,8 +71,12 @@ def own_policy(path: Path) -> ReleasePolicy | None:
 def default_policy(
     security_version_floor: int | None = None, measurements: frozenset[bytes] = frozenset()
 ) -> ReleasePolicy:
-    document = default_document(security_version_floor, measurements)
-    return release_policy.parse(document, release_policy.ADMISSION_OPERATORS, label=_LABEL)
+    # One entry for each image, because a single document for all would exceed the size limit of a policy.
+    documents = [default_document(security_version_floor, image) for image in (None, *sorted(measurements))]
+    policies = [
+        release_policy.parse(each, release_policy.ADMISSION_OPERATORS, label=_LABEL) for each in documents
+    ]
+    return ReleasePolicy(tuple(entry for policy in policies for entry in policy.authorities))
 
 
 def load(path: Path | None, measurements: frozenset[bytes] = frozenset()) -> ReleasePolicy:
