@@ -113,9 +113,12 @@ def _render(document: dict[str, Any], snapshot: PoolSnapshot, work: Work, now_ms
     for view in snapshot.partitions:
         cells = ("-",) * 4
         if view.status is not None and view.responding:
+            firmware = str(view.status.firmware_version or "installed")
+            if view.status.firmware_confirmed is False:
+                firmware += " (unconfirmed)"
             cells = (
                 "yes" if view.serving else "no",
-                str(view.status.firmware_version or "installed"),
+                firmware,
                 str(view.status.applied_sequence),
                 str(view.status.incarnation),
             )

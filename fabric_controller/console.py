@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
 
+from fabric_controller.own_files import open_own_file
+
 if TYPE_CHECKING:
     from fabric_controller.enclave_client import EnclaveClient
     from fabric_controller.journal import Journal, JournalDamaged
@@ -149,6 +151,39 @@ def _load_settings(settings_file: Path | None, data_directory: Path | None) -> F
         fail(f"{path}: {error}", "correct the file; it was written when the pool was created")
 
 
+def _reject_copy(settings: FabricSettings) -> None:
+    """Exit if the pool runs from another copy of this data directory.
+
+    A copy has the same ports and certificates, so its commands would act on the pool that is running.
+    """
+    home = Path(settings.data_directory).parent
+    if not os.access(home / "pool.json", os.R_OK):
+        return  # only the controller's own directory is installed or visible here
+    local = [index for index in settings.indexes if (home / "nodes" / str(index)).is_dir()]
+    locks = [home / "supervisor.lock", *(home / f"nodes/{index}/partition/lock" for index in local)]
+    if any(map(_may_be_locked, locks)):
+        return
+    with open_client(settings) as client:
+        snapshot = poll(settings, client)
+    if any(snapshot.view(index).responding for index in local):
+        fail(
+            f"the pool in {home} is not running: it is a copy of a pool that runs from another directory",
+            "pass the directory of the running pool, which mhsm pools lists",
+            EXIT_UNREACHABLE,
+        )
+
+
+def _may_be_locked(path: Path) -> bool:
+    import fcntl  # Windows lacks it, and must still show the help
+
+    try:
+        with os.fdopen(open_own_file(path, os.O_RDONLY)) as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError)
+    return False
+
+
 def with_settings(command: Callable[..., None]) -> Callable[..., None]:
     """Add --settings and --data-dir to a command, and pass it the loaded settings."""
 
@@ -176,7 +211,9 @@ def with_settings(command: Callable[..., None]) -> Callable[..., None]:
         for option, path in (("--settings", settings_file), ("--data-dir", data_directory)):
             if path is not None:
                 click.get_current_context().meta[_POOL_OPTION_KEY] = f" {option} {shlex.quote(str(path))}"
-        command(_load_settings(settings_file, data_directory), *arguments, **options)
+        settings = _load_settings(settings_file, data_directory)
+        _reject_copy(settings)
+        command(settings, *arguments, **options)
 
     return loaded
 

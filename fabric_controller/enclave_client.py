@@ -38,6 +38,13 @@ METADATA_BYTES_MAX: Final = 4096
 REPLY_REFUSED: Final = "REPLY_REFUSED"
 """Error code for a response that violates the API contract. All other codes are gRPC status codes."""
 
+_FIRMWARE_FAILURES: Final = {
+    number: name.removeprefix("FIRMWARE_FAILURE_")
+    for name, number in enclave_pb2.FirmwareFailure.items()
+    if number != enclave_pb2.FIRMWARE_FAILURE_UNSPECIFIED
+}
+"""Other numbers are dropped like unknown fields, because a patch can install firmware that has more."""
+
 _CHANNEL_OPTIONS: Final = (
     ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", MESSAGE_BYTES_MAX),
@@ -208,6 +215,8 @@ class EnclaveClient:
             housekeeper=reply.housekeeper,
             healthy=healthy,
             firmware_version=reply.firmware_version,
+            firmware_confirmed=reply.firmware_confirmed if reply.HasField("firmware_confirmed") else None,
+            firmware_failure=_FIRMWARE_FAILURES.get(reply.firmware_failure),
         )
 
 

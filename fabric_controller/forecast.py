@@ -21,6 +21,7 @@ def forecast(snapshot: PoolSnapshot, goal: Goal, drained: frozenset[int]) -> tup
 
     ``drained`` holds the partitions that an operator has drained.
     """
+    snapshot = PoolSnapshot(tuple(map(_confirmed, snapshot.partitions)))
     work = Work(goal=goal, drained=drained)
     steps: tuple[Act, ...] = ()
     decision = plan(snapshot, work, 0)
@@ -37,6 +38,12 @@ def format_command(verb: str, partition: int, argument: int | None = None) -> st
     if verb == Verb.HEAL:  # sent to a peer; the argument is the partition to replace
         return f"replace {argument} through {partition}"
     return f"{verb.lower()} {partition}"
+
+
+def _confirmed(view: PartitionView) -> PartitionView:
+    if view.status is None:
+        return view
+    return replace(view, status=replace(view.status, firmware_confirmed=True))
 
 
 def _apply_command(snapshot: PoolSnapshot, act: Act, goal: Goal) -> PoolSnapshot:
@@ -56,6 +63,8 @@ def _status(view: PartitionView, act: Act, goal: Goal) -> Status:
             return replace(status, state=State.DRAINED, fresh=False)
         case Verb.RESUME:
             return replace(status, state=State.SERVING, fresh=True, healthy=True)
+        case Verb.ACTIVATE if isinstance(goal, RollOut) and goal.rollback:
+            return replace(status, incarnation=status.incarnation + 1, firmware_version=goal.version)
         case Verb.RESTART:
             version = goal.version if isinstance(goal, RollOut) else 0
             return replace(

@@ -1,4 +1,4 @@
-"""The ``restart``, ``patch`` and ``replace`` commands, which ask the controller to carry out maintenance.
+"""The ``restart``, ``patch``, ``rollback`` and ``replace`` commands, which request maintenance.
 
 Each command writes its request, called a goal, to the controller's journal file. It then reports progress
 while the running controller carries out the goal.
@@ -30,6 +30,7 @@ from fabric_controller.console import (
     poll,
     poll_or_exit,
     print_result,
+    suggest,
     with_settings,
 )
 from fabric_controller.work import INCARNATION_MAX, Goal, Replacement, RollOut, Work, goal_entry
@@ -94,30 +95,94 @@ def restart(
 
 @click.command()
 @click.argument("version", type=click.IntRange(1, 1_000_000))
+@click.option(
+    "--partition",
+    type=click.IntRange(min=0),
+    metavar="INDEX",
+    help="Patch only this partition, as a canary. Then patch the others, or undo it with rollback.",
+)
 @no_wait_option
 @dry_run_option
 @json_option
 @with_settings
-def patch(settings: FabricSettings, *, version: int, no_wait: bool, dry_run: bool, as_json: bool) -> None:
+def patch(
+    settings: FabricSettings,
+    *,
+    version: int,
+    partition: int | None,
+    no_wait: bool,
+    dry_run: bool,
+    as_json: bool,
+) -> None:
     """Update all partitions to firmware VERSION, one at a time.
 
     Each partition fetches and verifies the firmware itself. It is then drained, switched to the new version,
-    restarted and put back into service. If the new version fails to start, the partition rolls back and the
-    update halts (exit code 1). If the controller crashes, it continues the update when it is restarted.
+    restarted and put back into service. The next partition follows once the new version has passed its
+    self-test and served for a while. If it fails, the partition rolls back and the update halts (exit code
+    1). If the controller crashes, it continues the update when it is restarted.
     """
+    from fabric_controller.report import canary_rollback
+
+    partitions = settings.indexes
+    done = f"all partitions run version {version}"
+    if partition is not None:
+        check_partition(settings, partition)
+        partitions = (partition,)
+        done = f"partition {partition} runs version {version}"
     snapshot = _poll_pool(settings)
-    goal = RollOut(settings.indexes, _incarnations(snapshot, settings.indexes), version)
-    for view in snapshot.partitions:
+    goal = RollOut(partitions, _incarnations(snapshot, partitions), version)
+    for view in map(snapshot.view, partitions):
         runs = view.status.firmware_version if view.status else 0
         if runs > version:
-            text = f"partition {view.index} runs version {runs}, and firmware cannot be downgraded"
-            fail(text, f"patch to version {runs}, or publish a higher one")
+            text = f"partition {view.index} runs version {runs}, and firmware cannot be downgraded by a patch"
+            undo = "\nmhsm-fabric rollback" if canary_rollback(snapshot) else ""
+            fail(text, f"patch to version {runs}, or publish a higher one{undo}")
     _submit_goal(
         settings,
         snapshot,
         goal,
-        {"version": version},
-        f"all partitions run version {version}",
+        {"version": version, "partitions": list(partitions)},
+        done,
+        no_wait=no_wait,
+        dry_run=dry_run,
+        as_json=as_json,
+    )
+    if partition is not None and not (no_wait or dry_run or as_json):
+        suggest(
+            f"test the partition, then continue or undo\nmhsm-fabric patch {version}\nmhsm-fabric rollback"
+        )
+
+
+@click.command()
+@no_wait_option
+@dry_run_option
+@json_option
+@with_settings
+def rollback(settings: FabricSettings, *, no_wait: bool, dry_run: bool, as_json: bool) -> None:
+    """Return the one patched partition to the firmware that the other two run.
+
+    The partition asks the other two itself, and never returns to an image below the pool's minimum security
+    version. Once two partitions are patched, only a higher version can replace their firmware.
+    """
+    from fabric_controller.planner import firmware_name
+    from fabric_controller.report import canary_rollback, mixed_firmware
+
+    snapshot = _poll_pool(settings)
+    _incarnations(snapshot, settings.indexes)  # all must respond
+    goal = canary_rollback(snapshot)
+    if goal is None:
+        found = mixed_firmware(snapshot) or "all partitions run the same firmware"
+        fail(
+            f"a rollback needs one patched partition and two that run the same older firmware, but {found}",
+            "to go back, release the older code as a higher version\n"
+            "mhsm firmware release --sources DIRECTORY",
+        )
+    _submit_goal(
+        settings,
+        snapshot,
+        goal,
+        {"version": goal.version, "partitions": list(goal.partitions)},
+        f"all partitions run {firmware_name(goal.version)}",
         no_wait=no_wait,
         dry_run=dry_run,
         as_json=as_json,
@@ -212,7 +277,8 @@ def _incarnations(snapshot: PoolSnapshot, partitions: tuple[int, ...]) -> dict[i
     for partition in partitions:
         status = snapshot.view(partition).status
         if status is None:
-            fail(f"partition {partition} does not respond", "mhsm-fabric status", EXIT_UNREACHABLE)
+            remedy = f"start partition {partition}, or replace it if its disk is lost\nmhsm-fabric status"
+            fail(f"partition {partition} does not respond", remedy, EXIT_UNREACHABLE)
         incarnations[partition] = status.incarnation
     return incarnations
 
@@ -232,7 +298,7 @@ def _submit_goal(
 
     ``document`` describes the goal in the JSON result, and ``done`` is the message to print on success.
     """
-    from fabric_controller.report import format_goal, partitions_of
+    from fabric_controller.report import canary_rollback, format_goal, partitions_of
 
     if dry_run:
         return _print_dry_run(settings, snapshot, goal, document, done, as_json=as_json)
@@ -250,6 +316,11 @@ def _submit_goal(
             suggestion="mhsm-fabric status --watch",
         )
     _follow(settings, entries_seen)
+    if isinstance(goal, RollOut) and goal.rollback and canary_rollback(_poll_pool(settings)):
+        # A controller of release 1.2 takes a rollback to the installed firmware for a restart.
+        fail(
+            "the running controller is too old for this rollback", "mhsm down\nmhsm up\nmhsm-fabric rollback"
+        )
     with contextlib.closing(open_journal(settings)) as journal:
         stays_out = sorted(journal.work.drained & set(partitions_of(goal)))
     if stays_out:
@@ -384,4 +455,4 @@ def _reason(settings: FabricSettings) -> str:
     return str(work.get("reason", "")) if isinstance(work, dict) and work.get("state") == "running" else ""
 
 
-COMMANDS: Final = (restart, patch, replace)
+COMMANDS: Final = (restart, patch, rollback, replace)

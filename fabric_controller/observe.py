@@ -43,6 +43,10 @@ class Status:
     healthy: bool = True
     firmware_version: int = 0
     """The running firmware version, or 0 for the originally installed firmware."""
+    firmware_confirmed: bool | None = True
+    """None if the firmware is too old to report it."""
+    firmware_failure: str | None = None
+    """The name of an mhsm.enclave.v1.FirmwareFailure, without its prefix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +158,7 @@ def _view_changes(before: PartitionView, after: PartitionView) -> list[Change]:
             "housekeeper",
             "healthy",
             "firmware_version",
+            "firmware_failure",
         ):
             old = getattr(before.status, what, None)
             new = getattr(after.status, what)
@@ -167,7 +172,7 @@ def observe(
 ) -> tuple[PoolSnapshot, list[Change]]:
     """Merge one polling round's observations into the snapshot.
 
-    Partitions without an observation keep their state.
+    ``previous`` must contain every partition. Those without an observation keep their state.
 
     Returns:
         The new snapshot and a list of changes. Changes to individual partitions come first, followed by any
@@ -213,6 +218,8 @@ def as_document(snapshot: PoolSnapshot) -> dict[str, Any]:
                 "housekeeper": view.status.housekeeper if view.status else None,
                 "healthy": view.status.healthy if view.status else None,
                 "firmware_version": view.status.firmware_version if view.status else None,
+                "firmware_confirmed": view.status.firmware_confirmed if view.status else None,
+                "firmware_failure": view.status.firmware_failure if view.status else None,
             }
             for view in snapshot.partitions
         ],

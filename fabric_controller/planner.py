@@ -4,10 +4,11 @@ This module does no I/O and reads no clock.
 
 The planner relies on the observed state of the pool, so a restarted controller continues where the previous
 one stopped. Maintenance must leave at least two partitions serving (part of guarantee G5). The partitions
-enforce this minimum themselves, and the planner also follows two rules:
+enforce this minimum themselves, and the planner also follows three rules:
 
 * A partition is drained only while two *others* are serving.
 * A drained partition is resumed if fewer than two others are serving.
+* A patch drains a partition only after the others have confirmed their firmware.
 
 Every command has a retry limit and backoff. Every wait has a timeout, after which the work halts with a
 reason.
@@ -39,6 +40,20 @@ BACKOFF_MS: Final = {
 """Initial retry backoff, which doubles with each further attempt."""
 
 STALL_TIMEOUT_MS: Final = 90_000
+
+UNREPORTED_CONFIRMATION_MS: Final = 20_000
+"""How long one start of firmware from release 1.2 or earlier needs, at most, until it is confirmed."""
+
+_FAILURES: Final = {
+    "NO_REPOSITORY": "the pool has no firmware repository",
+    "NOT_PUBLISHED": "{firmware} is not published",
+    "EXPIRED": "the signatures of the firmware repository have expired",
+    "NOT_VERIFIED": "the repository or the image failed verification; see {node}/logs/partition.log",
+    "BELOW_FLOOR": "its security version is below the pool's minimum",
+    "OLDER": "it is older than the running version, and the other two partitions do not both run it",
+    "SELF_TEST": "the image failed its self-test; {node}/firmware/self-test.txt lists the algorithms",
+    "CRASHED": "the image crashed or hung three times; see {node}/logs/partition.1.log",
+}
 
 INCARNATIONS_PER_ADMISSION: Final = 2**20
 """The size of each admitted partition's range of incarnations, which is above those it replaces."""
@@ -99,6 +114,9 @@ def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: in
     views = {view.index: view for view in snapshot.partitions}
     for index in goal.partitions:
         view = views[index]
+        patched = goal.changes_firmware and view.serving and is_updated(view, goal)
+        if patched and not _is_confirmed(view, goal, work, now_ms):
+            return _wait_for_confirmation(view, work, now_ms)
         if is_finished(view, goal, work):
             continue
         state = view.status.state if view.responding and view.status else None
@@ -115,10 +133,7 @@ def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: in
         if view.serving and (failed := _check_failure(view, goal, work, now_ms)):
             return failed
         if state is not State.DRAINED and view.serving and others_suffice:
-            if goal.version and not _has_succeeded(Verb.STAGE, index, work):
-                # Stage before draining, so that rejected firmware causes no loss of capacity.
-                return _attempt(Verb.STAGE, view, work, now_ms, goal.version)
-            return _attempt(Verb.DRAIN, view, work, now_ms)
+            return _next_while_serving(goal, snapshot, view, work, now_ms)
         return _wait_for_obstacle(snapshot, view, work, now_ms)
     return Done()
 
@@ -151,12 +166,45 @@ def _check_failure(view: PartitionView, goal: RollOut, work: Work, now_ms: int) 
     return None
 
 
+def _next_while_serving(
+    goal: RollOut, snapshot: PoolSnapshot, view: PartitionView, work: Work, now_ms: int
+) -> Decision:
+    if goal.changes_firmware:
+        if not _has_succeeded(Verb.STAGE, view.index, work):
+            # Stage before draining, so that rejected firmware causes no loss of capacity.
+            return _attempt(Verb.STAGE, view, work, now_ms, goal.version)
+        for other in snapshot.partitions:
+            if other is not view and not _is_confirmed(other, goal, work, now_ms):
+                return _wait_for_confirmation(other, work, now_ms)
+    return _attempt(Verb.DRAIN, view, work, now_ms)
+
+
+def _is_confirmed(view: PartitionView, goal: RollOut, work: Work, now_ms: int) -> bool:
+    if view.status is None:
+        return False
+    if view.status.firmware_confirmed is not None:
+        return view.status.firmware_confirmed
+    resumed = [each for each in work.attempts if (each.verb, each.partition) == (Verb.RESUME, view.index)]
+    if goal.rollback or not resumed:
+        return True
+    # Each crash extends the wait, so an image that keeps crashing is rolled back before the wait ends.
+    starts = view.status.incarnation - goal.incarnations[view.index]
+    return abs(now_ms - resumed[-1].time_ms) >= starts * UNREPORTED_CONFIRMATION_MS
+
+
+def _wait_for_confirmation(view: PartitionView, work: Work, now_ms: int) -> Decision:
+    waits = f"waiting for partition {view.index} to confirm its firmware"
+    return _wait(f"partition {view.index} has not confirmed its firmware", work, now_ms, waits)
+
+
 def _next_while_drained(goal: RollOut, view: PartitionView, work: Work, now_ms: int) -> Decision:
     """Decide the next step for a partition that has been drained but not yet patched or restarted."""
-    if goal.version:  # a patch, which needs its firmware before the restart
+    if goal.changes_firmware:
         for verb in (Verb.STAGE, Verb.ACTIVATE):
             if not _has_succeeded(verb, view.index, work):
                 return _attempt(verb, view, work, now_ms, goal.version)
+    if goal.rollback:  # the partition restarts by itself
+        return _wait(f"partition {view.index} has not restarted yet", work, now_ms)
     return _attempt(Verb.RESTART, view, work, now_ms)
 
 
@@ -211,7 +259,7 @@ def was_restarted(view: PartitionView, goal: RollOut) -> bool:
 
 
 def is_updated(view: PartitionView, goal: RollOut) -> bool:
-    if goal.version:
+    if goal.changes_firmware:
         return view.status is not None and view.status.firmware_version == goal.version
     return was_restarted(view, goal)
 
@@ -226,19 +274,32 @@ def is_finished(view: PartitionView, goal: Goal, work: Work) -> bool:
 def _has_rolled_back(view: PartitionView, goal: RollOut, work: Work) -> bool:
     """Return whether a partition was restarted to run new firmware, but reverted to its old firmware."""
     return (
-        bool(goal.version)
-        and _sent(Verb.RESTART, view, work)
+        goal.changes_firmware
+        and _restart_was_requested(view, work)
         and was_restarted(view, goal)
         and not is_updated(view, goal)
     )
 
 
+def _restart_was_requested(view: PartitionView, work: Work) -> bool:
+    if isinstance(work.goal, RollOut) and work.goal.rollback:
+        return _has_succeeded(Verb.ACTIVATE, view.index, work)
+    return _sent(Verb.RESTART, view, work)
+
+
 def _rollback_reason(view: PartitionView, goal: RollOut) -> str:
     runs = view.status.firmware_version if view.status else 0
+    why = _explain_failure(view, goal.version, "see {node}/logs/partition.1.log or an older log there")
     return (
-        f"partition {view.index} failed to start version {goal.version} and rolled back to "
-        f"{firmware_name(runs)}: see nodes/{view.index}/logs/partition.1.log or an older log there"
+        f"partition {view.index} failed to start {firmware_name(goal.version)} and rolled back to "
+        f"{firmware_name(runs)}: {why}"
     )
+
+
+def _explain_failure(view: PartitionView, version: int, unreported: str) -> str:
+    failure = view.status.firmware_failure if view.status else None
+    text = _FAILURES[failure] if failure else unreported
+    return text.format(node=f"nodes/{view.index}", firmware=firmware_name(version))
 
 
 def firmware_name(version: int) -> str:
@@ -280,7 +341,7 @@ def _wait_for_obstacle(snapshot: PoolSnapshot, target: PartitionView, work: Work
         )
         return _wait(reason, work, now_ms)
     halted = f"partition {target.index} does not serve: {target.condition}"
-    if _sent(Verb.RESTART, target, work):
+    if _restart_was_requested(target, work):
         # The restart was intentional, so do not report a problem until the timeout.
         waits = f"waiting for partition {target.index} to serve again after its restart"
         return _wait(halted, work, now_ms, waits)
@@ -295,7 +356,7 @@ def _attempt(
     if not earlier:
         return Act(verb, partition, argument)
     if earlier[-1].code == REFUSED:
-        return Halt(_firmware_refused(verb, view, argument))
+        return Halt(_firmware_refused(verb, view, argument or 0))
     # A clock that was set back must not stop the work for long.
     elapsed_ms = abs(now_ms - earlier[-1].time_ms)
     if elapsed_ms < BACKOFF_MS[verb] * 2 ** (len(earlier) - 1):
@@ -306,15 +367,9 @@ def _attempt(
     return Halt(f"{verb.value} had no effect on partition {partition} after {len(earlier)} attempts ({code})")
 
 
-def _firmware_refused(verb: Verb, view: PartitionView, version: int | None) -> str:
-    text = (
-        f"partition {view.index} refuses to {verb.value} version {version}: "
-        f"nodes/{view.index}/logs/partition.log says why"
-    )
-    if view.status and not view.status.firmware_version:
-        # A partition that runs a published version must have a firmware repository.
-        text += "; a pool created without --firmware-repository cannot be patched"
-    return text
+def _firmware_refused(verb: Verb, view: PartitionView, version: int) -> str:
+    why = _explain_failure(view, version, "{node}/logs/partition.log says why")
+    return f"partition {view.index} refuses to {verb.value} {firmware_name(version)}: {why}"
 
 
 def _wait(reason: str, work: Work, now_ms: int, waits: str = "") -> Decision:

@@ -6,7 +6,7 @@ This module does no I/O.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from fabric_controller.forecast import format_command
 from fabric_controller.observe import PartitionView, PoolSnapshot, State
@@ -23,6 +23,15 @@ from fabric_controller.planner import (
 )
 from fabric_controller.work import Goal, Replacement, RollOut, Work
 
+_REMEDIES: Final = {
+    "NO_REPOSITORY": ["mhsm firmware release"],
+    "NOT_PUBLISHED": ["mhsm firmware list", "mhsm firmware release"],
+    "EXPIRED": ["mhsm firmware renew", "mhsm-fabric resume"],
+    "OLDER": ["mhsm firmware release"],
+    "SELF_TEST": ["fix the code, release it and patch to the new version", "mhsm firmware release"],
+}
+"""The next steps after the firmware failures that resuming the patch cannot overcome by itself."""
+
 
 def partitions_of(goal: Goal | None) -> tuple[int, ...]:
     """Return the partitions that a restart, patch or replacement affects, in processing order."""
@@ -38,6 +47,8 @@ def goal_name(goal: Goal | None) -> str | None:
     match goal:
         case Replacement():
             return "replace"
+        case RollOut(rollback=True):
+            return "rollback"
         case RollOut():
             return "patch" if goal.version else "restart"
     return None
@@ -47,6 +58,8 @@ def format_goal(goal: Goal) -> str:
     """Describe a restart, patch or replacement in a few words, such as "patch to version 3"."""
     if isinstance(goal, Replacement):
         return f"replacement of partition {goal.partition}"
+    if goal.rollback:
+        return f"rollback of partition {goal.partitions[0]} to {firmware_name(goal.version)}"
     if goal.version:
         return f"patch to version {goal.version}"
     return f"restart of {', '.join(map(str, goal.partitions))}"
@@ -55,10 +68,10 @@ def format_goal(goal: Goal) -> str:
 def work_document(snapshot: PoolSnapshot, work: Work, now_ms: int) -> dict[str, Any]:
     """Describe the current maintenance as a JSON-serializable object, for status.json and ``status --json``.
 
-    ``state`` is idle, running or halted; ``goal`` is patch, restart, replace or null. ``version`` is a
-    patch's firmware version, ``partitions`` lists the affected partitions and ``done`` the finished ones.
-    ``step`` is the next command, and ``reason`` explains a wait or halt. ``half_replaced`` lists partitions
-    whose replacement may already have joined the pool but has not responded yet.
+    ``state`` is idle, running or halted; ``goal`` is patch, rollback, restart, replace or null.
+    ``version`` is a patch's firmware version, ``partitions`` lists the affected partitions and ``done`` the
+    finished ones. ``step`` is the next command, and ``reason`` explains a wait or halt. ``half_replaced``
+    lists partitions whose replacement may already have joined the pool but has not responded yet.
     """
     decision = plan(snapshot, work, now_ms)
     return {
@@ -139,6 +152,22 @@ def mixed_firmware(snapshot: PoolSnapshot) -> str:
     return f"the partitions run different firmware ({'; '.join(groups)})"
 
 
+def canary_rollback(snapshot: PoolSnapshot) -> RollOut | None:
+    """Return the goal that undoes a canary, if exactly one partition runs newer firmware than all others.
+
+    This only selects what to request. The partition decides whether to allow it.
+    """
+    statuses = {view.index: view.status for view in snapshot.partitions if view.status and view.responding}
+    if len(statuses) < len(snapshot.partitions):
+        return None
+    index = max(statuses, key=lambda each: statuses[each].firmware_version)
+    canary = statuses.pop(index)
+    others = {status.firmware_version for status in statuses.values()}
+    if len(others) != 1 or canary.firmware_version in others:
+        return None
+    return RollOut((index,), {index: canary.incarnation}, others.pop(), rollback=True)
+
+
 def drain_blocker(snapshot: PoolSnapshot, index: int) -> str:
     view = snapshot.view(index)
     if view.state_name == State.DRAINED:
@@ -189,12 +218,17 @@ def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
     # The goal resumes partitions that it drained. One that failed in the meantime needs an operator.
     own = isinstance(work.goal, Replacement) or snapshot.view(current).state_name == State.DRAINED
     lines = list(recovery_hints(snapshot, work, current if own else None))
-    if isinstance(work.goal, RollOut) and work.goal.version:
+    if isinstance(work.goal, RollOut) and work.goal.version and not work.goal.rollback:
         lines.append(mixed_firmware(snapshot))
+        status = snapshot.view(current).status
+        if status and status.firmware_failure in _REMEDIES:
+            return [*filter(None, lines), *_REMEDIES[status.firmware_failure], "mhsm-fabric halt --abandon"]
         lines.append(
             f"if version {work.goal.version} is bad, publish a higher one and patch to it: "
-            "that cancels this patch; firmware cannot be downgraded"
+            "that cancels this patch"
         )
+        if canary_rollback(snapshot):
+            lines.append("mhsm-fabric rollback")
     lines += [
         "remove the cause and resume, or drop the work",
         "mhsm-fabric resume",
@@ -223,6 +257,8 @@ def suggestions(snapshot: PoolSnapshot, work: Work) -> list[str]:
     if mixture and snapshot.serving_count >= SERVING_MIN:
         newest = max(view.status.firmware_version for view in snapshot.partitions if view.status)
         lines += [f"{mixture}: patch to the newest, or to a higher one", f"mhsm-fabric patch {newest}"]
+        if canary_rollback(snapshot):
+            lines += ["or return the patched partition to the firmware of the others", "mhsm-fabric rollback"]
     if not lines and snapshot.serving_count < len(snapshot.partitions):
         return ["mhsm-fabric status --watch"]
     return lines

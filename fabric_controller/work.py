@@ -64,7 +64,13 @@ class RollOut:
     partitions: tuple[int, ...]
     incarnations: Mapping[int, int]
     version: int = 0
-    """Target firmware version, or 0 to keep the current one."""
+    """Target firmware version, or 0 to keep the current one. In a rollback, 0 is the installed firmware."""
+    rollback: bool = False
+    """Whether the partition returns to the older version that the other two run."""
+
+    @property
+    def changes_firmware(self) -> bool:
+        return self.rollback or self.version > 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,10 +137,12 @@ def goal_entry(goal: Goal) -> dict[str, Any]:
         }
     return {
         "kind": "goal",
-        "goal": "patch" if goal.version else "restart",
+        "goal": "patch" if goal.changes_firmware else "restart",
         "partitions": list(goal.partitions),
         "incarnations": [goal.incarnations[index] for index in goal.partitions],
         "version": goal.version,
+        # Not a new kind of goal, because an older controller reads the journal during a rolling upgrade.
+        **({"rollback": True} if goal.rollback else {}),
     }
 
 
@@ -177,7 +185,9 @@ def _goal(entry: Entry, pool: Collection[int]) -> Goal:
     partitions = _partitions(entry["partitions"], pool)
     incarnations = [_integer(number, INCARNATION_MAX) for number in entry["incarnations"]]
     version = _integer(entry["version"], FIRMWARE_VERSION_MAX)
-    return RollOut(partitions, dict(zip(partitions, incarnations, strict=True)), version)
+    return RollOut(
+        partitions, dict(zip(partitions, incarnations, strict=True)), version, entry.get("rollback") is True
+    )
 
 
 def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:

@@ -128,6 +128,6 @@ def missing_files(directory: Path, index: int) -> list[str]:
     """
     node = directory / "nodes" / str(index)
     needed = [*NODE_SETTINGS, "pki", "platform", "owner"]
-    if any(node.parent.glob("*/firmware")):
+    if any(node.parent.glob("*/firmware/root.json")):
         needed.append("firmware/root.json")
     return [f"nodes/{index}/{name}" for name in needed if not (node / name).exists()]

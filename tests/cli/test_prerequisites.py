@@ -117,7 +117,7 @@ def test_an_existing_pool_reports_a_program_that_was_removed(
     directory = tmp_path / "pool"
     new = layout.NewPool(attended=False, recoverable_days=7, etcd_binary=str(tmp_path / "bin/etcd"))
     layout.provision(directory, new)
-    (directory / "nodes/0/firmware").mkdir(exist_ok=True)
+    (directory / "nodes/0/firmware/images").mkdir(parents=True)
     uninstall(program)
     assert_reported(run("up").stderr, program)
     assert not (directory / "supervisor.log").exists()

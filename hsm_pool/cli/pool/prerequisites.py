@@ -34,5 +34,5 @@ def check_stored_pool(directory: Path) -> None:
         if member and not Path(etcd_binary.configured_or_fallback(member.binary)).is_file():
             message = f"etcd was not found, and the pool's {member.binary} no longer exists"
             fail(message, "mhsm setup", reason=ETCD_UNUSABLE)
-    if any(directory.glob("nodes/*/firmware")):
+    if any(directory.glob("nodes/*/firmware/*")):
         programs.require("env")  # starts a partition from a firmware image

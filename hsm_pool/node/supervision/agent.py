@@ -27,6 +27,7 @@ from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.node.supervision.partition_admission import AdmissionWatch
 from hsm_pool.node.supervision.processes import Child, SignalPipe, next_wait_seconds
 from hsm_pool.node.supervision.renewal import RestartPolicy
+from hsm_pool.partition.firmware.locations import node_directory
 from hsm_pool.partition.firmware.slots import INSTALLED, Slots
 from hsm_pool.partition.sandbox import hardening
 from hsm_pool.partition.sandbox.confinement import HeldFiles
@@ -50,23 +51,22 @@ def partition_command(settings: NodeSettings) -> list[str]:
     """Return the command line for the active firmware image, or else for the installed package."""
     command = [sys.executable, "-m", "hsm_pool.partition", "--settings", settings.partition_settings_file]
     image = None
-    if settings.firmware:
-        try:
-            image = Slots(Path(settings.firmware.directory)).starting()
-        except FirmwareRefused as refused:
-            _log.error("firmware", reason=refused.message)  # run the installed code, if peers admit it
+    try:
+        image = Slots(node_directory(settings)).starting()
+    except FirmwareRefused as refused:
+        _log.error("firmware", reason=refused.message)  # run the installed code, if peers admit it
     # The image's packages take precedence over the installed ones; libraries come from the machine.
     return ["env", f"PYTHONPATH={image}", *command] if image else command
 
 
 def hangs(settings: NodeSettings, partition: Child) -> bool:
     """Return whether a partition from a firmware image has not finished starting after START_SECONDS."""
-    if not settings.firmware or not partition.process:
+    if not partition.process:
         return False
     if time.monotonic() - partition.started_at < START_SECONDS:
         return False
     try:
-        return Slots(Path(settings.firmware.directory)).hangs()
+        return Slots(node_directory(settings)).hangs()
     except FirmwareRefused:
         return False  # already logged when the partition started
 
@@ -74,7 +74,7 @@ def hangs(settings: NodeSettings, partition: Child) -> bool:
 def active_version(settings: NodeSettings) -> int:
     """Return the firmware version that the partition will run the next time it starts."""
     try:
-        return Slots(Path(settings.firmware.directory)).active().version if settings.firmware else INSTALLED
+        return Slots(node_directory(settings)).active().version
     except FirmwareRefused:
         return INSTALLED
 
@@ -234,9 +234,8 @@ def _prepare_partition(settings: NodeSettings, users: NodeUsers | None) -> None:
         ownership.assign_partition_directory(directory, users)
     user = users.partition if users else None
     ownership.create_if_missing(directory.with_name("audit"), 0o700, user)
-    if settings.firmware:
-        # The agent records each image's start count in this directory.
-        ownership.create_if_missing(Path(settings.firmware.directory), 0o2770 if users else 0o700, user)
+    # The agent records each image's start count in this directory.
+    ownership.create_if_missing(node_directory(settings), 0o2770 if users else 0o700, user)
 
 
 def _report(settings: NodeSettings, partition: Child, member: Child | None, disk: StoreDisk) -> None:

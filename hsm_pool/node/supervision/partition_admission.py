@@ -27,6 +27,7 @@ from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision.exit_notice import incarnation
 from hsm_pool.node.supervision.ownership import NodeUsers
+from hsm_pool.partition.firmware.locations import node_directory
 from hsm_pool.partition.firmware.slots import Slots
 from mhsm.node.v1 import node_pb2, node_pb2_grpc
 
@@ -96,10 +97,9 @@ def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None 
     write_atomically(incarnation_file, str(highest).encode())
     if users:
         ownership.assign_partition_directory(incarnation_file.parent, users)
-    if settings.firmware:
-        # The active firmware image may be what made the old partition fail.
-        with contextlib.suppress(FirmwareRefused):  # logged before each start
-            Slots(Path(settings.firmware.directory)).mark_unconfirmed()
+    # The active firmware image may be what made the old partition fail.
+    with contextlib.suppress(FirmwareRefused):  # logged before each start
+        Slots(node_directory(settings)).mark_unconfirmed()
     _write(settings, replace(admission, done=True))
 
 

@@ -153,7 +153,7 @@ class Operation:
     """The role definition or assignment that the operation changes."""
     changed: tuple[str, ...] = ()
     """Names of the fields of a key that an update sets."""
-    firmware_version: int = 0
+    firmware_version: int | None = None
     """The firmware version that the operation stages or activates."""
     details: Mapping[str, str | int | float] | None = None
     """Additional properties for the audit record, such as the arguments of a call to the test control API."""
@@ -237,7 +237,7 @@ class Operation:
             properties["officer"] = self.officer
         if self.role:
             properties.update(self.role.properties())
-        if self.firmware_version:
+        if self.firmware_version is not None:
             properties["firmwareVersion"] = self.firmware_version
         if self.changed:
             properties["changed"] = ",".join(self.changed)

@@ -1,8 +1,8 @@
 """Keeps a node's active and previous firmware images, and rolls back if the active one fails to start.
 
 The partition unpacks new images and selects the active one. The node agent starts the partition from the
-active image. If an image is started three times without serving requests, the node rolls back to the previous
-image, unless that image is below the pool's minimum security version.
+active image. If an image fails its self-test, or is started three times without being confirmed, the node
+rolls back to the previous image, unless that image is below the pool's minimum security version.
 
 A new image may also hang at startup. To tell a hang from a legitimate wait, a starting partition records when
 it is waiting for officers, the controller or etcd. If it neither serves nor records such a wait, the agent
@@ -19,6 +19,7 @@ from pathlib import Path
 from hsm_pool.common import logs
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.errors import FirmwareRefused
+from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, inspect_unpacked, unpack
 
 STARTS_MAX = 3
@@ -32,6 +33,8 @@ class Active:
 
     It also counts the attempts to start the active version, so that a version that keeps failing can be
     rolled back. Counting stops once the partition has served requests with that version.
+
+    Do not add a field: older images and node agents would reject the file.
     """
 
     version: int = INSTALLED
@@ -62,6 +65,7 @@ class Slots:
         self._directory = directory
         self._file = directory / "active.json"
         self._waiting = directory / "waiting"
+        self._self_test_report = directory / "self-test.txt"
 
     def active(self) -> Active:
         """Read active.json, which records the active firmware version and the version to roll back to.
@@ -100,7 +104,7 @@ class Slots:
     def activate(self, version: int, measurement: bytes) -> None:
         """Select the firmware image that the partition will run at its next start.
 
-        ``measurement`` is that of the running code, to which the node rolls back if the new image fails.
+        ``measurement`` identifies the code that peers may still run when the new image starts.
 
         Raises:
             FirmwareRefused: The image has not been unpacked on this node.
@@ -117,7 +121,29 @@ class Slots:
             new = replace(
                 state, version=version, confirmed=version == state.previous, starts=0, failed=INSTALLED
             )
+        self._self_test_report.unlink(missing_ok=True)
         self._write(new)
+
+    def revert(self, version: int) -> None:
+        """Select an older image that the other partitions run, and give up the running one as a fallback."""
+        self._write(Active(version, previous=version))
+
+    def fail_self_test(self, report: str) -> None:
+        """Save the report of a failed self-test, and make the next start roll back."""
+        self._replace(self._self_test_report, report.encode())
+        self._write(replace(self.active(), starts=STARTS_MAX))
+
+    def failure(self) -> Failure:
+        """Return why the most recently activated image was rolled back, if it was."""
+        if self.active().failed == INSTALLED:
+            return Failure.UNSPECIFIED
+        return Failure.SELF_TEST if self._self_test_report.exists() else Failure.CRASHED
+
+    def discount_start(self) -> None:
+        """Do not count the current start as a failed one."""
+        state = self.active()
+        if state.starts:
+            self._write(replace(state, starts=state.starts - 1))
 
     def confirm(self, version: int) -> None:
         """Record that this firmware version has served requests, which exempts it from automatic rollback.

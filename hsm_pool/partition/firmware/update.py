@@ -17,13 +17,20 @@ from io import BytesIO, FileIO
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from tuf.api.exceptions import DownloadError, DownloadHTTPError, DownloadLengthMismatchError, RepositoryError
+from tuf.api.exceptions import (
+    DownloadError,
+    DownloadHTTPError,
+    DownloadLengthMismatchError,
+    ExpiredMetadataError,
+    RepositoryError,
+)
 from tuf.api.metadata import Metadata, Targets
 from tuf.ngclient import FetcherInterface, Updater, UpdaterConfig
 
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import open_regular_file
 from hsm_pool.errors import FirmwareRefused
+from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import IMAGE_BYTES_MAX
 from hsm_pool.partition.firmware.published_images import Published, images_of, target_path
 
@@ -73,9 +80,8 @@ def _translate_errors() -> Iterator[None]:
         yield
     except (RepositoryError, DownloadError, OSError, ValueError, RuntimeError) as error:
         # A loop of symbolic links is a RuntimeError.
-        raise FirmwareRefused(
-            f"the firmware repository failed verification: {type(error).__name__}"
-        ) from None
+        failure = Failure.EXPIRED if isinstance(error, ExpiredMetadataError) else Failure.NOT_VERIFIED
+        raise failure.error(f"the firmware repository failed verification: {type(error).__name__}") from None
 
 
 class _Client(Updater):
@@ -120,7 +126,7 @@ class FirmwareSource:
             updater = self._updater()
             target = updater.get_targetinfo(name)
             if target is None:
-                raise FirmwareRefused(f"the firmware repository has no version {version}")
+                raise Failure.NOT_PUBLISHED.error(f"the firmware repository has no version {version}")
             published = images_of(Targets(targets={name: target}))[version]
             if target.length > IMAGE_BYTES_MAX:
                 raise FirmwareRefused(

@@ -3,6 +3,9 @@
 The fabric controller supplies only a version number and is not otherwise trusted (guarantee G5). The pool
 stores a minimum firmware security version, called the floor, in its replicated state. The floor never
 decreases. It rises once all partitions run firmware with a higher security version.
+
+A partition accepts an older version in one case: both other partitions run it, and it is not below the floor.
+That code already holds the pool's keys, so the controller gains nothing by returning a partition to it.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ import os
 import signal
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -25,16 +28,21 @@ from hsm_pool.partition.core.commands import ReportSecurityVersion
 from hsm_pool.partition.core.keys.release_policy import ReleasePolicy
 from hsm_pool.partition.core.model import PoolRecord
 from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.firmware.bounded_reads import BoundedReads
+from hsm_pool.partition.firmware.failures import Failure
+from hsm_pool.partition.firmware.image import SECURITY_VERSION
 from hsm_pool.partition.firmware.running import running
-from hsm_pool.partition.firmware.slots import Slots
+from hsm_pool.partition.firmware.slots import INSTALLED, Slots
+from hsm_pool.partition.runtime import peer_client
 
 if TYPE_CHECKING:
     from hsm_pool.partition.firmware.update import FirmwareSource
 
 _log = structlog.get_logger()
 SERVED_SECONDS = 10.0
-"""How long a new image must serve before it is confirmed and can no longer be rolled back."""
+"""How long a new image must serve before it is confirmed and is no longer rolled back automatically."""
+TESTING_SERVED_SECONDS = 2.0
 _REFRESH_SECONDS = 1.0
 """The timeout for reloading the list of published images.
 
@@ -69,6 +77,10 @@ class PartitionFirmware:
             InvalidField: The pool's admission policy is invalid.
         """
         self._index = settings.index
+        self._settings = settings
+        self._served_seconds = TESTING_SERVED_SECONDS if settings.testing else SERVED_SECONDS
+        self.failure = Failure.UNSPECIFIED
+        """Why the latest update was rejected or rolled back."""
         self._own_policy = admission.own_policy(Path(settings.admission_policy_file))
         self._clock = clock
         self._confirmed = True
@@ -80,31 +92,56 @@ class PartitionFirmware:
         self._failed_writes: set[str] = set()
         self._source: FirmwareSource | None = None
         self._slots: Slots | None = None
-        if settings.firmware:
-            directory = Path(settings.firmware.directory)
-            root = Path(settings.firmware.root_file).read_bytes()
-            from hsm_pool.partition.firmware.update import FirmwareSource  # loads TUF, which few pools use
-
-            self._source = FirmwareSource(Path(settings.firmware.repository), directory / "metadata", root)
-            self._slots = Slots(directory)
+        self._open_repository()
+        if self._slots:
             self._confirmed = self._slots.active().confirmed
             self._floor = self._slots.floor()
+            self.failure = self._slots.failure()
             if running().security_version < self._floor:
                 raise FirmwareRefused(_BELOW_FLOOR)
         self.verifier = Verifier(anchors, self._policy(), security_version_floor=self._floor)
+
+    def _open_repository(self) -> None:
+        """Start using the pool's repository, if it has one by now."""
+        if self._source is not None:
+            return
+        firmware = locations.settings_of(self._settings)
+        if self._settings.firmware is None and not os.access(firmware.root_file, os.R_OK):
+            return
+        from hsm_pool.partition.firmware.update import FirmwareSource  # loads TUF, which few pools use
+
+        directory = Path(firmware.directory)
+        root = Path(firmware.root_file).read_bytes()
+        self._slots = Slots(directory)
+        self._source = FirmwareSource(Path(firmware.repository), directory / "metadata", root)
+
+    @property
+    def confirmed(self) -> bool:
+        return self._confirmed
+
+    @contextmanager
+    def recording_failure(self) -> Iterator[None]:
+        """Set :attr:`failure` from the outcome of the ``with`` block."""
+        try:
+            yield
+        except FirmwareRefused as error:
+            self.failure = Failure.of(error)
+            raise
+        self.failure = Failure.UNSPECIFIED
 
     def stage(self, version: int, floor: int) -> None:
         """Download an image from the repository, verify it and store it on this node. Idempotent.
 
         Raises:
             FirmwareRefused: There is no repository, the repository or image fails verification, or the image
-                is older than the running one or has a security version below ``floor``.
-            FirmwareUnavailable: The repository did not respond in time. A retry may succeed.
+                is too old or has a security version below ``floor``.
+            FirmwareUnavailable: The repository or a peer did not respond in time. A retry may succeed.
         """
         with self._lock:
             source, slots = self._require_repository()
-            if version < running().version:
-                raise FirmwareRefused(f"firmware version {version} is older than the running version")
+        self._check_age(version)
+        if version == INSTALLED or (version < running().version and slots.staged(version)):
+            return  # a return must also work if the repository has expired or is unreachable
         try:
             published, content = self._reads.run(
                 lambda: source.fetch(version), _FETCH_SECONDS, _PREVIOUS_READ_SECONDS
@@ -115,7 +152,7 @@ class PartitionFirmware:
         with self._lock:
             security_version = published.manifest.security_version
             if security_version < floor:
-                raise FirmwareRefused(
+                raise Failure.BELOW_FLOOR.error(
                     f"the firmware's security version {security_version} is below the pool's minimum, {floor}"
                 )
             slots.stage(content, published.manifest, published.measurement)
@@ -126,18 +163,27 @@ class PartitionFirmware:
 
         Raises:
             FirmwareRefused: The image has not been downloaded, is not listed in the verified metadata, or is
-                older than the running one.
+                too old.
+            FirmwareUnavailable: A peer did not respond in time.
         """
+        self._check_age(version)
         with self._lock:
             source, slots = self._require_repository()
+            if version == INSTALLED:
+                return SECURITY_VERSION
             published = source.known().get(version)
             if published is None or not slots.staged(version):
                 raise FirmwareRefused(
                     f"firmware version {version} is not staged: download it to this node first"
                 )
-            if version < running().version:
-                raise FirmwareRefused(f"firmware version {version} is older than the running version")
             return published.manifest.security_version
+
+    def _check_age(self, version: int) -> None:
+        if version < running().version and peer_client.firmware_versions(self._settings) != {version}:
+            raise Failure.OLDER.error(
+                f"firmware version {version} is older than the running version, and the other two "
+                "partitions do not both run it"
+            )
 
     def activate(self, version: int) -> None:
         """Select a downloaded firmware version for the partition's next start.
@@ -149,8 +195,30 @@ class PartitionFirmware:
         """
         with self._lock:
             _, slots = self._require_repository()
-            slots.activate(version, running().measurement)
+        if version < running().version:
+            slots.revert(version)
+        else:
+            slots.activate(version, self._measurement_to_trust(slots))
         _log.info("firmware activated", version=version)
+
+    def _measurement_to_trust(self, slots: Slots) -> bytes:
+        """Return the code that the next image must trust in addition to the published images.
+
+        That is the running code, unless this partition is a canary whose peers still run the installed
+        package, which no repository lists.
+        """
+        trusted = bytes.fromhex(slots.active().previous_measurement)
+        if running().version == INSTALLED or not trusted:
+            return running().measurement
+        with suppress(FirmwareUnavailable):
+            if INSTALLED not in peer_client.firmware_versions(self._settings):
+                return running().measurement
+        return trusted
+
+    def note_restart(self) -> None:
+        """Record a requested restart. Otherwise the controller could force a rollback with three of them."""
+        if self._slots and not self._confirmed:
+            self._slots.discount_start()
 
     def follow(self, version: int) -> None:
         """Update to the firmware version that another partition runs, and restart, if that version is newer.
@@ -191,6 +259,7 @@ class PartitionFirmware:
         matters only after a firmware update: without it, the node agent would conclude that the new image has
         hung, and terminate the partition.
         """
+        self._served_since = None  # time out of service does not count towards the confirmation
         if self._slots and not self._confirmed:
             with self._retried_later("waiting marker"):
                 self._slots.note_waiting()
@@ -206,7 +275,7 @@ class PartitionFirmware:
         now = self._clock()
         if self._served_since is None:
             self._served_since = now
-        if now - self._served_since >= SERVED_SECONDS:
+        if now - self._served_since >= self._served_seconds:
             with self._retried_later("confirmation"):
                 self._slots.confirm(running().version)
                 self._confirmed = True
@@ -233,6 +302,9 @@ class PartitionFirmware:
 
         Images verified earlier stay trusted, even if the repository changes or does not respond.
         """
+        if self._source is None:
+            with self._lock:
+                self._open_repository()
         if self._source is None:
             return
         try:
@@ -279,8 +351,9 @@ class PartitionFirmware:
         return ReportSecurityVersion(self._index, running().security_version)
 
     def _require_repository(self) -> tuple[FirmwareSource, Slots]:
+        self._open_repository()
         if self._source is None or self._slots is None:
-            raise FirmwareRefused("this pool has no firmware repository")
+            raise Failure.NO_REPOSITORY.error("this pool has no firmware repository")
         return self._source, self._slots
 
     def _policy(self) -> ReleasePolicy:

@@ -1,8 +1,9 @@
-"""gRPC clients that ask other partitions to send the pool's keys or to cosign audit log checkpoints."""
+"""gRPC clients that ask other partitions for the pool's keys, their firmware version or a cosignature."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import grpc
@@ -11,10 +12,12 @@ import structlog
 from hsm_pool.common import inner_channels
 from hsm_pool.common.rpc_errors import from_rpc
 from hsm_pool.common.settings import PartitionSettings, Peer
-from hsm_pool.errors import EvidenceRefused, PartitionStarting, PoolLocked
+from hsm_pool.errors import EvidenceRefused, FirmwareUnavailable, PartitionStarting, PoolLocked
 from hsm_pool.partition.attestation.evidence import Attester, certificate_key
 from hsm_pool.partition.attestation.verifier import Verifier
+from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.healing import HealAttempt, PeerSilent
+from hsm_pool.partition.runtime.peer_broadcast import PeerBroadcast
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.peer.v1 import peer_pb2, peer_pb2_grpc
 
@@ -70,6 +73,18 @@ class PeerHealing:
                 if isinstance(error, EvidenceRefused) or isinstance(from_rpc(error), EvidenceRefused):
                     self.on_refused(begun.firmware_version)
                 raise
+
+
+def firmware_versions(settings: PartitionSettings) -> set[int]:
+    """Return the versions that the other partitions run, or raise FirmwareUnavailable unless all serve."""
+    with closing(PeerBroadcast(settings)) as peers:
+        # Every release reports its version in this response.
+        responses, missing = peers.call(
+            "BeginHeal", peer_pb2.BeginHealRequest(), Deadline.after(_CALL_SECONDS), _CALL_SECONDS
+        )
+    if missing:
+        raise FirmwareUnavailable(f"partition {missing[0]} did not report its firmware version")
+    return {response.firmware_version for response in responses}
 
 
 class PeerCosigning:

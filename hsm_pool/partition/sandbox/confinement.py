@@ -23,6 +23,7 @@ from typing import Final
 
 from hsm_pool.common import cloud_identity, host_names, rest_formats
 from hsm_pool.common.settings import Identity, NodeSettings, PartitionSettings
+from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.sandbox import landlock
 from hsm_pool.partition.sandbox.landlock import LandlockUnavailable
 
@@ -87,11 +88,11 @@ def confine_partition(settings: PartitionSettings) -> bool:
 
     Call this before starting any threads.
     """
-    firmware = [Path(settings.firmware.directory)] if settings.firmware else []
+    firmware = Path(locations.settings_of(settings).directory)
     held = _confine(
         readable=_read_by_partition(settings),
         executable=[],
-        writable=[Path(settings.data_directory), Path(settings.audit_directory), *firmware],
+        writable=[Path(settings.data_directory), Path(settings.audit_directory), firmware],
         connect_ports=_partition_connects_to(settings),
         bind_ports=_partition_listens_on(settings),
     )
@@ -192,6 +193,8 @@ def _read_by_partition(settings: PartitionSettings) -> Iterator[Path]:
     yield Path(settings.admission_policy_file).parent  # the owner may add a policy at any time
     if settings.firmware:
         yield from (Path(settings.firmware.repository), Path(settings.firmware.root_file))
+    elif (repository := Path(locations.settings_of(settings).repository)).is_symlink():
+        yield repository  # an extension uses its primary's development repository
     for issuer in settings.issuers:
         if "://" not in issuer.keys:
             yield Path(issuer.keys).parent  # the file may be replaced

@@ -211,13 +211,13 @@ def _observe(partitions: Partitions, ports: list[int], tmp_path: Path) -> dict[i
         return client.get_status_of_all()
 
 
-GOOD = Status(State.SERVING, True, 2**64 - 1, 1)
+GOOD = Status(State.SERVING, True, 2**64 - 1, 1, firmware_confirmed=None)
 
 REPLIES: dict[str, tuple[Behaviour, Observation]] = {
     "contract": (_respond_with(_status_bytes()), GOOD),
     "replaced": (
         _respond_with(_status_bytes(enclave_pb2.PARTITION_STATE_DRAINED, replaced=True)),
-        Status(State.REPLACED, True, 2**64 - 1, 1),
+        Status(State.REPLACED, True, 2**64 - 1, 1, firmware_confirmed=None),
     ),
     "replaced, and serving": (_respond_with(_status_bytes(replaced=True)), GOOD),
     "unknown field": (_respond_with(_status_bytes() + _unknown_field(100)), GOOD),

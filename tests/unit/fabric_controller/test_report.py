@@ -103,19 +103,15 @@ def test_a_rolled_back_patch_names_versions_and_log() -> None:
     assert "publish a higher one and patch to it" in lines[1]
     assert lines[-2:] == ["mhsm-fabric resume", "mhsm-fabric halt --abandon"]
     # The patch is still incomplete after its goal is dropped.
-    mixture, command = suggestions(gone_back, Work())
+    mixture, command, _, undo = suggestions(gone_back, Work())
+    assert undo == "mhsm-fabric rollback"
     assert ("different firmware" in mixture, command) == (True, "mhsm-fabric patch 7")
 
 
-@pytest.mark.parametrize(("runs", "mentions_repository"), [(0, True), (4, False)])
-def test_a_rejected_image_points_to_the_log_and_if_relevant_the_repository(
-    runs: int, mentions_repository: bool
-) -> None:
-    status = replace(OLD, firmware_version=runs)
+def test_a_rejection_without_a_reason_points_to_the_log() -> None:
     refused = Work(goal=PATCH, attempts=attempts(Verb.STAGE, partition=0, code=REFUSED))
-    reason = work_document(picture(status, status, status), refused, 0)["reason"]
+    reason = work_document(picture(OLD, OLD, OLD), refused, 0)["reason"]
     assert reason.startswith("partition 0 refuses to STAGE version 7: nodes/0/logs/partition.log says why")
-    assert ("--firmware-repository" in reason) is mentions_repository
 
 
 def test_the_state_cell_shows_who_drained_a_partition() -> None:

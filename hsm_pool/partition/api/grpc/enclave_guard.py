@@ -45,7 +45,7 @@ BOUNDS: Final[dict[str, tuple[int, int]]] = {
     "applied_sequence": (0, _SAFE_INTEGER_MAX),
     "serving_count": (0, 3),
     "incarnation": (0, 2**32 - 1),
-    "version": (1, VERSION_MAX),
+    "version": (0, VERSION_MAX),
     "firmware_version": (0, VERSION_MAX),
     "index": (0, 2),
 }

@@ -30,6 +30,8 @@ class EnclaveService:
             state=_state(view.state),
             incarnation=view.incarnation,
             firmware_version=view.firmware_version,
+            firmware_confirmed=view.firmware_confirmed,
+            firmware_failure=enclave_pb2.FirmwareFailure.ValueType(view.firmware_failure.value),
             fresh=view.fresh,
             applied_sequence=view.applied_sequence,
             serving_count=view.serving_count,
@@ -69,8 +71,8 @@ class EnclaveService:
     def ActivateFirmware(
         self, request: enclave_pb2.ActivateFirmwareRequest, call: Call
     ) -> enclave_pb2.ActivateFirmwareResponse:
-        self._commands.activate_firmware(call, _stamp(request), request.version)
-        return enclave_pb2.ActivateFirmwareResponse(state=self._state())
+        state = self._commands.activate_firmware(call, _stamp(request), request.version)
+        return enclave_pb2.ActivateFirmwareResponse(state=_state(state))
 
     def _state(self) -> enclave_pb2.PartitionState.ValueType:
         return _state(self._commands.state())

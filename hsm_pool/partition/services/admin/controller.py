@@ -27,6 +27,7 @@ from hsm_pool.partition.core.commands import (
     ResumePartition,
 )
 from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime.admissions import admit
 from hsm_pool.partition.runtime.command_counter import CommandCounter
@@ -52,6 +53,8 @@ class ControllerView:
     state: PartitionState
     incarnation: int
     firmware_version: int
+    firmware_confirmed: bool
+    firmware_failure: Failure
     fresh: bool = False
     applied_sequence: int = 0
     serving_count: int = 0
@@ -84,7 +87,13 @@ class Commands:
 
     def view(self) -> ControllerView:
         partition, serving = self._partition, self._partition.holding_keys()
-        known = partition.state, partition.state_directory.incarnation, running().version
+        known = (
+            partition.state,
+            partition.state_directory.incarnation,
+            running().version,
+            partition.firmware.confirmed,
+            partition.firmware.failure,
+        )
         if serving is None:
             return ControllerView(*known)
         replica = serving.replica
@@ -131,11 +140,15 @@ class Commands:
         """Shut the process down gracefully. The node agent starts a new one."""
         with self._accepted("Restart", stamp) as serving:
             _commit(serving, RestartPartition(self._index, serving.replica.peers.await_serving()), call)
-            self._ending = True
-            state = self._partition.state
-            # The servers send this response before they stop.
-            os.kill(os.getpid(), signal.SIGTERM)
-            return state
+            self._partition.firmware.note_restart()
+            return self._end_process()
+
+    def _end_process(self) -> PartitionState:
+        self._ending = True
+        state = self._partition.state
+        # The servers send this response before they stop.
+        os.kill(os.getpid(), signal.SIGTERM)
+        return state
 
     def heal(self, call: Call, stamp: Stamp, index: int) -> None:
         """Approve the replacement of the failed partition ``index`` by a new partition."""
@@ -151,18 +164,25 @@ class Commands:
     def stage_firmware(self, call: Call, stamp: Stamp, version: int) -> None:
         """Download and verify a firmware image."""
         call.record.firmware_version = version
-        with self._accepted("StageFirmware", stamp) as serving:
+        with self._accepted("StageFirmware", stamp) as serving, self._partition.firmware.recording_failure():
             floor = serving.replica.snapshot.state.pool().security_version_floor
             self._partition.firmware.stage(version, floor)
 
-    def activate_firmware(self, call: Call, stamp: Stamp, version: int) -> None:
-        """Select an already downloaded firmware image for the partition's next start."""
+    def activate_firmware(self, call: Call, stamp: Stamp, version: int) -> PartitionState:
+        """Select an already downloaded firmware image for the partition's next start.
+
+        A return to an older image also restarts the partition. Otherwise the controller could keep the
+        approval, patch the other two partitions, and only then start the older image.
+        """
         call.record.firmware_version = version
-        with self._accepted("ActivateFirmware", stamp) as serving:
-            firmware = self._partition.firmware
+        firmware = self._partition.firmware
+        with self._accepted("ActivateFirmware", stamp) as serving, firmware.recording_failure():
             security_version = firmware.security_version_of(version)
             _commit(serving, ActivateFirmware(self._index, security_version), call)
             firmware.activate(version)
+            if version < running().version:
+                return self._end_process()
+            return self._partition.state
 
     @contextmanager
     def _accepted(self, verb: str, stamp: Stamp) -> Iterator[Serving]:

@@ -26,6 +26,9 @@ def test_identities_and_settings_that_are_gone_are_named(tmp_path: Path) -> None
     assert data_directory.missing_files(tmp_path, 1) == ["nodes/1/partition.json"]
     assert data_directory.missing_files(tmp_path, 2) == [f"nodes/2/{name}" for name in names]
     (tmp_path / "nodes/0/firmware").mkdir()
+    assert data_directory.missing_files(tmp_path, 0) == [], "every node has this directory"
+    (tmp_path / "nodes/1/firmware").mkdir()
+    (tmp_path / "nodes/1/firmware/root.json").touch()
     assert data_directory.missing_files(tmp_path, 0) == ["nodes/0/firmware/root.json"]
     (tmp_path / "nodes/0/firmware/root.json").touch()
     assert data_directory.missing_files(tmp_path, 0) == []

@@ -22,6 +22,7 @@ from hsm_pool.partition.attestation.verifier import Expected
 from hsm_pool.partition.core.commands import ReportSecurityVersion
 from hsm_pool.partition.core.model import PoolRecord
 from hsm_pool.partition.firmware import slots as slots_module
+from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import Manifest, build
 from hsm_pool.partition.firmware.measurement import PACKAGES, measure
 from hsm_pool.partition.firmware.running import Running
@@ -76,6 +77,14 @@ def settings(tmp_path: Path, slots: Slots) -> PartitionSettings:
 @pytest.fixture
 def pool(tmp_path: Path) -> TestPool:
     return TestPool(tmp_path / "pool")
+
+
+@pytest.fixture(autouse=True)
+def peers(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The versions that the other two partitions report."""
+    versions = [4, 4]
+    monkeypatch.setattr(firmware.peer_client, "firmware_versions", lambda _: set(versions))
+    return versions
 
 
 def runs(monkeypatch: pytest.MonkeyPatch, version: int, security_version: int) -> None:
@@ -329,3 +338,58 @@ def test_a_peers_image_that_cannot_be_staged_is_not_activated(updater, slots, mo
     monkeypatch.setattr(updater, "stage", no_space)
     updater.follow(3)
     assert slots.active().version == 2
+
+
+@pytest.mark.parametrize("older", [0, 3])
+def test_a_partition_returns_only_to_the_version_that_both_peers_run(published, pool, peers, older):
+    """G5: the peers are asked again at the activation, because they may have been patched meanwhile."""
+    of_partition = PartitionFirmware(published, pool.anchors)
+    peers[:] = [older, older]
+    of_partition.stage(older, 0)
+    peers[1] = 4
+    with pytest.raises(FirmwareRefused), of_partition.recording_failure():
+        of_partition.security_version_of(older)
+    assert of_partition.failure is Failure.OLDER
+    peers[1] = older
+    assert of_partition.security_version_of(older) == (2 if older else 1), (
+        "the core compares it with the floor"
+    )
+    of_partition.activate(older)
+    active = Slots(Path(published.firmware.directory)).active()
+    assert (active.version, active.previous, active.confirmed) == (older, older, True)
+
+
+def test_requested_restarts_do_not_roll_an_image_back(updater, slots):
+    """G5: the controller could otherwise return the last patched partition to an image that nobody runs."""
+    for _ in range(STARTS_MAX + 1):
+        slots.starting()
+        updater.note_restart()
+    assert slots.active().version == 2
+
+
+def test_time_out_of_service_does_not_confirm_an_image(updater, clock):
+    updater.note_serving()
+    updater.note_waiting()
+    clock.now += SERVED_SECONDS
+    updater.note_serving()
+    assert not updater.confirmed
+
+
+def test_a_failed_self_test_rolls_back_at_the_next_start(slots):
+    slots.starting()
+    slots.fail_self_test("ES256: wrong")
+    assert (slots.starting(), slots.failure()) == (None, Failure.SELF_TEST)
+    slots.activate(3, b"before")
+    for _ in range(STARTS_MAX + 1):
+        slots.starting()
+    assert slots.failure() is Failure.CRASHED
+
+
+def test_peers_are_admitted_however_many_images_are_published(updater, pool):
+    images = frozenset(number.to_bytes(48) for number in range(300))
+    updater.verifier.replace_policy(admission.default_policy(1, images), 0)
+    node = pool.nodes[2]
+    evidence = node.attester.attest(NONCE, DATA)
+    updater.verifier.verify(node.changed(evidence, measurement=(299).to_bytes(48)), Expected(NONCE, DATA))
+    with pytest.raises(EvidenceRefused):
+        updater.verifier.verify(node.changed(evidence, measurement=(300).to_bytes(48)), Expected(NONCE, DATA))

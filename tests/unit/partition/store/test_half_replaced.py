@@ -15,6 +15,7 @@ from hsm_pool.partition.api.grpc.enclave_service import EnclaveService
 from hsm_pool.partition.core.cluster.membership import half_replaced
 from hsm_pool.partition.core.model import POOL, Admission, PoolRecord
 from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.runtime.command_counter import CommandCounter
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
@@ -62,6 +63,7 @@ def service_of(replica: Replica, directory: Path, *, healthy: bool = False) -> E
         settings=SimpleNamespace(index=replica.index),
         holding_keys=lambda: serving,
         state=PartitionState.DRAINED,
+        firmware=SimpleNamespace(confirmed=True, failure=Failure.UNSPECIFIED),
         state_directory=SimpleNamespace(incarnation=replica.renewals.incarnation),
     )
     commands = Commands(cast("Partition", cast("Any", partition)), CommandCounter(directory))

@@ -14,7 +14,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dmhsm/enclave/v1/enclave.proto\x12\x0fmhsm.enclave.v1\"\x12\n\x10GetStatusRequest\"\xfb\x01\n\x11GetStatusResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\x12\r\n\x05\x66resh\x18\x02 \x01(\x08\x12\x18\n\x10\x61pplied_sequence\x18\x03 \x01(\x04\x12\x15\n\rserving_count\x18\x04 \x01(\r\x12\x13\n\x0bincarnation\x18\x05 \x01(\x04\x12\x13\n\x0bhousekeeper\x18\x06 \x01(\x08\x12\x18\n\x10\x66irmware_version\x18\x07 \x01(\r\x12\x10\n\x08replaced\x18\x08 \x01(\x08\x12\x14\n\x07healthy\x18\t \x01(\x08H\x00\x88\x01\x01\x42\n\n\x08_healthy\"3\n\x0c\x44rainRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"?\n\rDrainResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"4\n\rResumeRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"@\n\x0eResumeResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"8\n\x11RelinquishRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"D\n\x12RelinquishResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"5\n\x0eRestartRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"A\n\x0fRestartResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"A\n\x0bHealRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\r\n\x05index\x18\x03 \x01(\r\">\n\x0cHealResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"L\n\x14StageFirmwareRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\x0f\n\x07version\x18\x03 \x01(\r\"G\n\x15StageFirmwareResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"O\n\x17\x41\x63tivateFirmwareRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\x0f\n\x07version\x18\x03 \x01(\r\"J\n\x18\x41\x63tivateFirmwareResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState*\x84\x02\n\x0ePartitionState\x12\x1f\n\x1bPARTITION_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18PARTITION_STATE_STARTING\x10\x01\x12\x1f\n\x1bPARTITION_STATE_PROVISIONED\x10\x02\x12\x1b\n\x17PARTITION_STATE_HEALING\x10\x03\x12\x1a\n\x16PARTITION_STATE_LOCKED\x10\x04\x12\x1b\n\x17PARTITION_STATE_SERVING\x10\x05\x12\x1b\n\x17PARTITION_STATE_DRAINED\x10\x06\x12\x1f\n\x1bPARTITION_STATE_QUARANTINED\x10\x07\x32\xaa\x05\n\x0e\x45nclaveService\x12R\n\tGetStatus\x12!.mhsm.enclave.v1.GetStatusRequest\x1a\".mhsm.enclave.v1.GetStatusResponse\x12\x46\n\x05\x44rain\x12\x1d.mhsm.enclave.v1.DrainRequest\x1a\x1e.mhsm.enclave.v1.DrainResponse\x12I\n\x06Resume\x12\x1e.mhsm.enclave.v1.ResumeRequest\x1a\x1f.mhsm.enclave.v1.ResumeResponse\x12U\n\nRelinquish\x12\".mhsm.enclave.v1.RelinquishRequest\x1a#.mhsm.enclave.v1.RelinquishResponse\x12L\n\x07Restart\x12\x1f.mhsm.enclave.v1.RestartRequest\x1a .mhsm.enclave.v1.RestartResponse\x12\x43\n\x04Heal\x12\x1c.mhsm.enclave.v1.HealRequest\x1a\x1d.mhsm.enclave.v1.HealResponse\x12^\n\rStageFirmware\x12%.mhsm.enclave.v1.StageFirmwareRequest\x1a&.mhsm.enclave.v1.StageFirmwareResponse\x12g\n\x10\x41\x63tivateFirmware\x12(.mhsm.enclave.v1.ActivateFirmwareRequest\x1a).mhsm.enclave.v1.ActivateFirmwareResponseBN\n\x0fmhsm.enclave.v1B\x0c\x45nclaveProtoP\x01Z\x19mhsm/enclave/v1;enclavev1\xaa\x02\x0fMhsm.Enclave.V1b\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dmhsm/enclave/v1/enclave.proto\x12\x0fmhsm.enclave.v1\"\x12\n\x10GetStatusRequest\"\xef\x02\n\x11GetStatusResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\x12\r\n\x05\x66resh\x18\x02 \x01(\x08\x12\x18\n\x10\x61pplied_sequence\x18\x03 \x01(\x04\x12\x15\n\rserving_count\x18\x04 \x01(\r\x12\x13\n\x0bincarnation\x18\x05 \x01(\x04\x12\x13\n\x0bhousekeeper\x18\x06 \x01(\x08\x12\x18\n\x10\x66irmware_version\x18\x07 \x01(\r\x12\x10\n\x08replaced\x18\x08 \x01(\x08\x12\x14\n\x07healthy\x18\t \x01(\x08H\x00\x88\x01\x01\x12\x1f\n\x12\x66irmware_confirmed\x18\n \x01(\x08H\x01\x88\x01\x01\x12:\n\x10\x66irmware_failure\x18\x0b \x01(\x0e\x32 .mhsm.enclave.v1.FirmwareFailureB\n\n\x08_healthyB\x15\n\x13_firmware_confirmed\"3\n\x0c\x44rainRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"?\n\rDrainResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"4\n\rResumeRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"@\n\x0eResumeResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"8\n\x11RelinquishRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"D\n\x12RelinquishResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"5\n\x0eRestartRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\"A\n\x0fRestartResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"A\n\x0bHealRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\r\n\x05index\x18\x03 \x01(\r\">\n\x0cHealResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"L\n\x14StageFirmwareRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\x0f\n\x07version\x18\x03 \x01(\r\"G\n\x15StageFirmwareResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState\"O\n\x17\x41\x63tivateFirmwareRequest\x12\x0f\n\x07\x63ounter\x18\x01 \x01(\x04\x12\x12\n\nexpires_ms\x18\x02 \x01(\x04\x12\x0f\n\x07version\x18\x03 \x01(\r\"J\n\x18\x41\x63tivateFirmwareResponse\x12.\n\x05state\x18\x01 \x01(\x0e\x32\x1f.mhsm.enclave.v1.PartitionState*\x84\x02\n\x0ePartitionState\x12\x1f\n\x1bPARTITION_STATE_UNSPECIFIED\x10\x00\x12\x1c\n\x18PARTITION_STATE_STARTING\x10\x01\x12\x1f\n\x1bPARTITION_STATE_PROVISIONED\x10\x02\x12\x1b\n\x17PARTITION_STATE_HEALING\x10\x03\x12\x1a\n\x16PARTITION_STATE_LOCKED\x10\x04\x12\x1b\n\x17PARTITION_STATE_SERVING\x10\x05\x12\x1b\n\x17PARTITION_STATE_DRAINED\x10\x06\x12\x1f\n\x1bPARTITION_STATE_QUARANTINED\x10\x07*\xb8\x02\n\x0f\x46irmwareFailure\x12 \n\x1c\x46IRMWARE_FAILURE_UNSPECIFIED\x10\x00\x12\"\n\x1e\x46IRMWARE_FAILURE_NO_REPOSITORY\x10\x01\x12\"\n\x1e\x46IRMWARE_FAILURE_NOT_PUBLISHED\x10\x02\x12\x1c\n\x18\x46IRMWARE_FAILURE_EXPIRED\x10\x03\x12!\n\x1d\x46IRMWARE_FAILURE_NOT_VERIFIED\x10\x04\x12 \n\x1c\x46IRMWARE_FAILURE_BELOW_FLOOR\x10\x05\x12\x1a\n\x16\x46IRMWARE_FAILURE_OLDER\x10\x06\x12\x1e\n\x1a\x46IRMWARE_FAILURE_SELF_TEST\x10\x07\x12\x1c\n\x18\x46IRMWARE_FAILURE_CRASHED\x10\x08\x32\xaa\x05\n\x0e\x45nclaveService\x12R\n\tGetStatus\x12!.mhsm.enclave.v1.GetStatusRequest\x1a\".mhsm.enclave.v1.GetStatusResponse\x12\x46\n\x05\x44rain\x12\x1d.mhsm.enclave.v1.DrainRequest\x1a\x1e.mhsm.enclave.v1.DrainResponse\x12I\n\x06Resume\x12\x1e.mhsm.enclave.v1.ResumeRequest\x1a\x1f.mhsm.enclave.v1.ResumeResponse\x12U\n\nRelinquish\x12\".mhsm.enclave.v1.RelinquishRequest\x1a#.mhsm.enclave.v1.RelinquishResponse\x12L\n\x07Restart\x12\x1f.mhsm.enclave.v1.RestartRequest\x1a .mhsm.enclave.v1.RestartResponse\x12\x43\n\x04Heal\x12\x1c.mhsm.enclave.v1.HealRequest\x1a\x1d.mhsm.enclave.v1.HealResponse\x12^\n\rStageFirmware\x12%.mhsm.enclave.v1.StageFirmwareRequest\x1a&.mhsm.enclave.v1.StageFirmwareResponse\x12g\n\x10\x41\x63tivateFirmware\x12(.mhsm.enclave.v1.ActivateFirmwareRequest\x1a).mhsm.enclave.v1.ActivateFirmwareResponseBN\n\x0fmhsm.enclave.v1B\x0c\x45nclaveProtoP\x01Z\x19mhsm/enclave/v1;enclavev1\xaa\x02\x0fMhsm.Enclave.V1b\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -22,40 +22,42 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'mhsm.enclave.v1.enclave_pb2
 if _descriptor._USE_C_DESCRIPTORS == False:
   _globals['DESCRIPTOR']._options = None
   _globals['DESCRIPTOR']._serialized_options = b'\n\017mhsm.enclave.v1B\014EnclaveProtoP\001Z\031mhsm/enclave/v1;enclavev1\252\002\017Mhsm.Enclave.V1'
-  _globals['_PARTITIONSTATE']._serialized_start=1252
-  _globals['_PARTITIONSTATE']._serialized_end=1512
+  _globals['_PARTITIONSTATE']._serialized_start=1368
+  _globals['_PARTITIONSTATE']._serialized_end=1628
+  _globals['_FIRMWAREFAILURE']._serialized_start=1631
+  _globals['_FIRMWAREFAILURE']._serialized_end=1943
   _globals['_GETSTATUSREQUEST']._serialized_start=50
   _globals['_GETSTATUSREQUEST']._serialized_end=68
   _globals['_GETSTATUSRESPONSE']._serialized_start=71
-  _globals['_GETSTATUSRESPONSE']._serialized_end=322
-  _globals['_DRAINREQUEST']._serialized_start=324
-  _globals['_DRAINREQUEST']._serialized_end=375
-  _globals['_DRAINRESPONSE']._serialized_start=377
-  _globals['_DRAINRESPONSE']._serialized_end=440
-  _globals['_RESUMEREQUEST']._serialized_start=442
-  _globals['_RESUMEREQUEST']._serialized_end=494
-  _globals['_RESUMERESPONSE']._serialized_start=496
-  _globals['_RESUMERESPONSE']._serialized_end=560
-  _globals['_RELINQUISHREQUEST']._serialized_start=562
-  _globals['_RELINQUISHREQUEST']._serialized_end=618
-  _globals['_RELINQUISHRESPONSE']._serialized_start=620
-  _globals['_RELINQUISHRESPONSE']._serialized_end=688
-  _globals['_RESTARTREQUEST']._serialized_start=690
-  _globals['_RESTARTREQUEST']._serialized_end=743
-  _globals['_RESTARTRESPONSE']._serialized_start=745
-  _globals['_RESTARTRESPONSE']._serialized_end=810
-  _globals['_HEALREQUEST']._serialized_start=812
-  _globals['_HEALREQUEST']._serialized_end=877
-  _globals['_HEALRESPONSE']._serialized_start=879
-  _globals['_HEALRESPONSE']._serialized_end=941
-  _globals['_STAGEFIRMWAREREQUEST']._serialized_start=943
-  _globals['_STAGEFIRMWAREREQUEST']._serialized_end=1019
-  _globals['_STAGEFIRMWARERESPONSE']._serialized_start=1021
-  _globals['_STAGEFIRMWARERESPONSE']._serialized_end=1092
-  _globals['_ACTIVATEFIRMWAREREQUEST']._serialized_start=1094
-  _globals['_ACTIVATEFIRMWAREREQUEST']._serialized_end=1173
-  _globals['_ACTIVATEFIRMWARERESPONSE']._serialized_start=1175
-  _globals['_ACTIVATEFIRMWARERESPONSE']._serialized_end=1249
-  _globals['_ENCLAVESERVICE']._serialized_start=1515
-  _globals['_ENCLAVESERVICE']._serialized_end=2197
+  _globals['_GETSTATUSRESPONSE']._serialized_end=438
+  _globals['_DRAINREQUEST']._serialized_start=440
+  _globals['_DRAINREQUEST']._serialized_end=491
+  _globals['_DRAINRESPONSE']._serialized_start=493
+  _globals['_DRAINRESPONSE']._serialized_end=556
+  _globals['_RESUMEREQUEST']._serialized_start=558
+  _globals['_RESUMEREQUEST']._serialized_end=610
+  _globals['_RESUMERESPONSE']._serialized_start=612
+  _globals['_RESUMERESPONSE']._serialized_end=676
+  _globals['_RELINQUISHREQUEST']._serialized_start=678
+  _globals['_RELINQUISHREQUEST']._serialized_end=734
+  _globals['_RELINQUISHRESPONSE']._serialized_start=736
+  _globals['_RELINQUISHRESPONSE']._serialized_end=804
+  _globals['_RESTARTREQUEST']._serialized_start=806
+  _globals['_RESTARTREQUEST']._serialized_end=859
+  _globals['_RESTARTRESPONSE']._serialized_start=861
+  _globals['_RESTARTRESPONSE']._serialized_end=926
+  _globals['_HEALREQUEST']._serialized_start=928
+  _globals['_HEALREQUEST']._serialized_end=993
+  _globals['_HEALRESPONSE']._serialized_start=995
+  _globals['_HEALRESPONSE']._serialized_end=1057
+  _globals['_STAGEFIRMWAREREQUEST']._serialized_start=1059
+  _globals['_STAGEFIRMWAREREQUEST']._serialized_end=1135
+  _globals['_STAGEFIRMWARERESPONSE']._serialized_start=1137
+  _globals['_STAGEFIRMWARERESPONSE']._serialized_end=1208
+  _globals['_ACTIVATEFIRMWAREREQUEST']._serialized_start=1210
+  _globals['_ACTIVATEFIRMWAREREQUEST']._serialized_end=1289
+  _globals['_ACTIVATEFIRMWARERESPONSE']._serialized_start=1291
+  _globals['_ACTIVATEFIRMWARERESPONSE']._serialized_end=1365
+  _globals['_ENCLAVESERVICE']._serialized_start=1946
+  _globals['_ENCLAVESERVICE']._serialized_end=2628
 # @@protoc_insertion_point(module_scope)

@@ -72,6 +72,54 @@ PARTITION_STATE_QUARANTINED: PartitionState.ValueType  # 7
 """The store was tampered with; the partition refuses to serve."""
 Global___PartitionState: _TypeAlias = PartitionState  # noqa: Y015
 
+class _FirmwareFailure:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _FirmwareFailureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_FirmwareFailure.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    FIRMWARE_FAILURE_UNSPECIFIED: _FirmwareFailure.ValueType  # 0
+    """No failure, or firmware that does not report one."""
+    FIRMWARE_FAILURE_NO_REPOSITORY: _FirmwareFailure.ValueType  # 1
+    """The pool has no firmware repository."""
+    FIRMWARE_FAILURE_NOT_PUBLISHED: _FirmwareFailure.ValueType  # 2
+    """The repository does not list the version."""
+    FIRMWARE_FAILURE_EXPIRED: _FirmwareFailure.ValueType  # 3
+    """The repository's signed metadata has expired."""
+    FIRMWARE_FAILURE_NOT_VERIFIED: _FirmwareFailure.ValueType  # 4
+    """The repository or the image failed another check."""
+    FIRMWARE_FAILURE_BELOW_FLOOR: _FirmwareFailure.ValueType  # 5
+    """The image's security version is below the pool's minimum."""
+    FIRMWARE_FAILURE_OLDER: _FirmwareFailure.ValueType  # 6
+    """The version is older than the running one, and the other two partitions do not both run it."""
+    FIRMWARE_FAILURE_SELF_TEST: _FirmwareFailure.ValueType  # 7
+    """The image failed its self-test, and was rolled back."""
+    FIRMWARE_FAILURE_CRASHED: _FirmwareFailure.ValueType  # 8
+    """The image exited or hung three times before it was confirmed, and was rolled back."""
+
+class FirmwareFailure(_FirmwareFailure, metaclass=_FirmwareFailureEnumTypeWrapper):
+    """Why a partition rejected or rolled back a firmware version."""
+
+FIRMWARE_FAILURE_UNSPECIFIED: FirmwareFailure.ValueType  # 0
+"""No failure, or firmware that does not report one."""
+FIRMWARE_FAILURE_NO_REPOSITORY: FirmwareFailure.ValueType  # 1
+"""The pool has no firmware repository."""
+FIRMWARE_FAILURE_NOT_PUBLISHED: FirmwareFailure.ValueType  # 2
+"""The repository does not list the version."""
+FIRMWARE_FAILURE_EXPIRED: FirmwareFailure.ValueType  # 3
+"""The repository's signed metadata has expired."""
+FIRMWARE_FAILURE_NOT_VERIFIED: FirmwareFailure.ValueType  # 4
+"""The repository or the image failed another check."""
+FIRMWARE_FAILURE_BELOW_FLOOR: FirmwareFailure.ValueType  # 5
+"""The image's security version is below the pool's minimum."""
+FIRMWARE_FAILURE_OLDER: FirmwareFailure.ValueType  # 6
+"""The version is older than the running one, and the other two partitions do not both run it."""
+FIRMWARE_FAILURE_SELF_TEST: FirmwareFailure.ValueType  # 7
+"""The image failed its self-test, and was rolled back."""
+FIRMWARE_FAILURE_CRASHED: FirmwareFailure.ValueType  # 8
+"""The image exited or hung three times before it was confirmed, and was rolled back."""
+Global___FirmwareFailure: _TypeAlias = FirmwareFailure  # noqa: Y015
+
 @_typing.final
 class GetStatusRequest(_message.Message):
     """Request of GetStatus."""
@@ -104,6 +152,8 @@ class GetStatusResponse(_message.Message):
     FIRMWARE_VERSION_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
     HEALTHY_FIELD_NUMBER: _builtins.int
+    FIRMWARE_CONFIRMED_FIELD_NUMBER: _builtins.int
+    FIRMWARE_FAILURE_FIELD_NUMBER: _builtins.int
     state: Global___PartitionState.ValueType
     """State."""
     fresh: _builtins.bool
@@ -122,6 +172,10 @@ class GetStatusResponse(_message.Message):
     """Whether this partition was replaced by a new one. A replaced partition cannot be resumed."""
     healthy: _builtins.bool
     """Whether a gRPC health check would return SERVING. Older firmware does not set this field."""
+    firmware_confirmed: _builtins.bool
+    """Whether the running firmware has served long enough to be kept. Older firmware does not set this field."""
+    firmware_failure: Global___FirmwareFailure.ValueType
+    """Why the latest firmware update failed."""
     def __init__(
         self,
         *,
@@ -134,13 +188,20 @@ class GetStatusResponse(_message.Message):
         firmware_version: _builtins.int = ...,
         replaced: _builtins.bool = ...,
         healthy: _builtins.bool | None = ...,
+        firmware_confirmed: _builtins.bool | None = ...,
+        firmware_failure: Global___FirmwareFailure.ValueType = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_healthy", b"_healthy", "healthy", b"healthy"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed", "_healthy", b"_healthy", "firmware_confirmed", b"firmware_confirmed", "healthy", b"healthy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_healthy", b"_healthy", "applied_sequence", b"applied_sequence", "firmware_version", b"firmware_version", "fresh", b"fresh", "healthy", b"healthy", "housekeeper", b"housekeeper", "incarnation", b"incarnation", "replaced", b"replaced", "serving_count", b"serving_count", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed", "_healthy", b"_healthy", "applied_sequence", b"applied_sequence", "firmware_confirmed", b"firmware_confirmed", "firmware_failure", b"firmware_failure", "firmware_version", b"firmware_version", "fresh", b"fresh", "healthy", b"healthy", "housekeeper", b"housekeeper", "incarnation", b"incarnation", "replaced", b"replaced", "serving_count", b"serving_count", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__firmware_confirmed: _TypeAlias = _typing.Literal["firmware_confirmed"]  # noqa: Y015
+    _WhichOneofArgType__firmware_confirmed: _TypeAlias = _typing.Literal["_firmware_confirmed", b"_firmware_confirmed"]  # noqa: Y015
     _WhichOneofReturnType__healthy: _TypeAlias = _typing.Literal["healthy"]  # noqa: Y015
     _WhichOneofArgType__healthy: _TypeAlias = _typing.Literal["_healthy", b"_healthy"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__firmware_confirmed) -> _WhichOneofReturnType__firmware_confirmed | None: ...
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__healthy) -> _WhichOneofReturnType__healthy | None: ...
 
 Global___GetStatusResponse: _TypeAlias = GetStatusResponse  # noqa: Y015
@@ -403,7 +464,7 @@ class StageFirmwareRequest(_message.Message):
     expires_ms: _builtins.int
     """When the command expires, in Unix milliseconds; at most one minute in the future."""
     version: _builtins.int
-    """The version to fetch, 1 to 1,000,000."""
+    """The version to fetch, 0 to 1,000,000; 0 means the originally installed code."""
     def __init__(
         self,
         *,
@@ -455,7 +516,7 @@ class ActivateFirmwareRequest(_message.Message):
     expires_ms: _builtins.int
     """When the command expires, in Unix milliseconds; at most one minute in the future."""
     version: _builtins.int
-    """The version to run, 1 to 1,000,000."""
+    """The version to run, 0 to 1,000,000; 0 means the originally installed code."""
     def __init__(
         self,
         *,

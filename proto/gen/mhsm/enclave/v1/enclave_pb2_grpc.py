@@ -111,7 +111,8 @@ class EnclaveServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def ActivateFirmware(self, request, context):
-        """Selects a staged firmware version for the next start. The partition must be drained.
+        """Selects a staged firmware version for the next start. The partition must be drained. An older version is
+        accepted only if both other partitions run it, and the partition then restarts at once.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

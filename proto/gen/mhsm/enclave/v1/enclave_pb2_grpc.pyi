@@ -55,7 +55,9 @@ class EnclaveServiceStub:
     StageFirmware: _grpc.UnaryUnaryMultiCallable[_enclave_pb2.StageFirmwareRequest, _enclave_pb2.StageFirmwareResponse]
     """Fetches, verifies and stores a firmware version on this partition."""
     ActivateFirmware: _grpc.UnaryUnaryMultiCallable[_enclave_pb2.ActivateFirmwareRequest, _enclave_pb2.ActivateFirmwareResponse]
-    """Selects a staged firmware version for the next start. The partition must be drained."""
+    """Selects a staged firmware version for the next start. The partition must be drained. An older version is
+    accepted only if both other partitions run it, and the partition then restarts at once.
+    """
 
 @_typing.type_check_only
 class EnclaveServiceAsyncStub(EnclaveServiceStub):
@@ -77,7 +79,9 @@ class EnclaveServiceAsyncStub(EnclaveServiceStub):
     StageFirmware: _aio.UnaryUnaryMultiCallable[_enclave_pb2.StageFirmwareRequest, _enclave_pb2.StageFirmwareResponse]  # type: ignore[assignment]
     """Fetches, verifies and stores a firmware version on this partition."""
     ActivateFirmware: _aio.UnaryUnaryMultiCallable[_enclave_pb2.ActivateFirmwareRequest, _enclave_pb2.ActivateFirmwareResponse]  # type: ignore[assignment]
-    """Selects a staged firmware version for the next start. The partition must be drained."""
+    """Selects a staged firmware version for the next start. The partition must be drained. An older version is
+    accepted only if both other partitions run it, and the partition then restarts at once.
+    """
 
 class EnclaveServiceServicer(metaclass=_abc_1.ABCMeta):
     """The fabric controller's commands. The partition decides whether to accept each one."""
@@ -144,6 +148,8 @@ class EnclaveServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _enclave_pb2.ActivateFirmwareRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_enclave_pb2.ActivateFirmwareResponse, _abc.Awaitable[_enclave_pb2.ActivateFirmwareResponse]]:
-        """Selects a staged firmware version for the next start. The partition must be drained."""
+        """Selects a staged firmware version for the next start. The partition must be drained. An older version is
+        accepted only if both other partitions run it, and the partition then restarts at once.
+        """
 
 def add_EnclaveServiceServicer_to_server(servicer: EnclaveServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

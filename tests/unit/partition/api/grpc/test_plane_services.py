@@ -21,6 +21,7 @@ from hsm_pool.partition.api.grpc.plane_services import NodeService, PeerService
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.model import POOL, Admission, PoolRecord
 from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.runtime.command_counter import CommandCounter
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.admin import controller
@@ -79,7 +80,9 @@ class Partition:
             real_time_ms=lambda: time.time_ns() // 1_000_000,
         )
         self.state_directory = SimpleNamespace(incarnation=1)
-        self.firmware = SimpleNamespace(refresh=lambda: None)
+        self.firmware = SimpleNamespace(
+            refresh=lambda: None, note_restart=lambda: None, confirmed=True, failure=Failure.UNSPECIFIED
+        )
         self.key_provider = SimpleNamespace(begin=lambda: b"nonce", give=self.give)
         self.on_giving: Callable[[], None] = lambda: None
 

@@ -1,0 +1,98 @@
+"""A patch waits for each confirmation and explains each failure, and a canary can be undone."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from fabric_controller.forecast import forecast
+from fabric_controller.observe import Failure, State, Status, initial_snapshot, observe
+from fabric_controller.planner import (
+    STALL_TIMEOUT_MS,
+    UNREPORTED_CONFIRMATION_MS,
+    Act,
+    Done,
+    Halt,
+    Wait,
+    plan,
+)
+from fabric_controller.report import canary_rollback, suggestions
+from fabric_controller.work import OK, REFUSED, Attempt, RollOut, Verb, Work, goal_entry
+from hsm_pool.partition.firmware import failures
+from mhsm.enclave.v1 import enclave_pb2
+from tests.unit.fabric_controller.replay import replay
+
+OLD = Status(State.SERVING, True, 1, 3, incarnation=1)
+NEW = replace(OLD, incarnation=2, firmware_version=7)
+UNCONFIRMED = replace(NEW, firmware_confirmed=False)
+PATCH = RollOut((0, 1, 2), dict.fromkeys(range(3), 1), 7)
+
+
+def pool(*observations):
+    return observe(initial_snapshot(range(3)), dict(enumerate(observations)))[0]
+
+
+def after(verb, code=OK):
+    return Work(goal=PATCH, attempts=(Attempt(1, verb, 0, 0, code),))
+
+
+@pytest.mark.parametrize(
+    ("statuses", "index"),
+    [((UNCONFIRMED, OLD, OLD), 0), ((OLD, OLD, UNCONFIRMED), 2), ((NEW, NEW, UNCONFIRMED), 2)],
+)
+def test_a_patch_neither_continues_nor_ends_while_an_image_is_unconfirmed(statuses, index):
+    snapshot = pool(*statuses)
+    work = after(Verb.STAGE)
+    assert plan(snapshot, work, 0) == Wait(f"waiting for partition {index} to confirm its firmware")
+    assert plan(snapshot, work, STALL_TIMEOUT_MS + 1) == Halt(
+        f"partition {index} has not confirmed its firmware"
+    )
+    assert forecast(snapshot, PATCH, frozenset())[1] == Done()
+
+
+@pytest.mark.parametrize("starts", [1, 3])
+def test_firmware_that_reports_no_confirmation_gets_time_for_each_start(starts):
+    snapshot = pool(replace(NEW, firmware_confirmed=None, incarnation=1 + starts), OLD, OLD)
+    due_ms = starts * UNREPORTED_CONFIRMATION_MS
+    assert isinstance(plan(snapshot, after(Verb.RESUME), due_ms - 1), Wait)
+    assert plan(snapshot, after(Verb.RESUME), due_ms) == Act(Verb.STAGE, 1, 7)
+
+
+def test_each_failure_has_its_own_explanation():
+    known = {f"FIRMWARE_FAILURE_{failure.name}": failure.value for failure in failures.Failure}
+    assert known == dict(enclave_pb2.FirmwareFailure.items())
+    names = [None, *(failure.name for failure in failures.Failure if failure.value)]
+    refused = after(Verb.STAGE, REFUSED)
+    reasons = {plan(pool(replace(OLD, firmware_failure=name), OLD, OLD), refused, 0).reason for name in names}
+    assert len(reasons) == len(names)
+    assert "partition 0 refuses to STAGE version 7: version 7 is not published" in reasons
+
+
+def test_a_pool_without_a_repository_is_not_told_to_resume():
+    snapshot = pool(replace(OLD, firmware_failure="NO_REPOSITORY"), OLD, OLD)
+    assert suggestions(snapshot, Work(goal=PATCH, halted="x")) == [
+        "mhsm firmware release",
+        "mhsm-fabric halt --abandon",
+    ]
+
+
+def test_a_rollback_is_journaled_and_involves_only_the_canary():
+    snapshot = pool(OLD, NEW, OLD)
+    goal = canary_rollback(snapshot)
+    assert replay([goal_entry(goal) | {"time_ms": 0}], range(3)).goal == goal
+    steps = (Act(Verb.STAGE, 1, 0), Act(Verb.DRAIN, 1), Act(Verb.ACTIVATE, 1, 0), Act(Verb.RESUME, 1))
+    assert forecast(snapshot, goal, frozenset()) == (steps, Done())
+
+
+@pytest.mark.parametrize(
+    "statuses",
+    [
+        (NEW, NEW, NEW),
+        (NEW, NEW, OLD),
+        (NEW, replace(OLD, firmware_version=3), OLD),
+        (NEW, OLD, Failure("UNAVAILABLE")),
+    ],
+)
+def test_other_mixtures_have_no_rollback(statuses):
+    assert canary_rollback(pool(*statuses)) is None
