@@ -101,6 +101,7 @@ _SECTIONS: Sections = {
             ".security_domain.attest_command:attest",
             "Verify each partition's attestation evidence.",
         ),
+        Deferred("fabric", ".tools.fabric_command:fabric", "Patch, drain, restart and fail over partitions."),
         Deferred("firmware", ".tools.firmware_commands:firmware_group", "Build firmware, and publish it."),
         Deferred(
             "machines", ".pool.machines_command:machines_group", "Create a pool that runs on three machines."

@@ -19,12 +19,14 @@ from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.provisioning import cloud_certificates, layout, stored_rest_formats
+from hsm_pool.node.provisioning import cloud_certificates, layout, pool_firmware, stored_rest_formats
 from hsm_pool.node.supervision import region_state
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
+_ROOT_BYTES_MAX: Final = 512 * 1024
 _NOT_INHERITED: Final = frozenset(
     {"index", "peers", "store", "platform", "owner", "admission_policy_file", "payment"}
 )
@@ -55,6 +57,12 @@ def prepare(files: RegionFiles, region: str, primary_region: str) -> None:
     if not clients.is_symlink():  # so that clients that are created or renewed later work in both regions
         shutil.rmtree(clients, ignore_errors=True)
         clients.symlink_to(os.path.relpath(primary / "clients", directory))
+    repository = directory / pool_firmware.DEVELOPMENT_REPOSITORY
+    shared = pool_firmware.create_development_directory(primary)
+    if not repository.is_symlink():  # likewise for a repository that is created later
+        repository.symlink_to(os.path.relpath(shared, repository.parent))
+    if node.firmware:
+        pool_firmware.pin_root(directory, read_own_file(Path(node.firmware.root_file), _ROOT_BYTES_MAX))
     write_atomically(directory / "pool.json", (primary / "pool.json").read_bytes())
     for index in range(PARTITIONS):
         _inherit(primary / "nodes" / str(index), directory / "nodes" / str(index))

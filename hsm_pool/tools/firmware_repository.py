@@ -93,7 +93,8 @@ class Repository:
         """
         repository = Repository(directory)
         for path in (repository._metadata, repository._targets):
-            path.mkdir(mode=0o755, parents=True, exist_ok=False)
+            path.mkdir(parents=True, exist_ok=False)
+            path.chmod(0o755)
         now = _now()
         offline = [load_key(keys / f"offline-{number}.key") for number in range(1, OFFLINE_KEYS + 1)]
         online = {role: load_key(keys / f"{role}.key") for role in _ONLINE_ROLES}
@@ -238,7 +239,7 @@ class Repository:
     def _replace_timestamp(self, metadata: Metadata[Timestamp], signer: CryptoSigner) -> None:
         self._sign("timestamp", metadata, [signer])
         new = self._metadata / f".timestamp-{os.getpid()}-{metadata.signed.version}"
-        write_new_file(new, metadata.to_bytes(), 0o644)
+        self._write_file(new, metadata.to_bytes())
         new.replace(self._metadata / "timestamp.json")
 
     def _write(self, name: str, metadata: Metadata[Any], signers: Sequence[CryptoSigner]) -> None:
@@ -252,7 +253,8 @@ class Repository:
         If the file exists, it was left by an interrupted publication, and is replaced.
         """
         path.unlink(missing_ok=True)
-        write_new_file(path, content, 0o644)
+        write_new_file(path, content)
+        path.chmod(0o644)  # regardless of the umask, because partitions may run as another user
 
     def _sign(self, role: str, metadata: Metadata[Any], signers: Sequence[Signer]) -> None:
         metadata.signatures.clear()

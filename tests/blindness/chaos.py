@@ -10,10 +10,14 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from hsm_pool.tools import development_firmware
 from tests.blindness.planted import Ceremonies
 from tests.support.canaries import use
 from tests.support.fabric_access import mhsm_fabric
-from tests.support.running_pool import ROOT, RunningPool, mhsm, until
+from tests.support.firmware import release
+from tests.support.running_pool import RunningPool, until
 
 VERSION = 1
 UNPUBLISHED = 7
@@ -51,17 +55,13 @@ class Chaos:
         self._look("after drains, a failover and a restart")
         self._kill_controller()
 
-    def full(self, firmware: Path) -> None:
-        """Run all events.
-
-        Args:
-            firmware: The firmware repository, which contains an image of version 1.
-        """
+    def full(self) -> None:
+        """Run all events. Version 1 must have been released."""
         self.short()
         self._kill_partition(1)
         self._ceremonies.prove_quorum()
         self._say("two officers proved the quorum")
-        self._patch(firmware)
+        self._patch()
         self._replace_lost_disk()
         self._lock_and_unlock()
         self._fabric("restart", "--all")
@@ -107,8 +107,10 @@ class Chaos:
         self._serving("kill -9 of a partition, healed")
         use(self._pool)
 
-    def _patch(self, firmware: Path) -> None:
-        """Roll out an image; scan and kill the controller halfway through."""
+    def _patch(self) -> None:
+        """Try and undo a canary. Then roll out the image; scan and kill the controller halfway through."""
+        self._fabric("patch", str(VERSION), "--partition", "1")
+        self._fabric("rollback")
         self._fabric("patch", str(VERSION), "--no-wait")
         until(lambda: VERSION in self._versions(), 180, "the first patched partition")
         self._look("in the middle of a patch")
@@ -118,7 +120,7 @@ class Chaos:
             240,
             "three patched partitions",
         )
-        self._serving(f"patched all partitions from {firmware.name}, the controller was killed meanwhile")
+        self._serving("patched all partitions from a development repository, with a killed controller")
         use(self._pool)
         self._look("after the patch")
 
@@ -169,14 +171,14 @@ class Chaos:
         return [entry["firmware_version"] for entry in self._status()["partitions"]]
 
 
-def publish_firmware(directory: Path) -> Path:
-    """Create a firmware repository with an image of this source tree; return its path."""
-    directory.mkdir()
-    repository, keys, image = directory / "repository", directory / "keys", directory / "image.zip"
-    mhsm("firmware", "new-repository", "--output", str(repository), "--keys-output", str(keys))
-    mhsm(
-        "firmware", "build", "--version", str(VERSION), "--security-version", "1",
-        "--sources", str(ROOT), "--output", str(image),
-    )  # fmt: skip
-    mhsm("firmware", "publish", "--repository", str(repository), "--image", str(image), "--keys", str(keys))
-    return repository
+def release_firmware(pool: RunningPool) -> dict[str, bytes]:
+    """Give the running pool a development repository with one image, and return its signing keys."""
+    keys = pool.directory / development_firmware.KEYS
+    # This pool has real officers, so the command would not create the repository by itself.
+    keys.parent.mkdir(mode=0o700)
+    development_firmware.create_if_missing(pool.directory)
+    assert release(pool.directory) == VERSION
+    return {
+        f"firmware signing key {file.stem}": load_pem_private_key(file.read_bytes(), None).private_bytes_raw()
+        for file in keys.iterdir()
+    }

@@ -10,7 +10,7 @@ from typing import Any
 
 from hsm_pool.tools.chaos.checkers.secrets import Scanner
 from tests.blindness import control, recording
-from tests.blindness.chaos import Chaos, publish_firmware
+from tests.blindness.chaos import Chaos, release_firmware
 from tests.blindness.planted import Ceremonies, Planted, make_keyholders, plant
 from tests.blindness.run_metadata import by_kind, facts, kind_of
 from tests.blindness.scans import Scanned, scan_files, scan_memory
@@ -83,28 +83,29 @@ class Proof:
             ControlFailed: The scanner misses a secret that is present.
             NothingProved: The controller did not receive all the responses that the run must exercise.
         """
-        return self._run(None, controlled=controlled)
+        return self._run(full=False, controlled=controlled)
 
     def full(self) -> Result:
         """Also run a patch, a lost disk, ceremonies and an unlock; raises the same as :meth:`short`."""
-        return self._run(publish_firmware(self._directory / "firmware"), controlled=True)
+        return self._run(full=True, controlled=True)
 
-    def _run(self, firmware: Path | None, *, controlled: bool) -> Result:
-        options = ("--firmware-repository", str(firmware)) if firmware else ()
+    def _run(self, *, full: bool, controlled: bool) -> Result:
         with recording.recorded(self._directory / "recordings") as recordings:
-            pool = RunningPool(self._directory / "pool", options=options)
+            pool = RunningPool(self._directory / "pool")
             try:
                 self._say("an attended pool runs; what the controller receives is recorded")
-                self._prove(pool, firmware, recordings, controlled=controlled)
+                self._prove(pool, recordings, full=full, controlled=controlled)
             finally:
                 pool.down()
         return self._result
 
-    def _prove(self, pool: RunningPool, firmware: Path | None, recordings: Path, *, controlled: bool) -> None:
+    def _prove(self, pool: RunningPool, recordings: Path, *, full: bool, controlled: bool) -> None:
         result, output = self._result, self._directory / "output.txt"
         keyholders = make_keyholders(self._directory / "officers")
         ceremonies = Ceremonies(pool, keyholders, self._directory / "officers")
         planted = plant(pool, keyholders, ceremonies)
+        if full:
+            planted.secrets |= release_firmware(pool)
         scanner = planted.scanner()
         result.secrets, result.forms = len(scanner.names), len(planted.pieces())
         result.tested = facts(pool)
@@ -118,15 +119,15 @@ class Proof:
 
         look("after the secrets were planted")
         chaos = Chaos(pool, ceremonies, look, self._say, output)
-        if firmware:
-            chaos.full(firmware)
+        if full:
+            chaos.full()
         else:
             chaos.short()
         recording.collect(pool.directory, recordings)
         result.scanned += scan_files(pool, scanner, recordings, output)
         result.problems = recording.problems(recordings)
         result.verbs = recording.verbs(recordings)
-        wanted = FULL_VERBS if firmware else SHORT_VERBS
+        wanted = FULL_VERBS if full else SHORT_VERBS
         if not wanted <= set(result.verbs):
             raise NothingProved(f"the controller received no reply of {wanted - set(result.verbs)}")
         # Text in an error response can only be detected if some call was rejected.

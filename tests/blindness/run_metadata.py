@@ -17,6 +17,7 @@ from tests.support.running_pool import ROOT, RunningPool, mhsm
 
 _KINDS = (
     ("file ", "private keys of planes, platforms and clients"),
+    ("firmware ", "firmware signing keys"),
     ("share ", "shares"),
     ("passphrase ", "officers' passphrases"),
     ("officer ", "officers' keys"),

@@ -17,6 +17,7 @@ _SYNONYMS: Final = (
     ("list", "ls"),
     ("vault", "keyvault"),
     ("certificate", "cert"),
+    ("fabric", "controller", "patch", "failover", "drain", "rollback"),
 )
 
 

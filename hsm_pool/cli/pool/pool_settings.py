@@ -102,7 +102,10 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
         rest_format_options.notify_if_unset(directory)
     if not explicit:
         return
-    from hsm_pool.node.provisioning import stored_options  # slow: it imports the X.509 library
+    from hsm_pool.node.provisioning import (  # slow: they import the X.509 library
+        pool_firmware,
+        stored_options,
+    )
 
     wanted = new_pool(options, find_etcd="etcd_binary" in explicit)
     try:
@@ -115,6 +118,8 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
     if not files and not rest_port:
         return
     require_stopped(directory)
+    if options.firmware_repository and pool_firmware.repository_of(directory) is None:
+        pool_firmware.pin_root(directory, pool_firmware.first_root(options.firmware_repository))
     stored_options.store(files)
     if rest_port:
         ports.set_rest_port(directory, rest_port)

@@ -240,8 +240,8 @@ options: Final = combine(
     click.option(
         "--firmware-repository",
         type=click.Path(exists=True, file_okay=False, path_type=Path),
-        help="The pool's firmware repository (mhsm firmware new-repository). Set it when the pool is "
-        "created, and again if the repository moves.",
+        help="The pool's firmware repository (mhsm firmware new-repository). Set it once, for a new or "
+        "stopped pool, and again if the repository moves.",
     ),
     click.option(
         "--first-user-id",

@@ -5,9 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from hsm_pool import __version__
 from hsm_pool.cli.common import inactive_pool
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.suggestions import given_data_directory
+from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import pool_start
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
 from hsm_pool.client.connection import load_connection
@@ -65,6 +67,7 @@ def report_started(
     )
     from_outside = f"HTTPS_PROXY=http://{cloud.second_address or 'THIS-HOST'}:{cloud.proxy_port}"
     grpc_endpoint = f"{cloud.second_address or cloud_settings.LOOPBACK}:{cloud.grpc_port}"
+    _warn_about_other_firmware(directory)
     report(
         {
             "made": created,
@@ -98,6 +101,22 @@ def report_started(
         ],
         next_steps=next_steps,
     )
+
+
+def _warn_about_other_firmware(directory: Path) -> None:
+    """Warn about each patched pool or region that an upgrade of the package has not reached."""
+    for pool in (directory, *directory.glob("regions/*"), *directory.glob("hsms/*")):
+        if not any(pool.glob("nodes/*/firmware/active.json")):
+            continue
+        from hsm_pool.node.provisioning import pool_firmware  # most pools are never patched
+
+        for version in pool_firmware.versions_unlike_installed(pool):
+            echo(
+                f"warning: the pool in {pool} still runs firmware version {version}, which was not built "
+                f"from the installed mhsm {__version__}; to upgrade it, run mhsm firmware release, then "
+                "mhsm fabric patch",
+                err=True,
+            )
 
 
 def _machine_hints(state: str, awaited: list[str]) -> str:

@@ -1,8 +1,10 @@
-"""mhsm firmware: build and publish firmware. These commands need no access to the pool."""
+"""mhsm firmware: build and publish firmware. These commands send no request to the pool."""
 
 from __future__ import annotations
 
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -13,12 +15,21 @@ from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_bounded
 from hsm_pool.cli.common.lazy import LazyGroup
-from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, json_option, output_directory_option
+from hsm_pool.cli.common.options import (
+    EXISTING_FILE,
+    NEW_FILE,
+    data_directory_option,
+    json_option,
+    output_directory_option,
+)
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.common.runner import typed_errors
-from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.cli.common.suggestions import given_data_directory, quote
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client import data_directory
 from hsm_pool.common import timestamps
+from hsm_pool.common.file_locks import try_lock
+from hsm_pool.common.moved_directory import is_same_file
 from hsm_pool.partition.firmware import image
 from hsm_pool.partition.firmware.image import (
     IMAGE_BYTES_MAX,
@@ -31,22 +42,120 @@ from hsm_pool.partition.firmware.measurement import PACKAGES
 from security_domain.fingerprints import words
 
 if TYPE_CHECKING:
+    from hsm_pool.partition.firmware.published_images import Published
     from hsm_pool.tools.firmware_repository import Repository
 
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 _repository = click.option(
-    "--repository", type=_DIRECTORY, required=True, help="Directory of the firmware repository."
+    "--repository", type=_DIRECTORY, help="Directory of the firmware repository; by default the pool's."
 )
 _keys = click.option(
-    "--keys", type=_DIRECTORY, required=True, help="Key directory created by new-repository."
+    "--keys",
+    type=_DIRECTORY,
+    help="Key directory created by new-repository. A development repository needs none.",
+)
+_sources = click.option(
+    "--sources",
+    type=_DIRECTORY,
+    help="Source checkout, or directory of Python packages, to build from. By default the "
+    "installed packages are used.",
 )
 
 
 @click.group(
-    "firmware", cls=LazyGroup, sections={"Commands": ["new-repository build publish list renew renew-root"]}
+    "firmware",
+    cls=LazyGroup,
+    sections={"Commands": ["release list new-repository build publish renew renew-root"]},
 )
 def firmware_group() -> None:
-    """Build and publish firmware images. To install a published image, run mhsm-fabric patch."""
+    """Build and publish firmware images. To install a published image, run mhsm fabric patch."""
+
+
+@firmware_group.command("release", short_help="Build, sign and publish the next version.")
+@_sources
+@click.option(
+    "--security-version",
+    type=click.IntRange(1, SECURITY_VERSION_MAX),
+    metavar="N",
+    help="Anti-rollback version; by default that of the latest image.",
+)
+@_repository
+@_keys
+@data_directory_option
+@json_option
+@typed_errors
+def release(
+    *,
+    sources: Path | None,
+    security_version: int | None,
+    repository: Path | None,
+    keys: Path | None,
+    data_dir: Path,
+    as_json: bool,
+) -> None:
+    """Build a firmware image with the next version number, sign it, and publish it for the pool.
+
+    If the pool was activated by mhsm up --activate and has no repository, the first release creates one. Its
+    signing keys are stored beside the development officers' keys, and the pool keeps running.
+    """
+    from hsm_pool.tools import development_firmware
+    from hsm_pool.tools.firmware_repository import Repository
+
+    roots = _roots(sources)
+    pool = development_firmware.primary_of(data_dir)
+    created = False
+    if repository is None and keys is None and development_firmware.is_available(pool):
+        with _exclusive(pool / "pool.json"):
+            created = development_firmware.create_if_missing(pool)
+    repository = repository or _pools_repository(data_dir)
+    keys = keys or _development_keys(repository, data_dir)
+    with _exclusive(repository):
+        images = Repository(repository).images()
+        latest = max([SECURITY_VERSION, *(each.manifest.security_version for each in images.values())])
+        manifest = Manifest(max(images, default=0) + 1, security_version or latest)
+        published = _publish(image.build(roots, manifest), repository, keys)
+    if created and not as_json:
+        echo(f"created the development repository {repository}")
+    _report_published(published, repository, as_json=as_json)
+
+
+@contextmanager
+def _exclusive(path: Path) -> Iterator[None]:
+    with try_lock(path) as lock:
+        if lock is None:
+            fail("another command is publishing firmware", "wait for it to finish, and try again")
+        yield
+
+
+def _pools_repository(data_dir: Path) -> Path:
+    from hsm_pool.node.provisioning.pool_firmware import repository_of
+    from hsm_pool.tools import development_firmware
+
+    option = given_data_directory()
+    if not data_directory.is_pool(data_dir) or not (data_dir / "nodes").is_dir():
+        raise click.UsageError(f"{data_dir} has no nodes of a pool: pass --repository or --data-dir")
+    repository = repository_of(data_dir)
+    if repository is None and development_firmware.is_available(development_firmware.primary_of(data_dir)):
+        fail("the pool has no firmware repository yet", f"mhsm firmware release{option}")
+    if repository is None:
+        fail(
+            "the pool has no firmware repository; without development officers, its owner must add one",
+            "mhsm firmware new-repository --output repository --keys-output keys\n"
+            f"mhsm down{option}\nmhsm up --firmware-repository repository{option}\n"
+            f"mhsm firmware release --keys keys{option}",
+        )
+    if not repository.is_dir():
+        fail(f"the pool's firmware repository {repository} is missing", "restore it, or pass --repository")
+    return repository
+
+
+def _development_keys(repository: Path, data_dir: Path) -> Path:
+    from hsm_pool.node.provisioning.pool_firmware import DEVELOPMENT_REPOSITORY
+    from hsm_pool.tools import development_firmware
+
+    if not is_same_file(repository, data_dir / DEVELOPMENT_REPOSITORY):
+        raise click.UsageError(f"--keys must name the directory with the signing keys of {repository}")
+    return development_firmware.primary_of(data_dir) / development_firmware.KEYS
 
 
 @firmware_group.command("new-repository")
@@ -72,7 +181,7 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
         as_json=as_json,
         text=f"created {output}; keep the keys in {keys_output} apart from each other and offline",
         next_steps=f"mhsm up --firmware-repository {quote(output)}\n"
-        "mhsm firmware build --version 1 --output FILE",
+        f"mhsm firmware release --keys {quote(keys_output)}",
     )
 
 
@@ -92,12 +201,7 @@ def new_repository(output: Path, keys_output: Path, as_json: bool) -> None:
     metavar="N",
     help="Anti-rollback version. Raise it to prevent older images from running.",
 )
-@click.option(
-    "--sources",
-    type=_DIRECTORY,
-    help="Source checkout, or directory of Python packages, to build from. By default the "
-    "installed packages are used.",
-)
+@_sources
 @click.option("--output", type=NEW_FILE, required=True, help="The image file to create.")
 @json_option
 @typed_errors
@@ -135,42 +239,60 @@ def build(version: int, security_version: int, sources: Path | None, output: Pat
     help="Image file that mhsm firmware build wrote.",
 )
 @_keys
+@data_directory_option
 @json_option
 @typed_errors
-def publish(repository: Path, image_file: Path, keys: Path, as_json: bool) -> None:
+def publish(
+    repository: Path | None, image_file: Path, keys: Path | None, data_dir: Path, as_json: bool
+) -> None:
     """Sign a firmware image with two offline keys, and publish it in the repository.
 
     The image's version must be higher than that of every published image, and its security version must not
     be lower. The key directory must hold two of the offline keys, as well as snapshot.key and timestamp.key.
     If the command is interrupted, run it again.
     """
+    repository = repository or _pools_repository(data_dir)
+    keys = keys or _development_keys(repository, data_dir)
+    with _exclusive(repository):
+        published = _publish(read_bounded(image_file, IMAGE_BYTES_MAX), repository, keys)
+    _report_published(published, repository, as_json=as_json)
+
+
+def _publish(content: bytes, repository: Path, keys: Path) -> Published:
     from hsm_pool.partition.firmware.published_images import Published
     from hsm_pool.tools.firmware_repository import Repository
 
-    content = read_bounded(image_file, IMAGE_BYTES_MAX)
     with tempfile.TemporaryDirectory() as directory:
         manifest, measurement = image.unpack(content, Path(directory) / "image")
     offline = _offline_keys(keys)
     published = Published(manifest, measurement, len(content))
     Repository(repository).publish(content, published, offline, keys / "snapshot.key", keys / "timestamp.key")
+    return published
+
+
+def _report_published(published: Published, repository: Path, *, as_json: bool) -> None:
+    manifest = published.manifest
+    option = given_data_directory()
     report(
         {
             "version": manifest.version,
             "security_version": manifest.security_version,
-            "measurement": measurement.hex(),
+            "measurement": published.measurement.hex(),
+            "repository": str(repository),
         },
         as_json=as_json,
-        text=[f"published version {manifest.version}", *_measurement_lines(measurement)],
-        next_steps=f"mhsm-fabric patch {quote(manifest.version)}",
+        text=[f"published version {manifest.version}", *_measurement_lines(published.measurement)],
+        next_steps=f"mhsm fabric patch {quote(manifest.version)}{option}",
     )
 
 
 @firmware_group.command("renew", short_help="Re-sign the TUF timestamp, which lasts a week.")
 @_repository
 @_keys
+@data_directory_option
 @json_option
 @typed_errors
-def renew(repository: Path, keys: Path, as_json: bool) -> None:
+def renew(repository: Path | None, keys: Path | None, data_dir: Path, as_json: bool) -> None:
     """Re-sign the repository's TUF timestamp, which expires after a week so that stale copies are detected.
 
     The key directory must hold timestamp.key. The snapshot metadata is also re-signed if it expires within 60
@@ -179,7 +301,10 @@ def renew(repository: Path, keys: Path, as_json: bool) -> None:
     """
     from hsm_pool.tools.firmware_repository import Repository
 
-    repo, snapshot = Repository(repository), keys / "snapshot.key"
+    repository = repository or _pools_repository(data_dir)
+    keys = keys or _development_keys(repository, data_dir)
+    repo = Repository(repository)
+    snapshot = keys / "snapshot.key"
     renewed = repo.renew(
         keys / "timestamp.key", snapshot if snapshot.is_file() else None, _offline_keys(keys)
     )
@@ -189,9 +314,10 @@ def renew(repository: Path, keys: Path, as_json: bool) -> None:
 @firmware_group.command("renew-root", short_help="Re-sign the TUF root metadata, which lasts a year.")
 @_repository
 @_keys
+@data_directory_option
 @json_option
 @typed_errors
-def renew_root(repository: Path, keys: Path, as_json: bool) -> None:
+def renew_root(repository: Path | None, keys: Path | None, data_dir: Path, as_json: bool) -> None:
     """Re-sign the repository's TUF root metadata, which expires after a year.
 
     Once it has expired, no firmware can be published or installed. The key directory must hold two offline
@@ -199,8 +325,9 @@ def renew_root(repository: Path, keys: Path, as_json: bool) -> None:
     """
     from hsm_pool.tools.firmware_repository import Repository
 
+    repository = repository or _pools_repository(data_dir)
     repo = Repository(repository)
-    repo.renew_root(_offline_keys(keys))
+    repo.renew_root(_offline_keys(keys or _development_keys(repository, data_dir)))
     _report_renewed(repo, repository, ["root"], as_json=as_json)
 
 
@@ -238,13 +365,14 @@ def _expiry_times(repo: Repository) -> dict[str, str]:
 
 @firmware_group.command("list")
 @_repository
+@data_directory_option
 @json_option
 @typed_errors
-def list_images(repository: Path, as_json: bool) -> None:
+def list_images(repository: Path | None, data_dir: Path, as_json: bool) -> None:
     """List the published images. They are not verified; a partition verifies an image when it fetches it."""
     from hsm_pool.tools.firmware_repository import Repository
 
-    repo = Repository(repository)
+    repo = Repository(repository or _pools_repository(data_dir))
     rows = [
         {
             "version": version,

@@ -14,6 +14,7 @@ from hsm_pool.console import processes, timeline
 from hsm_pool.console.forms import Action, Done, Field, Form, Values
 from hsm_pool.console.visit import Page, Visit, valid_number
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.provisioning.pool_firmware import repository_of
 from hsm_pool.partition.firmware.image import VERSION_MAX
 
 _EVENTS_SHOWN: Final = 7
@@ -110,10 +111,10 @@ def _restart(visit: Visit, introduction: str = "") -> Form:
 
 
 def _patch(visit: Visit) -> Form:
-    if not any(visit.clients.data_directory.glob("nodes/*/firmware")):
+    if repository_of(visit.clients.data_directory) is None:
         return _restart(
             visit,
-            "This pool was created without --firmware-repository, so it cannot be patched. "
+            "This pool cannot be patched until it has a firmware repository: run mhsm firmware release. "
             "A rolling restart takes the same steps without new firmware. ",
         )
     return _control(
@@ -122,7 +123,7 @@ def _patch(visit: Visit) -> Form:
         "Patch",
         ["mhsm-fabric", "patch", "--no-wait"],
         "Each partition in turn verifies the image, is drained, and restarts with it. "
-        "Firmware cannot be downgraded.",
+        "A faulty image is rolled back on the first partition. A completed patch cannot be undone.",
         "Started a patch to version",
         destructive=True,
         version=Field(

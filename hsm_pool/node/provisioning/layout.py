@@ -50,6 +50,7 @@ from hsm_pool.common.settings import (
 from hsm_pool.identity.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeyCache, KeySource
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.provisioning import pool_firmware
 from hsm_pool.node.provisioning.machines import Machines, Ports, operators_connection, remote_entry
 from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY, Authority
 from hsm_pool.node.provisioning.ports import REST_PORT_FILE, reserve_new
@@ -272,12 +273,13 @@ class _Builder:
         """Start an extension with the primary's firmware images, trusted metadata and security version."""
         for source in primary.glob("nodes/[0-9]/firmware"):
             # Partitions can write to this directory, so no link in it may be followed.
-            for parent, _, names, descriptor in os.fwalk(source):
+            for parent, directories, names, descriptor in os.fwalk(source):
+                directories[:] = [name for name in directories if name != "__pycache__"]
                 for name in names:
-                    content = read_own_file(
-                        Path(f"/proc/self/fd/{descriptor}", name), _FIRMWARE_FILE_BYTES_MAX
-                    )
-                    self._write(str(Path(parent, name).relative_to(primary)), content)
+                    file = Path(f"/proc/self/fd/{descriptor}", name)
+                    if not file.is_symlink():  # python-tuf recreates its link to the newest root
+                        content = read_own_file(file, _FIRMWARE_FILE_BYTES_MAX)
+                        self._write(str(Path(parent, name).relative_to(primary)), content)
 
     def _machines_and_operator(self, machines: Machines, pool: dict[str, Any]) -> None:
         """Write the files that only a three-machine pool has.
@@ -474,15 +476,9 @@ class _Builder:
         repository = self._new.firmware_repository
         if repository is None:
             return None
-        try:
-            root = (repository / "metadata" / "1.root.json").read_bytes()
-        except OSError:
-            raise DirectoryRefused(
-                f"{repository} is not a firmware repository: cannot read metadata/1.root.json in it"
-            ) from None
         return FirmwareSettings(
             repository=str(repository.resolve()),
-            root_file=self._write(f"{base}/firmware/root.json", root),
+            root_file=self._write(f"{base}/{pool_firmware.ROOT_FILE}", pool_firmware.first_root(repository)),
             directory=str(self._final / base / "firmware"),
         )
 

@@ -15,8 +15,11 @@ from typing import Any, Final
 from hsm_pool.client.data_directory import NODE_SETTINGS, local_nodes, pool_settings
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.settings import FirmwareSettings
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool
+from hsm_pool.node.provisioning.pool_firmware import ROOT_FILE
+from hsm_pool.partition.firmware.locations import FIRST_ROOT
 
 _FILE_BYTES_MAX = 1024 * 1024
 Content = dict[str, Any]
@@ -119,18 +122,21 @@ def _external_store(stored: _Stored, wanted: NewPool) -> None:
 
 
 def _firmware_repository(stored: _Stored, wanted: NewPool) -> None:
-    """Update the stored path of the firmware repository.
+    """Add a firmware repository, whose root the caller must pin, or update the stored path of one.
 
-    The partitions still verify the repository at the new path against the trusted root metadata (The Update
-    Framework, TUF) that they already have.
+    The partitions verify a repository at a new path against the root that they already trust.
     """
     assert wanted.firmware_repository
-    for settings in (*stored.agents, *stored.partitions):
-        if settings["firmware"] is None:
-            raise ImmutableOption(
-                "--firmware-repository", "this pool was created without a firmware repository"
+    repository = str(wanted.firmware_repository.resolve())
+    for agent, partition in zip(stored.agents, stored.partitions, strict=True):
+        root = Path(agent["data_directory"], ROOT_FILE)
+        for settings in (agent, partition):
+            firmware = settings["firmware"] or asdict(
+                FirmwareSettings(repository, str(root), str(root.parent))
             )
-        settings["firmware"]["repository"] = str(wanted.firmware_repository.resolve())
+            if Path(firmware["root_file"]) == Path(firmware["repository"], FIRST_ROOT):
+                raise ImmutableOption("--firmware-repository", "this pool has a development repository")
+            settings["firmware"] = firmware | {"repository": repository}
 
 
 def _audit_failure(stored: _Stored, wanted: NewPool) -> None:

@@ -22,6 +22,7 @@ from hsm_pool.errors import MHSMError
 from mhsm.keys.v1 import keys_pb2
 from mhsm.record.v1 import record_pb2
 from tests.support.fabric_access import Fabric, FloorWatcher, mhsm_fabric
+from tests.support.firmware import edited_sources, versions
 from tests.support.running_pool import ROOT, RunningPool, TestOfficer, logs, make_officers, mhsm, until
 from tests.support.store_access import StoreAccess
 
@@ -30,7 +31,6 @@ pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.timeout(900)]
 DIGEST = bytes(32)
 PAUSE_SECONDS = 0.03
 """Between a client's calls, so that the load leaves the CPU to the restarting partitions."""
-PACKAGES = ("hsm_pool", "security_domain", "proto")
 
 
 @dataclass
@@ -51,14 +51,7 @@ class Publisher:
         version = self.latest_version = self.latest_version + 1
         sources = ROOT
         if change:
-            sources = self.directory / f"sources-{version}"
-            ignored = shutil.ignore_patterns("__pycache__")
-            for package in PACKAGES:
-                shutil.copytree(ROOT / package, sources / package, ignore=ignored)
-            name, old, new = change
-            text = (sources / name).read_text()
-            assert text.count(old) == 1
-            (sources / name).write_text(text.replace(old, new))
+            sources = edited_sources(self.directory / str(version), *change)
         image = self.directory / f"{version}.zip"
         mhsm(
             "firmware", "build", "--version", str(version), "--security-version", str(security_version),
@@ -82,8 +75,8 @@ def publisher(tmp_path_factory: pytest.TempPathFactory) -> Publisher:
 def pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], publisher: Publisher
 ) -> Iterator[RunningPool]:
-    """An attended pool that gets its firmware from the repository."""
-    pool = make_pool(attended=True, options=("--firmware-repository", str(publisher.repository)))
+    """An attended pool that gets its firmware from the repository. A testing pool confirms images sooner."""
+    pool = make_pool(attended=True, options=("--testing", "--firmware-repository", str(publisher.repository)))
     pool.activate(officers, 2)
     with pool.client() as client:
         client.create_key("signer", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
@@ -94,17 +87,6 @@ def pool(
 def fabric(pool: RunningPool, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run mhsm-fabric as its operator would; a patch takes long."""
     return mhsm_fabric(pool, *arguments, seconds=300)
-
-
-def versions(pool: RunningPool) -> list[int]:
-    """Return the firmware version of each partition, once all of them respond."""
-
-    def attempt() -> list[int] | None:
-        document = json.loads(fabric(pool, "status", "--json").stdout)
-        found = [entry["firmware_version"] for entry in document["partitions"]]
-        return None if None in found else found
-
-    return until(attempt, 60, "a response from every partition")
 
 
 class Load:
@@ -152,10 +134,10 @@ class RollOut:
     """Patches the pool under load, and records the outcome."""
 
     def __init__(self, pool: RunningPool, version: int) -> None:
-        self._before = versions(pool)
+        self._before = versions(pool.directory)
         with Load(pool) as self._load:
             self._completed = fabric(pool, "patch", str(version))
-        self._after = versions(pool)
+        self._after = versions(pool.directory)
 
     def check(self, *, old: int, new: int) -> None:
         load = self._load
@@ -187,7 +169,7 @@ def patched(pool: RunningPool, second_roll_out: RollOut) -> RunningPool:
 @pytest.fixture
 def current(patched: RunningPool) -> int:
     """The pool's firmware version when the test starts."""
-    (version,) = set(versions(patched))
+    (version,) = set(versions(patched.directory))
     return version
 
 
@@ -227,7 +209,7 @@ def test_a_patch_raises_the_security_version_permanently(
     assert (older.returncode, "firmware cannot be downgraded" in older.stderr) == (1, True)
     unknown = fabric(patched, "patch", "99")
     assert (unknown.returncode, "refuses to STAGE version 99" in unknown.stderr) == (1, True)
-    assert versions(patched) == [current] * 3
+    assert versions(patched.directory) == [current] * 3
     assert patched.states() == ["SERVING"] * 3
 
 
@@ -258,7 +240,7 @@ def test_broken_firmware_is_rolled_back_and_the_roll_out_stops(
     assert completed.returncode == 1
     assert f"failed to start version {version} and rolled back to version {current}" in completed.stderr
     patched.await_states(["SERVING"] * 3)
-    assert (versions(patched), load.failed, load.least_serving) == ([current] * 3, [], 2)
+    assert (versions(patched.directory), load.failed, load.least_serving) == ([current] * 3, [], 2)
 
 
 @pytest.mark.full
@@ -293,7 +275,7 @@ def test_firmware_below_the_security_version_of_the_pool_never_serves(
     (firmware / "active.json").write_text(json.dumps(active))
     patched.await_states(["SERVING"] * 3)
     assert patched.status(2).incarnation > incarnation
-    assert versions(patched) == [current] * 3
+    assert versions(patched.directory) == [current] * 3
 
 
 @pytest.mark.full
@@ -307,7 +289,7 @@ def test_a_node_on_a_new_disk_upgrades_to_the_pools_firmware(patched: RunningPoo
     assert patched.signal(1, "partition", signal.SIGKILL)
     logged(patched, 1, "the peer rejects the running version")
     patched.await_states(["SERVING"] * 3)
-    assert versions(patched) == [current] * 3
+    assert versions(patched.directory) == [current] * 3
     until(lambda: json.loads((firmware / "active.json").read_bytes())["confirmed"] or None, 60, "its image")
     assert (firmware / "floor").read_text() == "2"
 
@@ -334,10 +316,10 @@ def test_a_repository_that_was_tampered_with_is_refused(
         image.write_bytes(bad)
         refused = fabric(patched, "patch", str(version))
         assert (refused.returncode, f"refuses to STAGE version {version}" in refused.stderr) == (1, True)
-    assert versions(patched) == [current] * 3
+    assert versions(patched.directory) == [current] * 3
     image.write_bytes(good)
     assert fabric(patched, "patch", str(version)).returncode == 0
-    assert versions(patched) == [version] * 3
+    assert versions(patched.directory) == [version] * 3
     patched.await_states(["SERVING"] * 3)
 
 
@@ -434,7 +416,7 @@ def test_epochs_change_while_a_patch_rolls(
     with capsys.disabled():
         print(f"\nepoch changes, {during} while the patch rolled: {dict(changes.outcomes)}")
     assert rolled[0].returncode == 0, rolled[0].stderr
-    assert versions(patched) == [version] * 3
+    assert versions(patched.directory) == [version] * 3
     assert (load.failed, load.done > 20, load.least_serving, during > 3) == ([], True, 2, True)
     patched.await_states(["SERVING"] * 3)
     with patched.client() as client:

@@ -7,6 +7,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+from hsm_pool.node.provisioning import layout
+from hsm_pool.tools import development_firmware
 from tests.support.kernel import needs_landlock, needs_seccomp
 
 FROM_THE_START = ["no_core_files", "not_dumpable", "no_new_privileges"]
@@ -107,3 +111,33 @@ def test_without_libseccomp_nothing_fails_and_no_filter_is_claimed(tmp_path: Pat
     assert named[:3] == FROM_THE_START
     assert "system_call_filter" not in named
     assert tried["memory"]
+
+
+_OPEN_FILES = """
+import pathlib, sys
+from fabric_controller import hardening, settings
+if sys.argv[1] == "hardened":
+    hardening.harden(settings.load(pathlib.Path(sys.argv[2], "fabric/fabric.json")))
+for file in sys.argv[3:]:
+    try:
+        open(file, "r" if file.endswith(".key") else "a").close()
+        print(file)
+    except PermissionError:
+        pass
+"""
+
+
+@needs_landlock
+@pytest.mark.parametrize("state", ["hardened", "control"])
+def test_the_controller_can_neither_read_signing_keys_nor_change_the_trusted_root(tmp_path, state):
+    """G5: this holds even if it runs as the pool's owner, without bubblewrap."""
+    pool = tmp_path / "pool"
+    layout.provision(pool, layout.NewPool(attended=False, recoverable_days=7, etcd_binary="etcd"))
+    (pool / development_firmware.KEYS).parent.mkdir()
+    development_firmware.create_if_missing(pool)
+    settings = pool / "nodes/0/partition.json"
+    root = json.loads(settings.read_text())["firmware"]["root_file"]
+    files = [root, str(settings), *map(str, (pool / development_firmware.KEYS).iterdir())]
+    opened = subprocess.check_output([sys.executable, "-c", _OPEN_FILES, state, pool, *files], text=True)
+    assert len(files) == 7
+    assert opened.splitlines() == ([] if state == "hardened" else files)

@@ -120,6 +120,7 @@ def test_the_extension_inherits_the_settings_but_has_its_own_identity(tmp_path: 
     site = Site(tmp_path / "pool", replace(PLAIN, attended=True, firmware_repository=repository, **options))
     primary, directory = site.files.primary, site.files.extension
     (primary / "nodes/1/firmware/floor").write_text("4")
+    (primary / "nodes/1/firmware/link.json").symlink_to("floor")  # python-tuf caches its root like this
     site.add()
     theirs, own = partition(primary, 1), partition(directory, 1)
     for name in (*options, "pool_id", "sealing", "attestation_authorities", "initial_administrators"):

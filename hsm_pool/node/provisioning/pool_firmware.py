@@ -1,0 +1,102 @@
+"""Gives the nodes of an existing pool a firmware repository, and reports which images they run.
+
+Only the pool's owner can write the files that name a repository and its root. The controller cannot (G5).
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import suppress
+from dataclasses import asdict
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.client.data_directory import ADMISSION_POLICY, NODE_SETTINGS, DirectoryRefused
+from hsm_pool.common import settings as settings_module
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.settings import NodeSettings
+from hsm_pool.errors import FirmwareRefused
+from hsm_pool.node.supervision.ownership import set_file_owner
+from hsm_pool.partition.firmware import locations
+from hsm_pool.partition.firmware.measurement import PACKAGES, measure
+from hsm_pool.partition.firmware.running import running
+from hsm_pool.partition.firmware.slots import Slots
+
+DEVELOPMENT_REPOSITORY: Final = Path(ADMISSION_POLICY).with_name(locations.DIRECTORY)
+ROOT_FILE: Final = Path(locations.DIRECTORY, "root.json")
+"""A node's copy of the root of any other repository."""
+_FILE_BYTES_MAX: Final = 1024 * 1024
+
+
+def _nodes(directory: Path) -> list[Path]:
+    return sorted(file.parent for file in directory.glob("nodes/[0-9]/node.json"))
+
+
+def repository_of(directory: Path) -> Path | None:
+    """Return the repository that the pool's nodes on this machine use, or None if they have none."""
+    for node in _nodes(directory):
+        with suppress(OSError, ValueError):  # another node has the same setting
+            if firmware := settings_module.load(NodeSettings, node / "node.json").firmware:
+                return Path(firmware.repository)
+    return None
+
+
+def first_root(repository: Path) -> bytes:
+    """Return the root metadata to pin, or raise DirectoryRefused."""
+    try:
+        return (repository / locations.FIRST_ROOT).read_bytes()
+    except OSError:
+        raise DirectoryRefused(
+            f"{repository} is not a firmware repository: cannot read {locations.FIRST_ROOT} in it"
+        ) from None
+
+
+def pin_root(directory: Path, root: bytes) -> None:
+    """Give each node of a stopped pool a copy of the root that it will trust."""
+    for node in _nodes(directory):
+        images = node / locations.DIRECTORY
+        if images.is_symlink():  # the node agent's user can write to the node's directory
+            raise DirectoryRefused(f"{images} must not be a symbolic link")
+        images.mkdir(mode=0o700, exist_ok=True)
+        write_atomically(node / ROOT_FILE, root)
+
+
+def create_development_directory(directory: Path) -> Path:
+    """Create the directory of the development repository, readable by the partitions' user. Idempotent."""
+    repository = directory / DEVELOPMENT_REPOSITORY
+    repository.mkdir(exist_ok=True)
+    repository.chmod(0o755)
+    return repository
+
+
+def use_development_repository(directory: Path) -> None:
+    """Name the development repository in the settings of nodes that have none. The pool may be running.
+
+    Running partitions find the repository by themselves. Images of release 1.2 read only the settings.
+    """
+    for node in _nodes(directory):
+        files = {name: json.loads(read_own_file(node / name, _FILE_BYTES_MAX)) for name in NODE_SETTINGS}
+        # The stored paths, which stay those of the original directory if the pool was moved.
+        stored = files["partition.json"]
+        firmware = locations.development_settings(stored["admission_policy_file"], stored["data_directory"])
+        for name, content in files.items():
+            if content["firmware"] is None:
+                before = (node / name).lstat()
+                text = json.dumps(content | {"firmware": asdict(firmware)}, indent=2) + "\n"
+                write_atomically(node / name, text.encode())
+                if os.geteuid() == 0:
+                    set_file_owner(node / name, before.st_mode & 0o777, before.st_uid, before.st_gid)
+
+
+def versions_unlike_installed(directory: Path) -> list[int]:
+    """Return the versions of the nodes' active images whose code is not that of this installation."""
+    images = {}
+    for node in _nodes(directory):
+        slots = Slots(node / locations.DIRECTORY)
+        with suppress(FirmwareRefused, OSError):  # the node reports its damaged files
+            version = slots.active().version
+            if version not in images and (path := slots.path(version)):
+                images[version] = measure({package: path / package for package in PACKAGES})
+    return sorted(version for version, code in images.items() if code != running().measurement)
