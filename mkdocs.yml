@@ -50,6 +50,7 @@ nav:
       - getting-started/test-with-pytest.md
       - getting-started/deploy-a-template.md
       - getting-started/first-ceremony.md
+      - getting-started/patch-a-pool.md
   - Guides:
       - Azure programs:
           - guides/azure/run.md

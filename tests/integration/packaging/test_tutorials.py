@@ -107,6 +107,10 @@ def test_first_ceremony(from_git, tmp_path):
     follow(page("first-ceremony"), from_git, tmp_path)
 
 
+def test_patch_a_pool(from_wheel, tmp_path):
+    follow(page("patch-a-pool"), from_wheel, tmp_path)
+
+
 def test_the_complete_grpc_client(from_wheel, tmp_path):
     guide = (ROOT / "docs/guides/protocols/grpc.md").read_text()
     follow(tutorials.section(guide, "A complete client"), from_wheel, tmp_path)
