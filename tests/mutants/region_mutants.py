@@ -9,6 +9,7 @@ _MERGE = "hsm_pool/partition/core/regions/merge.py"
 _JOURNAL = "hsm_pool/partition/core/regions/journal.py"
 _PROPERTIES = "tests/unit/partition/core/regions/test_convergence.py"
 _SCHEDULES = (f"{_PROPERTIES}::test_regions_converge_and_lose_no_version",)
+_FAULTS = "tests/unit/partition/core/regions/test_schedules.py"
 _CHAOS = ("tests/chaos/test_regions.py::test_two_regions_keep_their_promises",)
 
 MUTANTS: tuple[Mutant, ...] = (
@@ -59,5 +60,21 @@ MUTANTS: tuple[Mutant, ...] = (
         "write.number > region.settled}\n",
         "write.number > region.acknowledged}\n",
         _SCHEDULES,
+    ),
+    Mutant(
+        "a count identifies a region's history",
+        "G6",
+        "hsm_pool/partition/core/regions/history.py",
+        "digests[index] not in {0, expected}\n",
+        "False\n",
+        (f"{_FAULTS}::test_regions_agree_after_a_rollback",),
+    ),
+    Mutant(
+        "a purge destroys a key that the other region has recovered",
+        "G1",
+        _JOURNAL,
+        "        if isinstance(command, RecoverDeletedObject):\n",
+        "        if not command:\n",
+        (f"{_FAULTS}::test_no_scheduled_purge_destroys_a_key_that_was_recovered_unseen",),
     ),
 )

@@ -662,6 +662,12 @@ class RegionMessage:
     numbers: tuple[int, int] | None = None
     changes: tuple[ItemChange, ...] = ()
     versions: tuple[ObjectVersion, ...] = ()
+    acknowledged: int = 0
+    digests: tuple[int, ...] = ()
+    heard: int = 0
+    heard_digest: int = 0
+    own_settled: int = 0
+    due: int = 0
 
 
 ObjectCommand = (

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import astuple, dataclass, field
-from enum import IntEnum
+from enum import Enum, IntEnum, auto
 from typing import Any, Final, NamedTuple
 
 from hsm_pool import limits
@@ -657,9 +657,12 @@ class Write:
     """How many of the other region's changes its region had applied."""
     time_ms: int = 0
     value: Any = None
-    """A JSON value, or None if the field was removed."""
+    """A JSON value (mhsm.region.v1.ReplicatedFields), or None if the field was removed."""
     created: int = 0
     """The number of the unsettled change that added the field; 0 if the other region may know of it."""
+    waiting_since_ms: int = 0
+    """If it overwrote unacknowledged writes that were not retained, the time of the first. Its lag runs from
+    then."""
 
     @property
     def estimated_bytes(self) -> int:
@@ -673,15 +676,37 @@ class JournalRecord:
     item: str
     era: int
     writes: tuple[Write, ...]
+    replaced: tuple[Write, ...] = ()
+    """This region's overwritten writes that a lag still holds back. They are sent, but not merged here."""
 
 
 FILLED: Final = "~"
 """The cursor of a refill that has passed every item."""
 
 
+class PeerPhase(Enum):
+    """What a region knows of the other one. Within an era, it only moves forward."""
+
+    UNKNOWN = auto()
+    """It has not responded in this era. Nothing is sent or journaled, because the copy will include it."""
+    COPYING = auto()
+    """It gets the items after ``other_cursor``. Changes are journaled, but not sent."""
+    CATCHING_UP = auto()
+    """It gets the changes that were made during the copy, without a lag, and still rejects requests."""
+    FOLLOWING = auto()
+    """It serves requests, and gets each change after the lag."""
+
+    @property
+    def has_copy(self) -> bool:
+        return self in {PeerPhase.CATCHING_UP, PeerPhase.FOLLOWING}
+
+
 @dataclass(frozen=True, slots=True)
 class RegionRecord:
-    """The progress of a pool's replication with the Managed HSM's other region. Each era counts from 0."""
+    """The progress of a pool's replication with the Managed HSM's other region. Each era counts from 0.
+
+    ``settled <= acknowledged <= written``. mhsm.record.v1.RegionRecord describes all fields.
+    """
 
     is_primary: bool
     link_id: bytes
@@ -699,6 +724,22 @@ class RegionRecord:
     lag_ms: int = 0
     started_ms: int = 0
     """When the extension was added, on the clock of objects."""
+    digest: int = 0
+    digests: tuple[int, ...] = ()
+    heard: int = 0
+    heard_digest: int = 0
+    caught_up_offset_ms: int = 0
+    discarded: int = 0
+
+    @property
+    def peer_phase(self) -> PeerPhase:
+        if self.other_cursor is None:
+            return PeerPhase.UNKNOWN
+        if self.other_cursor != FILLED:
+            return PeerPhase.COPYING
+        if self.other_is_filling:
+            return PeerPhase.CATCHING_UP
+        return PeerPhase.FOLLOWING
 
     @property
     def sendable(self) -> int:
@@ -903,8 +944,10 @@ def estimated_bytes(record: Record) -> int:  # noqa: C901 - one case per record 
         case AzurePolicyRecord():
             return 50 + len(record.document)
         case JournalRecord():
-            return 200 + sum(write.estimated_bytes for write in record.writes)
-        case PoolRecord() | RegionRecord() | RefillRecord():
+            return 200 + sum(write.estimated_bytes for write in (*record.writes, *record.replaced))
+        case RegionRecord():
+            return 500 + 8 * len(record.digests)
+        case PoolRecord() | RefillRecord():
             return 500
 
 

@@ -14,9 +14,10 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from google.protobuf import json_format
 
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import PermissionDenied
+from hsm_pool.errors import PermissionDenied, VersionsDiffer
 from hsm_pool.partition.backup import contents
 from hsm_pool.partition.backup.contents import StoredObject
 from hsm_pool.partition.core.commands import ItemChange, RegionMessage
@@ -25,6 +26,7 @@ from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.record.v1 import record_pb2
+from mhsm.region.v1.fields_pb2 import ReplicatedFields
 from security_domain.encoding import bind
 
 _NONCE_BYTES: Final = 12
@@ -42,6 +44,12 @@ def seal(keys: PoolKeys, generation: int, region: RegionRecord, message: RegionM
         own_cursor=message.own_cursor,
         names=message.names,
         numbers=message.numbers,
+        acknowledged=message.acknowledged,
+        digests=message.digests,
+        heard=message.heard,
+        heard_digest=message.heard_digest,
+        own_settled=message.own_settled,
+        due=message.due,
         versions=contents.serialize_part(keys, _by_key(message.versions)).reveal(),
     )
     for change in message.changes:
@@ -58,6 +66,7 @@ def open_sealed(keys: PoolKeys, generation: int, region: RegionRecord, sealed: b
 
     Raises:
         PermissionDenied: The message was changed, or is not from the other region of this link.
+        VersionsDiffer: The message has a field that this release does not know.
     """
     cipher = _cipher(keys, generation, region.link_id, from_primary=not region.is_primary)
     try:
@@ -83,14 +92,30 @@ def open_sealed(keys: PoolKeys, generation: int, region: RegionRecord, sealed: b
         own_cursor=own_cursor,
         names=names,
         numbers=numbers,
-        changes=tuple(
-            ItemChange(change.item, change.number, codec.decode_writes(change.writes))
-            for change in encoded.changes
-        ),
+        acknowledged=encoded.acknowledged,
+        digests=tuple(encoded.digests),
+        heard=encoded.heard,
+        heard_digest=encoded.heard_digest,
+        own_settled=encoded.own_settled,
+        due=encoded.due,
+        changes=tuple(map(_decode_change, encoded.changes)),
         versions=tuple(
             version for entry in stored if isinstance(entry, StoredObject) for version in entry.versions
         ),
     )
+
+
+def _decode_change(change: record_pb2.RegionMessage.Change) -> ItemChange:
+    writes = codec.decode_writes(change.writes)
+    try:
+        for write in writes:
+            json_format.ParseDict({write.field.partition("/")[0]: write.value}, ReplicatedFields())
+    except json_format.ParseError:
+        # The field may restrict access, so it is not ignored. The link reads the error, so it has no details.
+        raise VersionsDiffer(
+            "the other region has sent a field that this version does not support: upgrade this region"
+        ) from None
+    return ItemChange(change.item, change.number, writes)
 
 
 def _by_key(versions: tuple[ObjectVersion, ...]) -> list[StoredObject]:

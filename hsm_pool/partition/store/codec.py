@@ -236,7 +236,8 @@ def encode(record: Record) -> tuple[int, bytes]:  # noqa: C901 - one case per re
                 page.events.add(**event._asdict())
             kind = EVENT_PAGE
         case RegionRecord():
-            message.region.CopyFrom(record_pb2.RegionRecord(**asdict(record)))
+            fields = {name: getattr(record, name) for name in RegionRecord.__slots__}
+            message.region.CopyFrom(record_pb2.RegionRecord(**fields))
             kind = REGION
         case RefillRecord():
             message.refill = record.cursor
@@ -246,6 +247,7 @@ def encode(record: Record) -> tuple[int, bytes]:  # noqa: C901 - one case per re
             message.journal.CopyFrom(
                 record_pb2.JournalRecord(item=record.item, era=record.era, writes=writes)
             )
+            message.journal.replaced.extend(encode_writes(record.replaced))
             kind = JOURNAL
     return kind, message.SerializeToString(deterministic=True)
 
@@ -351,11 +353,15 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
     if which == "vault" and record_type == VAULT:
         return decode_vault(message.vault)
     if which == "journal" and record_type == JOURNAL:
-        return JournalRecord(message.journal.item, message.journal.era, decode_writes(message.journal.writes))
+        journal = message.journal
+        return JournalRecord(
+            journal.item, journal.era, decode_writes(journal.writes), decode_writes(journal.replaced)
+        )
     if which == "region" and record_type == REGION:
         fields = {name: getattr(message.region, name) for name in RegionRecord.__slots__}
         if not message.region.HasField("other_cursor"):
             fields["other_cursor"] = None
+        fields["digests"] = tuple(message.region.digests)
         return RegionRecord(**fields)
     if which == "refill" and record_type == REFILL:
         return RefillRecord(message.refill)
@@ -372,6 +378,7 @@ def encode_writes(writes: Iterable[Write]) -> list[record_pb2.Write]:
             time_ms=write.time_ms,
             value=json.dumps(write.value, ensure_ascii=False),
             created=write.created,
+            waiting_since_ms=write.waiting_since_ms,
         )
         for write in writes
     ]
@@ -387,6 +394,7 @@ def decode_writes(messages: Iterable[record_pb2.Write]) -> tuple[Write, ...]:
             time_ms=message.time_ms,
             value=json.loads(message.value),
             created=message.created,
+            waiting_since_ms=message.waiting_since_ms,
         )
         for message in messages
     )

@@ -41,7 +41,7 @@ from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.access.roles import Access
 from hsm_pool.partition.core.cluster import store_space
 from hsm_pool.partition.core.cluster.store_space import StoreRoom
-from hsm_pool.partition.core.commands import Command, RegionMessage, Reply
+from hsm_pool.partition.core.commands import Command, RecoverDeletedObject, RegionMessage, Reply
 from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, stored_bytes
 from hsm_pool.partition.core.objects.azure_policy import GovernedCommand, exemption_details
 from hsm_pool.partition.core.read_sets import ReadSet
@@ -77,7 +77,7 @@ class Requester:
 
 
 def _bytes_max(command: Command) -> int:
-    if isinstance(command, RegionMessage):
+    if isinstance(command, RegionMessage | RecoverDeletedObject):  # either can journal a whole key
         return limits.MERGE_BYTES_MAX
     return limits.TRANSACTION_BYTES_MAX
 

@@ -23,6 +23,7 @@ from hsm_pool.errors import (
 from hsm_pool.node.supervision import region_state
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.model import REGION
+from hsm_pool.partition.core.regions import catch_up
 from mhsm.keys.v1 import keys_pb2
 from mhsm.region.v1 import region_pb2
 from mhsm.region.v1.region_pb2_grpc import RegionServiceStub
@@ -168,6 +169,24 @@ def test_the_lag_follows_the_test_clock_and_a_reset_covers_both_regions(regions)
         regions.synchronize()
         assert list(first.list_keys()) == list(second.list_keys()) == []
         second.get_key(second.create_key("again", request_id=request_id, **AES).name)
+
+
+def test_a_recovery_that_is_due_arrives_before_the_scheduled_purge(regions, monkeypatch):
+    monkeypatch.setattr(catch_up, "SILENCE_SECONDS", catch_up.WAIT_SECONDS_MAX)
+    name = new_name()
+    with (
+        regions.primary.client() as first,
+        regions.extension.client() as second,
+        regions.primary.client("administrator", timeout_seconds=3) as administrator,
+    ):
+        create(first, name)
+        first.delete_key(name)
+        regions.synchronize()
+        second.recover_deleted_key(name)
+        assert administrator.call(testing_calls.advance_clock("91d")).pending_actions == 1
+        regions.synchronize()
+        assert administrator.call(testing_calls.advance_clock("0s")).pending_actions == 0
+        assert first.get_key(name) == second.get_key(name)
 
 
 def test_using_a_new_version_or_role_within_six_minutes_is_a_notice(unjoined):

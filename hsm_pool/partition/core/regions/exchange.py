@@ -11,7 +11,7 @@ and then the numbered changes. It rejects requests until it has caught up.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from hsm_pool import limits
@@ -24,6 +24,7 @@ from hsm_pool.partition.core.model import (
     REFILL,
     REGION,
     ObjectVersion,
+    PeerPhase,
     RefillRecord,
     RegionRecord,
     Write,
@@ -31,29 +32,34 @@ from hsm_pool.partition.core.model import (
     name_of,
     stored_bytes,
 )
-from hsm_pool.partition.core.regions import items, journal
+from hsm_pool.partition.core.regions import history, items, journal
 from hsm_pool.partition.core.regions.merge import merge, resolve
 from hsm_pool.partition.core.state import Changes, Overlay, View, pool_record
 from hsm_pool.partition.core.testing import faults
 
 
 def backlog(view: View, region: RegionRecord) -> list[ItemChange]:
-    """Return the changes that the other region has not acknowledged, in order, without overwritten fields."""
+    """Return the changes that the other region has not acknowledged, in order."""
     writes: defaultdict[tuple[int, str], list[Write]] = defaultdict(list)
     for record in view.journal():
-        for write in record.writes:
+        for write in (*record.writes, *record.replaced):
             if record.era == region.era and region.owns(write) and write.number > region.acknowledged:
                 writes[write.number, record.item].append(write)
     return [ItemChange(item, number, tuple(writes[number, item])) for number, item in sorted(writes)]
 
 
-def last_due(region: RegionRecord, changes: Iterable[ItemChange], now_ms: int) -> int:
+def last_due(region: RegionRecord, changes: Sequence[ItemChange], now_ms: int) -> int:
     """Return the number of the last change that the lag does not hold back."""
-    if region.lag_ms and not region.other_is_filling:
-        for change in changes:
-            if change.writes[0].time_ms + region.lag_ms > now_ms:
-                return change.number - 1
-    return region.written
+    if not region.lag_ms or region.peer_phase is not PeerPhase.FOLLOWING:
+        return region.written
+    due_ms = now_ms - region.lag_ms
+    last = region.written
+    for change in reversed(changes):
+        if any(0 < write.waiting_since_ms <= due_ms for write in change.writes):
+            break  # it stands for a write that is due, and changes arrive in order
+        if any(write.time_ms > due_ms for write in change.writes):
+            last = change.number - 1
+    return last
 
 
 def outgoing(view: View, region: RegionRecord, now_ms: int) -> RegionMessage:
@@ -66,16 +72,30 @@ def outgoing(view: View, region: RegionRecord, now_ms: int) -> RegionMessage:
         settled=region.received,
         clock_offset_ms=pool_record(view).clock_offset_ms,
         lag_ms=region.lag_ms,
+        acknowledged=region.acknowledged,
+        digests=region.digests,
+        heard=region.heard,
+        heard_digest=region.heard_digest,
+        own_settled=region.settled,
+        due=last_due(region, waiting, now_ms),
     )
     if waiting:
         message = replace(message, settled=waiting[0].writes[0].seen)
     if isinstance(refill, RefillRecord):
         return replace(message, own_cursor=refill.cursor)
-    if region.other_cursor is None:
-        return message
-    if region.other_cursor != FILLED:
-        return _with_refill(view, region.other_cursor, message)
-    last = min(last_due(region, waiting, now_ms), region.sendable)
+    match region.peer_phase:
+        case PeerPhase.UNKNOWN:
+            return message
+        case PeerPhase.COPYING:
+            return _with_refill(view, region.other_cursor or "", message)
+        case PeerPhase.CATCHING_UP | PeerPhase.FOLLOWING:
+            return _with_backlog(view, region, waiting, message)
+
+
+def _with_backlog(
+    view: View, region: RegionRecord, waiting: list[ItemChange], message: RegionMessage
+) -> RegionMessage:
+    last = min(message.due, region.sendable)
     due = [change for change in waiting if change.number <= last]
     message = _with_changes(view, message, due)
     if len(message.changes) < len(due):
@@ -124,32 +144,25 @@ def _with_changes(view: View, message: RegionMessage, candidates: Iterable[ItemC
 
 
 def apply(message: RegionMessage, view: View) -> Changes:
-    """Return the changes that a message causes. The pool's limits do not apply: a merged state is kept."""
+    """Return the changes that a message causes. The pool's limits do not apply: a merged state is kept.
+
+    1. Enter the sender's era if it is later. Otherwise check that both regions have the same past.
+    2. Record the sender's progress and test clock.
+    3. Apply the items of a refill, or merge the numbered changes.
+    4. Delete the journal records that are settled.
+    """
     region = journal.region_of(view)
     running = restore.restore_of(view)
     if region is None or message.era < region.era or (running and not running.phase.over):
         return {}
-    if message.era == region.era and _shows_rollback(message, region, view):
-        # Going on would reuse change numbers, which the other region would skip (G6).
-        return {REGION: as_receiver(journal.new_era(region)), REFILL: RefillRecord("")}
     changed = Overlay(view)
-    pool = pool_record(view)
-    offset_ms = max(pool.clock_offset_ms, message.clock_offset_ms)
-    if message.era > region.era and message.own_cursor is not None:
-        region = replace(journal.new_era(region), era=message.era)  # the sender was rolled back
-    elif message.era > region.era:
-        region = as_receiver(replace(journal.new_era(region), era=message.era, lag_ms=message.lag_ms))
-        offset_ms = message.clock_offset_ms  # a reset moves the clock back
-        changed.put({REFILL: RefillRecord("")})
-        if pool.testing:
-            changed.put({FAULTS: replace(faults.stored(view), faults=())})
-    changed.put({POOL: replace(pool, clock_offset_ms=offset_ms)})
-    region = replace(
-        region,
-        acknowledged=max(region.acknowledged, message.received),
-        other_cursor=max(region.other_cursor or "", _cursor_of(message)),
-        other_is_filling=region.other_is_filling and message.own_cursor is not None,
-    )
+    if message.era > region.era:
+        region = _enter_era(changed, region, message)
+    elif history.shows_rollback(message, region, view):
+        return _after_rollback(region, message)
+    elif history.is_outdated(message, region):
+        return {}
+    region = _record_progress(changed, region, message)
     if message.names:
         _apply_refill(changed, message, message.names[1])
     if message.numbers:
@@ -158,17 +171,38 @@ def apply(message: RegionMessage, view: View) -> Changes:
     return {name: record for name, record in changed.changes.items() if view.get(name) != record}
 
 
-def _shows_rollback(message: RegionMessage, region: RegionRecord, view: View) -> bool:
-    """Return whether the other region has seen this one further ahead, as after a restore of its disks."""
-    refill = view.get(REFILL)
-    cursor = FILLED
-    if isinstance(refill, RefillRecord):
-        cursor = refill.cursor
-    if message.names:
-        return message.names[0] > cursor
-    if message.numbers and (message.numbers[0] > region.received or cursor != FILLED):
-        return True
-    return message.received > region.written
+def _enter_era(changed: Overlay, region: RegionRecord, message: RegionMessage) -> RegionRecord:
+    region = replace(journal.new_era(region), era=message.era)
+    if message.own_cursor is not None:
+        return region  # the sender was rolled back, and waits for this region's state
+    pool = pool_record(changed)
+    # A reset moves the clock back.
+    changed.put({REFILL: RefillRecord(""), POOL: replace(pool, clock_offset_ms=message.clock_offset_ms)})
+    if pool.testing:
+        changed.put({FAULTS: replace(faults.stored(changed), faults=())})
+    return as_receiver(replace(region, lag_ms=message.lag_ms))
+
+
+def _after_rollback(region: RegionRecord, message: RegionMessage) -> Changes:
+    """Stop serving, and start an era in which this region is refilled.
+
+    Its writes since the rollback are discarded, because outdated roles may have authorized them (G6).
+    """
+    if message.own_cursor is not None:
+        return {}  # the other region has no complete copy to refill this one from
+    refilled = replace(as_receiver(journal.new_era(region)), discarded=region.written - region.acknowledged)
+    return {REGION: refilled, REFILL: RefillRecord("")}
+
+
+def _record_progress(changed: Overlay, region: RegionRecord, message: RegionMessage) -> RegionRecord:
+    pool = pool_record(changed)
+    changed.put({POOL: replace(pool, clock_offset_ms=max(pool.clock_offset_ms, message.clock_offset_ms))})
+    region = history.with_acknowledgement(region, message.received)
+    return replace(
+        history.with_heard(region, message),
+        other_cursor=max(region.other_cursor or "", _cursor_of(message)),
+        other_is_filling=region.other_is_filling and message.own_cursor is not None,
+    )
 
 
 def as_receiver(region: RegionRecord) -> RegionRecord:
@@ -208,11 +242,11 @@ def _apply_changes(changed: Overlay, region: RegionRecord, message: RegionMessag
         if change.number <= region.received:
             continue
         current = items.read(changed, change.item)
-        unsettled = journal.unsettled(changed, region, change.item)
-        merged = merge(unsettled, _with_order(change.writes, current, unsettled))
+        record = journal.load(changed, region, change.item)
+        merged = merge(record.writes, _with_order(change.writes, current, record.writes))
         fields = {**current, **resolve(merged)}
         changed.put(items.write(changed, change.item, fields, versions))
-        changed.put(journal.store(changed, region, change.item, merged))
+        changed.put(journal.store(changed, region, replace(record, writes=merged)))
         if _is_full(changed):
             last = change.number
             break
@@ -221,6 +255,8 @@ def _apply_changes(changed: Overlay, region: RegionRecord, message: RegionMessag
     )
     if region.received >= message.written:
         changed.put({REFILL: None})
+    if region.received >= message.due and message.clock_offset_ms > region.caught_up_offset_ms:
+        region = replace(region, caught_up_offset_ms=message.clock_offset_ms)
     return region
 
 

@@ -1,7 +1,8 @@
 """Converts between a pool's records and the fields that replicate.
 
 An *item* is a Managed HSM key with its versions, a principal's local role assignments, a custom role, or the
-settings. Its fields have JSON values, and each is merged separately. Vaults and Azure RBAC do not replicate.
+settings. Its fields have the JSON values that mhsm.region.v1.ReplicatedFields defines, and each is merged
+separately. Vaults and Azure RBAC do not replicate.
 
 A key's name is case-sensitive here, because its material is bound to the spelling. If the regions create one
 name in different cases, both keys exist, as they can in a pool of the first release.
@@ -11,7 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import asdict, replace
+from dataclasses import replace
 from typing import Any, Final
 
 from hsm_pool.partition.core.access import resource_scopes, role_management
@@ -40,7 +41,16 @@ Fields = Mapping[str, Any]
 Versions = Mapping[RecordName, ObjectVersion]
 """The key versions that came with a message. Only their material and immutable properties are used."""
 
+# The names in the schema, so that a new attribute of a record does not change the format by accident.
 _SETTINGS: Final = ("purge_protection", "key_management_through_arm", "role_delay_ms", "role_delay_id")
+_ROTATION_POLICY: Final = (
+    *("time_after_create", "time_before_expiry", "expiry_time", "created_ms", "updated_ms"),
+    *("notify_before_expiry", "notify_first"),
+)
+_ASSIGNMENT: Final = (
+    *("name", "principal_id", "role_definition_id", "scope", "description", "principal_type", "implicit"),
+    *("condition", "effective_ms", "delay_id", "created_ms"),
+)
 
 
 def item_of(name: RecordName) -> str | None:
@@ -79,8 +89,11 @@ def read(view: View, item: str) -> Fields:
             return _principal_fields(view, name)
         case "role-definition":
             return _definition_fields(view, name)
-    pool = pool_record(view)
-    return {setting: getattr(pool, setting) for setting in _SETTINGS}
+    return _select(pool_record(view), _SETTINGS)
+
+
+def _select(record: object, names: tuple[str, ...]) -> Fields:
+    return {name: getattr(record, name) for name in names}
 
 
 def write(view: View, item: str, fields: Fields, versions: Versions) -> Changes:
@@ -112,7 +125,7 @@ def _key_fields(view: View, object_id: ObjectId) -> Fields:
     if record.deleted:
         fields["deleted"] = [record.deleted_time_ms, record.scheduled_purge_time_ms]
     if record.rotation_policy:
-        fields["rotation_policy"] = asdict(record.rotation_policy)
+        fields["rotation_policy"] = _select(record.rotation_policy, _ROTATION_POLICY)
     for version_id in record.version_ids:
         version = view.get(version_name(object_id, version_id))
         assert isinstance(version, ObjectVersion)
@@ -193,7 +206,7 @@ def _principal_fields(view: View, principal_id: str) -> Fields:
     fields: defaultdict[str, dict[str, Any]] = defaultdict(dict)
     for entry in filter(_is_local, role_management.assignments_of(view, principal_id)):
         grant = f"grant/{entry.role_definition_id} {entry.scope.lower()} {entry.implicit}"
-        fields[grant][f"{entry.scope} {entry.name}"] = asdict(entry)
+        fields[grant][f"{entry.scope} {entry.name}"] = _select(entry, _ASSIGNMENT)
     return dict(fields)
 
 

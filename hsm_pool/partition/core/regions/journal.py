@@ -3,13 +3,15 @@
 The journal has one record for each changed item, with the latest write of each field. It is the backlog of
 the link, and also holds what a merge needs. A write is *settled*, and is dropped, when the other region has
 applied it and none of that region's concurrent writes can still arrive. That is also when a tombstone ends.
+
+During a lag, the journal also retains overwritten writes, so that each takes effect after its own lag.
 """
 
 from __future__ import annotations
 
 import itertools
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.errors import PartitionStarting, RegionState
@@ -17,16 +19,17 @@ from hsm_pool.partition.core.commands import (
     Command,
     CommitRestore,
     EndReplication,
+    RecoverDeletedObject,
     SetRegionLag,
     StartReplication,
     UpdateObjectVersion,
     VersionReply,
 )
 from hsm_pool.partition.core.model import (
-    FILLED,
     REFILL,
     REGION,
     JournalRecord,
+    PeerPhase,
     Record,
     RecordName,
     RegionRecord,
@@ -35,9 +38,12 @@ from hsm_pool.partition.core.model import (
     name_of,
 )
 from hsm_pool.partition.core.objects.rotation import DAY_MS
-from hsm_pool.partition.core.regions import items
+from hsm_pool.partition.core.regions import history, items
 from hsm_pool.partition.core.regions.merge import merge
 from hsm_pool.partition.core.state import Changes, Overlay, View, pool_record
+
+_REPLACED_BYTES_MAX: Final = 128 * 1024
+"""Of one item's overwritten writes. Beyond it, a write is sent when the one that it overwrites is due."""
 
 
 def region_of(view: View) -> RegionRecord | None:
@@ -69,7 +75,7 @@ def apply(command: StartReplication | EndReplication | SetRegionLag, view: View)
         case SetRegionLag():
             return {REGION: replace(region, lag_ms=command.lag_ms)}
         case EndReplication():
-            if region.other_cursor is not None:
+            if region.peer_phase is not PeerPhase.UNKNOWN:
                 return {REGION: new_era(region)}
             return removals(view, region) or {REGION: None}
 
@@ -82,7 +88,7 @@ def _start(command: StartReplication, view: View, region: RegionRecord | None) -
         raise RegionState("the replication has changed since the handover was offered")
     if region is None:
         return {REGION: RegionRecord(command.is_primary, command.link_id, era=1, started_ms=command.time_ms)}
-    if region.other_cursor is None:
+    if region.peer_phase is PeerPhase.UNKNOWN:
         return {}  # an earlier handover may still complete, so it must stay valid
     return {REGION: replace(new_era(region), link_id=command.link_id)}
 
@@ -93,12 +99,13 @@ def _progress(region: RegionRecord | None) -> tuple[int, str | None] | None:
     return (region.era, region.other_cursor)
 
 
-def unsettled(view: View, region: RegionRecord, item: str) -> tuple[Write, ...]:
-    """Return both regions' writes to the fields of an item in which this region's write is not settled."""
+def load(view: View, region: RegionRecord, item: str) -> JournalRecord:
+    """Return an item's journal: both regions' writes to the fields in which this region's is not settled."""
     record = view.get(journal_name(item))
     if not isinstance(record, JournalRecord) or record.era != region.era:
-        return ()
-    return _without_settled(region, record.writes)
+        return JournalRecord(item, region.era, ())
+    replaced = tuple(write for write in record.replaced if write.number > region.acknowledged)
+    return JournalRecord(item, region.era, _without_settled(region, record.writes), replaced)
 
 
 def _without_settled(region: RegionRecord, writes: tuple[Write, ...]) -> tuple[Write, ...]:
@@ -106,14 +113,14 @@ def _without_settled(region: RegionRecord, writes: tuple[Write, ...]) -> tuple[W
     return tuple(write for write in writes if write.field in fields)
 
 
-def store(view: View, region: RegionRecord, item: str, writes: tuple[Write, ...]) -> Changes:
-    """Return the change, if any, that makes the unsettled ones of ``writes`` the item's journal."""
+def store(view: View, region: RegionRecord, journal: JournalRecord) -> Changes:
+    """Return the change, if any, that stores an item's journal without its settled writes."""
     record = None
-    if kept := _without_settled(region, writes):
-        record = JournalRecord(item, region.era, kept)
-    if record == view.get(journal_name(item)):
+    if kept := _without_settled(region, journal.writes):
+        record = replace(journal, writes=kept)
+    if record == view.get(name_of(journal)):
         return {}
-    return {journal_name(item): record}
+    return {name_of(journal): record}
 
 
 def removals(view: View, region: RegionRecord) -> Changes:
@@ -132,10 +139,10 @@ def caused_by(command: Command, reply: object, changes: Changes, view: View, rea
     region = region_of(view)
     if region is None or REGION in changes or not changes:
         return {}
-    is_overtaken = region.other_cursor != FILLED and region.written >= limits.REGION_REFILL_CHANGES_MAX
+    is_overtaken = not region.peer_phase.has_copy and region.written >= limits.REGION_REFILL_CHANGES_MAX
     if isinstance(command, CommitRestore) or is_overtaken:
         return {REGION: new_era(region)}
-    if region.other_cursor is None:
+    if region.peer_phase is PeerPhase.UNKNOWN:
         return {}  # the refill has not started, and will include this
     time_ms = getattr(command, "time_ms", 0)
     if real_time_ms:
@@ -151,38 +158,75 @@ def caused_by(command: Command, reply: object, changes: Changes, view: View, rea
             # Disabling a disabled version must still win over the other region's enabling.
             assert isinstance(reply, VersionReply)
             values[f"enabled/{reply.version.version_id}"] = False
-        if values:
-            region = replace(region, written=region.written + 1)
-            writes = _with_values(view, region, item, old, values, time_ms)
-            caused.update(store(view, region, item, writes))
-            caused[REGION] = region
+        if not values:
+            continue
+        region = history.with_change(region, (item, time_ms, values))
+        record = load(view, region, item)
+        writes = [_write(region, field, value, time_ms) for field, value in values.items()]
+        if isinstance(command, RecoverDeletedObject):
+            writes += _restated(region, record, {field: new[field] for field in new if field not in values})
+        caused.update(store(view, region, _with_writes(view, region, record, old, writes)))
+        caused[REGION] = region
     return caused
 
 
-def _with_values(
-    view: View, region: RegionRecord, item: str, old: items.Fields, values: dict[str, Any], time_ms: int
-) -> tuple[Write, ...]:
-    """Return an item's unsettled writes after the region's latest change has set ``values``."""
-    stored = unsettled(view, region, item)
-    own = {write.field: write for write in stored if region.owns(write)}
-    contested = {write.field for write in stored if not region.owns(write)}
+def _write(region: RegionRecord, field: str, value: Any, time_ms: int) -> Write:
+    return Write(field, region.is_primary, region.written, region.received, time_ms, value)
+
+
+def _restated(region: RegionRecord, record: JournalRecord, unchanged: items.Fields) -> list[Write]:
+    """Write a recovered key's other fields again, so that it survives a purge in the other region.
+
+    They keep their earlier times, or get none, so that they do not win over a concurrent update.
+    """
+    times = {write.field: write.time_ms for write in sorted(record.writes, key=lambda write: write.time_ms)}
+    return [_write(region, field, value, times.get(field, 0)) for field, value in unchanged.items()]
+
+
+def _with_writes(
+    view: View, region: RegionRecord, record: JournalRecord, old: items.Fields, writes: list[Write]
+) -> JournalRecord:
+    """Return an item's journal with the writes of the region's latest change."""
+    own = {write.field: write for write in record.writes if region.owns(write)}
+    contested = {write.field for write in record.writes if not region.owns(write)}
     added = []
     cancelled = set()
-    for field, value in values.items():
+    for write in writes:
+        field = write.field
+        value = write.value
         created = 0
         if field in own:
             created = own[field].created
-        elif field not in old and region.other_cursor == FILLED:
+        elif field not in old and region.peer_phase.has_copy:
             created = region.written
         if value is None and created > region.sendable and field not in contested:
             # The other region cannot have heard of it, so it needs no tombstone. This bounds the journal by
             # the two regions' states, however long the link is cut.
             cancelled.add(field)
             continue
-        write = Write(field, region.is_primary, region.written, region.received, time_ms, value, created)
         if field == "deleted" and value is None:
-            # If the other region has added a version, the key stays for another retention period.
-            purge_ms = time_ms + pool_record(view).recoverable_days * DAY_MS
-            write = replace(write, value=[time_ms, purge_ms])
-        added.append(write)
-    return merge((write for write in stored if write.field not in cancelled), added)
+            # If the other region has added a version or recovered the key, it gets another retention period.
+            value = [write.time_ms, write.time_ms + pool_record(view).recoverable_days * DAY_MS]
+        added.append(replace(write, value=value, created=created))
+    remaining = tuple(write for write in record.writes if write.field not in cancelled)
+    return _overwrite(region, replace(record, writes=remaining), added)
+
+
+def _overwrite(region: RegionRecord, record: JournalRecord, writes: list[Write]) -> JournalRecord:
+    """Add writes without postponing the unacknowledged ones that they overwrite."""
+    added = {write.field: write for write in writes}
+    replaced = list(record.replaced)
+    size = sum(write.estimated_bytes for write in replaced)
+    for earlier in record.writes:
+        if earlier.field not in added or not region.owns(earlier) or earlier.number <= region.acknowledged:
+            continue
+        size += earlier.estimated_bytes
+        if region.lag_ms and earlier.number <= region.sendable and size <= _REPLACED_BYTES_MAX:
+            replaced.append(earlier)
+        else:
+            since_ms = earlier.waiting_since_ms or earlier.time_ms
+            added[earlier.field] = replace(added[earlier.field], waiting_since_ms=since_ms)
+    # A purge destroys a version's material, so its creation can no longer be sent.
+    purged = {write.field for write in writes if write.field.startswith("version/") and not write.value}
+    sendable = tuple(write for write in replaced if not (write.field in purged and write.value))
+    return replace(record, writes=merge(record.writes, added.values()), replaced=sendable)

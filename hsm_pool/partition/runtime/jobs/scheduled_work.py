@@ -35,6 +35,7 @@ from hsm_pool.partition.core.objects import rotation as core_rotation
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.objects.rotation import DueAction, EventDue, PurgeDue, RotationDue
 from hsm_pool.partition.core.regions import journal
+from hsm_pool.partition.core.regions.catch_up import CatchUp
 from hsm_pool.partition.core.state import State, View, pool_record
 from hsm_pool.partition.core.testing import failover
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
@@ -50,6 +51,7 @@ from hsm_pool.partition.store.sealing import PoolKeys, seal_material
 T = TypeVar("T")
 _log = structlog.get_logger()
 _PASS_SECONDS = 1.0
+_CATCH_UP_POLL_SECONDS = 0.1
 _ROTATION_SECONDS = 15.0
 """The timeout for generating a key. A later pass retries after a timeout."""
 _SKIP_SECONDS = 3600.0
@@ -104,6 +106,11 @@ class DueWork(PeriodicJob):
         self._skipped_until = 0.0
         self._clock_offset_ms = 0
         """How far a test had advanced the clock when the current actions were found."""
+        self._catch_up = CatchUp()
+
+    def start(self) -> None:
+        self._catch_up.note_start()
+        super().start()
 
     def _pass(self) -> None:
         """Run the purges, rotations and renewals that are due in the next batch of objects."""
@@ -120,6 +127,7 @@ class DueWork(PeriodicJob):
             self._skipped_until = boot_time() + _SKIP_SECONDS
         state = replica.snapshot.state
         actions, position = core_rotation.due_work(state, now_ms, self._position)
+        actions = self._ready(actions)
         if not replica.lease.remaining():
             if not all(map(self._is_skipped, actions)) or vaults.due(state, now_ms):
                 replica.idleness.keep_awake()  # the next pass decides again, with current clocks
@@ -160,15 +168,24 @@ class DueWork(PeriodicJob):
                 return 0
             random.shuffle(actions)  # so that concurrent runs rarely generate a key for the same object
             actions.sort(key=lambda action: isinstance(action, EventDue))  # a rotation may make it obsolete
-            for action in actions:
+            ready = self._ready(actions)
+            for action in ready:
                 if until.remaining():
                     self._run_action(action, now_ms)
             for command in commands:
                 if until.remaining():
                     with suppress(MHSMError):  # the next round finds it again if it is still due
                         self._committer.submit(Mutation(command), Deadline.after(limits.MUTATION_SECONDS_MAX))
-            if self._replica.snapshot.state is state:  # all failed, for example because the store is full
+            if not ready and not commands:
+                self._stopping.wait(min(_CATCH_UP_POLL_SECONDS, until.remaining()))
+            elif self._replica.snapshot.state is state:  # all failed, for example because the store is full
                 self._stopping.wait(min(_PASS_SECONDS, until.remaining()))
+
+    def _ready(self, actions: list[DueAction]) -> list[DueAction]:
+        """Return the actions that need not wait for the other region's changes. Vaults do not replicate."""
+        if self._catch_up.must_wait(self._replica.snapshot.state, boot_time()):
+            return [action for action in actions if action.object_id.vault]
+        return actions
 
     def _add_clock_offset(self, real_time_ms: int) -> int:
         """Return the time at which to look for due actions, and remember the clock offset that it includes.

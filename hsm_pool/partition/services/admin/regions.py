@@ -136,4 +136,5 @@ class Regions:
             status.received = region.received
             status.other_is_filling = region.other_is_filling
             status.lag_seconds = region.lag_ms // 1000
+            status.discarded = region.discarded
         return status

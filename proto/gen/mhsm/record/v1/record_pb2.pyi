@@ -2358,6 +2358,12 @@ class RegionRecord(_message.Message):
     OTHER_IS_FILLING_FIELD_NUMBER: _builtins.int
     LAG_MS_FIELD_NUMBER: _builtins.int
     STARTED_MS_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    DIGESTS_FIELD_NUMBER: _builtins.int
+    HEARD_FIELD_NUMBER: _builtins.int
+    HEARD_DIGEST_FIELD_NUMBER: _builtins.int
+    CAUGHT_UP_OFFSET_MS_FIELD_NUMBER: _builtins.int
+    DISCARDED_FIELD_NUMBER: _builtins.int
     is_primary: _builtins.bool
     """Whether this region is the primary."""
     link_id: _builtins.bytes
@@ -2380,6 +2386,20 @@ class RegionRecord(_message.Message):
     """How long a test has asked this region to hold back its changes."""
     started_ms: _builtins.int
     """When the extension was added, in Unix milliseconds on the clock of objects."""
+    digest: _builtins.int
+    """A hash chain over this region's changes. Release 1.2 drops this and the following fields; 0 is unknown."""
+    heard: _builtins.int
+    """The latest change of the other region whose digest has arrived."""
+    heard_digest: _builtins.int
+    """That digest."""
+    caught_up_offset_ms: _builtins.int
+    """The latest offset of the test clock at which all due changes of the other region had arrived."""
+    discarded: _builtins.int
+    """If a rollback of this region began this era, the number of its unacknowledged changes at that time."""
+    @_builtins.property
+    def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The digest at each change that may have been sent, starting with the number `acknowledged`."""
+
     def __init__(
         self,
         *,
@@ -2394,10 +2414,16 @@ class RegionRecord(_message.Message):
         other_is_filling: _builtins.bool = ...,
         lag_ms: _builtins.int = ...,
         started_ms: _builtins.int = ...,
+        digest: _builtins.int = ...,
+        digests: _abc.Iterable[_builtins.int] | None = ...,
+        heard: _builtins.int = ...,
+        heard_digest: _builtins.int = ...,
+        caught_up_offset_ms: _builtins.int = ...,
+        discarded: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_other_cursor", b"_other_cursor", "other_cursor", b"other_cursor"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_other_cursor", b"_other_cursor", "acknowledged", b"acknowledged", "era", b"era", "is_primary", b"is_primary", "lag_ms", b"lag_ms", "link_id", b"link_id", "other_cursor", b"other_cursor", "other_is_filling", b"other_is_filling", "received", b"received", "settled", b"settled", "started_ms", b"started_ms", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_other_cursor", b"_other_cursor", "acknowledged", b"acknowledged", "caught_up_offset_ms", b"caught_up_offset_ms", "digest", b"digest", "digests", b"digests", "discarded", b"discarded", "era", b"era", "heard", b"heard", "heard_digest", b"heard_digest", "is_primary", b"is_primary", "lag_ms", b"lag_ms", "link_id", b"link_id", "other_cursor", b"other_cursor", "other_is_filling", b"other_is_filling", "received", b"received", "settled", b"settled", "started_ms", b"started_ms", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__other_cursor: _TypeAlias = _typing.Literal["other_cursor"]  # noqa: Y015
     _WhichOneofArgType__other_cursor: _TypeAlias = _typing.Literal["_other_cursor", b"_other_cursor"]  # noqa: Y015
@@ -2418,6 +2444,7 @@ class Write(_message.Message):
     TIME_MS_FIELD_NUMBER: _builtins.int
     VALUE_FIELD_NUMBER: _builtins.int
     CREATED_FIELD_NUMBER: _builtins.int
+    WAITING_SINCE_MS_FIELD_NUMBER: _builtins.int
     field: _builtins.str
     """The field's name, such as "enabled/VERSION"."""
     by_primary: _builtins.bool
@@ -2429,9 +2456,11 @@ class Write(_message.Message):
     time_ms: _builtins.int
     """When it was written, in Unix milliseconds on the clock of objects."""
     value: _builtins.str
-    """JSON; null if the field was removed."""
+    """JSON, as mhsm.region.v1.ReplicatedFields defines it; null if the field was removed."""
     created: _builtins.int
     """The number of the unsettled change that added the field; 0 if the other region may know of it."""
+    waiting_since_ms: _builtins.int
+    """If it overwrote unacknowledged writes that were not retained, the time of the first; otherwise 0."""
     def __init__(
         self,
         *,
@@ -2442,10 +2471,11 @@ class Write(_message.Message):
         time_ms: _builtins.int = ...,
         value: _builtins.str = ...,
         created: _builtins.int = ...,
+        waiting_since_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_primary", b"by_primary", "created", b"created", "field", b"field", "number", b"number", "seen", b"seen", "time_ms", b"time_ms", "value", b"value"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by_primary", b"by_primary", "created", b"created", "field", b"field", "number", b"number", "seen", b"seen", "time_ms", b"time_ms", "value", b"value", "waiting_since_ms", b"waiting_since_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2460,6 +2490,7 @@ class JournalRecord(_message.Message):
     ITEM_FIELD_NUMBER: _builtins.int
     ERA_FIELD_NUMBER: _builtins.int
     WRITES_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
     item: _builtins.str
     """The item's name, such as "key/NAME"."""
     era: _builtins.int
@@ -2468,16 +2499,21 @@ class JournalRecord(_message.Message):
     def writes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Write]:
         """At most one for each field and region."""
 
+    @_builtins.property
+    def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___Write]:
+        """This region's overwritten writes that a lag still holds back. Release 1.2 ignores and drops them."""
+
     def __init__(
         self,
         *,
         item: _builtins.str = ...,
         era: _builtins.int = ...,
         writes: _abc.Iterable[Global___Write] | None = ...,
+        replaced: _abc.Iterable[Global___Write] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["era", b"era", "item", b"item", "writes", b"writes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["era", b"era", "item", b"item", "replaced", b"replaced", "writes", b"writes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2504,7 +2540,7 @@ class RegionMessage(_message.Message):
         """The change's number; 0 in a refill."""
         @_builtins.property
         def writes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Write]:
-            """Those that no later change has replaced."""
+            """Without a lag, only those that no later change has replaced."""
 
         def __init__(
             self,
@@ -2531,6 +2567,12 @@ class RegionMessage(_message.Message):
     CHANGES_FIELD_NUMBER: _builtins.int
     VERSIONS_FIELD_NUMBER: _builtins.int
     PADDING_FIELD_NUMBER: _builtins.int
+    ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    DIGESTS_FIELD_NUMBER: _builtins.int
+    HEARD_FIELD_NUMBER: _builtins.int
+    HEARD_DIGEST_FIELD_NUMBER: _builtins.int
+    OWN_SETTLED_FIELD_NUMBER: _builtins.int
+    DUE_FIELD_NUMBER: _builtins.int
     era: _builtins.int
     """The sender's era. A receiver in an earlier era starts a refill."""
     written: _builtins.int
@@ -2549,6 +2591,16 @@ class RegionMessage(_message.Message):
     """A BackupPart with the key versions that the changes create."""
     padding: _builtins.bytes
     """Hides the lengths of names."""
+    acknowledged: _builtins.int
+    """As in the sender's RegionRecord. Release 1.2 neither sends nor reads this and the following fields."""
+    heard: _builtins.int
+    """As in the sender's RegionRecord."""
+    heard_digest: _builtins.int
+    """As in the sender's RegionRecord."""
+    own_settled: _builtins.int
+    """`settled` of the sender's RegionRecord."""
+    due: _builtins.int
+    """The sender's last change that the lag does not hold back."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """In a refill, two item names. The message has every item after the first, up to the second."""
@@ -2560,6 +2612,10 @@ class RegionMessage(_message.Message):
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___RegionMessage.Change]:
         """In order."""
+
+    @_builtins.property
+    def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """As in the sender's RegionRecord."""
 
     def __init__(
         self,
@@ -2576,10 +2632,16 @@ class RegionMessage(_message.Message):
         changes: _abc.Iterable[Global___RegionMessage.Change] | None = ...,
         versions: _builtins.bytes = ...,
         padding: _builtins.bytes = ...,
+        acknowledged: _builtins.int = ...,
+        digests: _abc.Iterable[_builtins.int] | None = ...,
+        heard: _builtins.int = ...,
+        heard_digest: _builtins.int = ...,
+        own_settled: _builtins.int = ...,
+        due: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_own_cursor", b"_own_cursor", "own_cursor", b"own_cursor"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_own_cursor", b"_own_cursor", "changes", b"changes", "clock_offset_ms", b"clock_offset_ms", "era", b"era", "lag_ms", b"lag_ms", "names", b"names", "numbers", b"numbers", "own_cursor", b"own_cursor", "padding", b"padding", "received", b"received", "settled", b"settled", "versions", b"versions", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_own_cursor", b"_own_cursor", "acknowledged", b"acknowledged", "changes", b"changes", "clock_offset_ms", b"clock_offset_ms", "digests", b"digests", "due", b"due", "era", b"era", "heard", b"heard", "heard_digest", b"heard_digest", "lag_ms", b"lag_ms", "names", b"names", "numbers", b"numbers", "own_cursor", b"own_cursor", "own_settled", b"own_settled", "padding", b"padding", "received", b"received", "settled", b"settled", "versions", b"versions", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__own_cursor: _TypeAlias = _typing.Literal["own_cursor"]  # noqa: Y015
     _WhichOneofArgType__own_cursor: _TypeAlias = _typing.Literal["_own_cursor", b"_own_cursor"]  # noqa: Y015

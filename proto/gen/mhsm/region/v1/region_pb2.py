@@ -15,45 +15,45 @@ _sym_db = _symbol_database.Default()
 from mhsm.peer.v1 import peer_pb2 as mhsm_dot_peer_dot_v1_dot_peer__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bmhsm/region/v1/region.proto\x12\x0emhsm.region.v1\x1a\x17mhsm/peer/v1/peer.proto\"\x97\x02\n\x0cRegionStatus\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nis_primary\x18\x02 \x01(\x08\x12*\n\x05phase\x18\x03 \x01(\x0e\x32\x1b.mhsm.region.v1.RegionPhase\x12\x0b\n\x03\x65ra\x18\x04 \x01(\x04\x12\x0f\n\x07written\x18\x05 \x01(\x04\x12\x14\n\x0c\x61\x63knowledged\x18\x06 \x01(\x04\x12\x0b\n\x03\x64ue\x18\x07 \x01(\x04\x12\x10\n\x08received\x18\x08 \x01(\x04\x12\x18\n\x10other_is_filling\x18\t \x01(\x08\x12\x1e\n\x16security_domain_digest\x18\n \x01(\x0c\x12\x13\n\x0blag_seconds\x18\x0b \x01(\r\x12\x17\n\x0f\x63lock_offset_ms\x18\x0c \x01(\x03\"\x18\n\x16GetRegionStatusRequest\"G\n\x17GetRegionStatusResponse\x12,\n\x06status\x18\x01 \x01(\x0b\x32\x1c.mhsm.region.v1.RegionStatus\"&\n\x13SetRegionLagRequest\x12\x0f\n\x07seconds\x18\x01 \x01(\r\"\x16\n\x14SetRegionLagResponse\")\n\x16\x45xchangeChangesRequest\x12\x0f\n\x07message\x18\x01 \x01(\x0c\"l\n\x17\x45xchangeChangesResponse\x12\x0f\n\x07message\x18\x01 \x01(\x0c\x12,\n\x06status\x18\x02 \x01(\x0b\x32\x1c.mhsm.region.v1.RegionStatus\x12\x12\n\nprogressed\x18\x03 \x01(\x08\"\x16\n\x14OfferHandoverRequest\"G\n\x15OfferHandoverResponse\x12.\n\x05offer\x18\x01 \x01(\x0b\x32\x1f.mhsm.peer.v1.BeginHealResponse\"H\n\x16RequestHandoverRequest\x12.\n\x05offer\x18\x01 \x01(\x0b\x32\x1f.mhsm.peer.v1.BeginHealResponse\"W\n\x17RequestHandoverResponse\x12*\n\x07request\x18\x01 \x01(\x0b\x32\x19.mhsm.peer.v1.HealRequest\x12\x10\n\x08is_empty\x18\x02 \x01(\x08\"T\n\x14GrantHandoverRequest\x12*\n\x07request\x18\x01 \x01(\x0b\x32\x19.mhsm.peer.v1.HealRequest\x12\x10\n\x08is_empty\x18\x02 \x01(\x08\"B\n\x15GrantHandoverResponse\x12)\n\x05grant\x18\x01 \x01(\x0b\x32\x1a.mhsm.peer.v1.HealResponse\"B\n\x15\x41\x63\x63\x65ptHandoverRequest\x12)\n\x05grant\x18\x01 \x01(\x0b\x32\x1a.mhsm.peer.v1.HealResponse\"\x18\n\x16\x41\x63\x63\x65ptHandoverResponse*w\n\x0bRegionPhase\x12\x1c\n\x18REGION_PHASE_UNSPECIFIED\x10\x00\x12\x16\n\x12REGION_PHASE_EMPTY\x10\x01\x12\x18\n\x14REGION_PHASE_FILLING\x10\x02\x12\x18\n\x14REGION_PHASE_SERVING\x10\x03\x32\xb3\x05\n\rRegionService\x12\x62\n\x0fGetRegionStatus\x12&.mhsm.region.v1.GetRegionStatusRequest\x1a\'.mhsm.region.v1.GetRegionStatusResponse\x12Y\n\x0cSetRegionLag\x12#.mhsm.region.v1.SetRegionLagRequest\x1a$.mhsm.region.v1.SetRegionLagResponse\x12\x62\n\x0f\x45xchangeChanges\x12&.mhsm.region.v1.ExchangeChangesRequest\x1a\'.mhsm.region.v1.ExchangeChangesResponse\x12\\\n\rOfferHandover\x12$.mhsm.region.v1.OfferHandoverRequest\x1a%.mhsm.region.v1.OfferHandoverResponse\x12\x62\n\x0fRequestHandover\x12&.mhsm.region.v1.RequestHandoverRequest\x1a\'.mhsm.region.v1.RequestHandoverResponse\x12\\\n\rGrantHandover\x12$.mhsm.region.v1.GrantHandoverRequest\x1a%.mhsm.region.v1.GrantHandoverResponse\x12_\n\x0e\x41\x63\x63\x65ptHandover\x12%.mhsm.region.v1.AcceptHandoverRequest\x1a&.mhsm.region.v1.AcceptHandoverResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bmhsm/region/v1/region.proto\x12\x0emhsm.region.v1\x1a\x17mhsm/peer/v1/peer.proto\"\xaa\x02\n\x0cRegionStatus\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nis_primary\x18\x02 \x01(\x08\x12*\n\x05phase\x18\x03 \x01(\x0e\x32\x1b.mhsm.region.v1.RegionPhase\x12\x0b\n\x03\x65ra\x18\x04 \x01(\x04\x12\x0f\n\x07written\x18\x05 \x01(\x04\x12\x14\n\x0c\x61\x63knowledged\x18\x06 \x01(\x04\x12\x0b\n\x03\x64ue\x18\x07 \x01(\x04\x12\x10\n\x08received\x18\x08 \x01(\x04\x12\x18\n\x10other_is_filling\x18\t \x01(\x08\x12\x1e\n\x16security_domain_digest\x18\n \x01(\x0c\x12\x13\n\x0blag_seconds\x18\x0b \x01(\r\x12\x17\n\x0f\x63lock_offset_ms\x18\x0c \x01(\x03\x12\x11\n\tdiscarded\x18\r \x01(\x04\"\x18\n\x16GetRegionStatusRequest\"G\n\x17GetRegionStatusResponse\x12,\n\x06status\x18\x01 \x01(\x0b\x32\x1c.mhsm.region.v1.RegionStatus\"&\n\x13SetRegionLagRequest\x12\x0f\n\x07seconds\x18\x01 \x01(\r\"\x16\n\x14SetRegionLagResponse\")\n\x16\x45xchangeChangesRequest\x12\x0f\n\x07message\x18\x01 \x01(\x0c\"l\n\x17\x45xchangeChangesResponse\x12\x0f\n\x07message\x18\x01 \x01(\x0c\x12,\n\x06status\x18\x02 \x01(\x0b\x32\x1c.mhsm.region.v1.RegionStatus\x12\x12\n\nprogressed\x18\x03 \x01(\x08\"\x16\n\x14OfferHandoverRequest\"G\n\x15OfferHandoverResponse\x12.\n\x05offer\x18\x01 \x01(\x0b\x32\x1f.mhsm.peer.v1.BeginHealResponse\"H\n\x16RequestHandoverRequest\x12.\n\x05offer\x18\x01 \x01(\x0b\x32\x1f.mhsm.peer.v1.BeginHealResponse\"W\n\x17RequestHandoverResponse\x12*\n\x07request\x18\x01 \x01(\x0b\x32\x19.mhsm.peer.v1.HealRequest\x12\x10\n\x08is_empty\x18\x02 \x01(\x08\"T\n\x14GrantHandoverRequest\x12*\n\x07request\x18\x01 \x01(\x0b\x32\x19.mhsm.peer.v1.HealRequest\x12\x10\n\x08is_empty\x18\x02 \x01(\x08\"B\n\x15GrantHandoverResponse\x12)\n\x05grant\x18\x01 \x01(\x0b\x32\x1a.mhsm.peer.v1.HealResponse\"B\n\x15\x41\x63\x63\x65ptHandoverRequest\x12)\n\x05grant\x18\x01 \x01(\x0b\x32\x1a.mhsm.peer.v1.HealResponse\"\x18\n\x16\x41\x63\x63\x65ptHandoverResponse*w\n\x0bRegionPhase\x12\x1c\n\x18REGION_PHASE_UNSPECIFIED\x10\x00\x12\x16\n\x12REGION_PHASE_EMPTY\x10\x01\x12\x18\n\x14REGION_PHASE_FILLING\x10\x02\x12\x18\n\x14REGION_PHASE_SERVING\x10\x03\x32\xb3\x05\n\rRegionService\x12\x62\n\x0fGetRegionStatus\x12&.mhsm.region.v1.GetRegionStatusRequest\x1a\'.mhsm.region.v1.GetRegionStatusResponse\x12Y\n\x0cSetRegionLag\x12#.mhsm.region.v1.SetRegionLagRequest\x1a$.mhsm.region.v1.SetRegionLagResponse\x12\x62\n\x0f\x45xchangeChanges\x12&.mhsm.region.v1.ExchangeChangesRequest\x1a\'.mhsm.region.v1.ExchangeChangesResponse\x12\\\n\rOfferHandover\x12$.mhsm.region.v1.OfferHandoverRequest\x1a%.mhsm.region.v1.OfferHandoverResponse\x12\x62\n\x0fRequestHandover\x12&.mhsm.region.v1.RequestHandoverRequest\x1a\'.mhsm.region.v1.RequestHandoverResponse\x12\\\n\rGrantHandover\x12$.mhsm.region.v1.GrantHandoverRequest\x1a%.mhsm.region.v1.GrantHandoverResponse\x12_\n\x0e\x41\x63\x63\x65ptHandover\x12%.mhsm.region.v1.AcceptHandoverRequest\x1a&.mhsm.region.v1.AcceptHandoverResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'mhsm.region.v1.region_pb2', _globals)
 if _descriptor._USE_C_DESCRIPTORS == False:
   DESCRIPTOR._options = None
-  _globals['_REGIONPHASE']._serialized_start=1178
-  _globals['_REGIONPHASE']._serialized_end=1297
+  _globals['_REGIONPHASE']._serialized_start=1197
+  _globals['_REGIONPHASE']._serialized_end=1316
   _globals['_REGIONSTATUS']._serialized_start=73
-  _globals['_REGIONSTATUS']._serialized_end=352
-  _globals['_GETREGIONSTATUSREQUEST']._serialized_start=354
-  _globals['_GETREGIONSTATUSREQUEST']._serialized_end=378
-  _globals['_GETREGIONSTATUSRESPONSE']._serialized_start=380
-  _globals['_GETREGIONSTATUSRESPONSE']._serialized_end=451
-  _globals['_SETREGIONLAGREQUEST']._serialized_start=453
-  _globals['_SETREGIONLAGREQUEST']._serialized_end=491
-  _globals['_SETREGIONLAGRESPONSE']._serialized_start=493
-  _globals['_SETREGIONLAGRESPONSE']._serialized_end=515
-  _globals['_EXCHANGECHANGESREQUEST']._serialized_start=517
-  _globals['_EXCHANGECHANGESREQUEST']._serialized_end=558
-  _globals['_EXCHANGECHANGESRESPONSE']._serialized_start=560
-  _globals['_EXCHANGECHANGESRESPONSE']._serialized_end=668
-  _globals['_OFFERHANDOVERREQUEST']._serialized_start=670
-  _globals['_OFFERHANDOVERREQUEST']._serialized_end=692
-  _globals['_OFFERHANDOVERRESPONSE']._serialized_start=694
-  _globals['_OFFERHANDOVERRESPONSE']._serialized_end=765
-  _globals['_REQUESTHANDOVERREQUEST']._serialized_start=767
-  _globals['_REQUESTHANDOVERREQUEST']._serialized_end=839
-  _globals['_REQUESTHANDOVERRESPONSE']._serialized_start=841
-  _globals['_REQUESTHANDOVERRESPONSE']._serialized_end=928
-  _globals['_GRANTHANDOVERREQUEST']._serialized_start=930
-  _globals['_GRANTHANDOVERREQUEST']._serialized_end=1014
-  _globals['_GRANTHANDOVERRESPONSE']._serialized_start=1016
-  _globals['_GRANTHANDOVERRESPONSE']._serialized_end=1082
-  _globals['_ACCEPTHANDOVERREQUEST']._serialized_start=1084
-  _globals['_ACCEPTHANDOVERREQUEST']._serialized_end=1150
-  _globals['_ACCEPTHANDOVERRESPONSE']._serialized_start=1152
-  _globals['_ACCEPTHANDOVERRESPONSE']._serialized_end=1176
-  _globals['_REGIONSERVICE']._serialized_start=1300
-  _globals['_REGIONSERVICE']._serialized_end=1991
+  _globals['_REGIONSTATUS']._serialized_end=371
+  _globals['_GETREGIONSTATUSREQUEST']._serialized_start=373
+  _globals['_GETREGIONSTATUSREQUEST']._serialized_end=397
+  _globals['_GETREGIONSTATUSRESPONSE']._serialized_start=399
+  _globals['_GETREGIONSTATUSRESPONSE']._serialized_end=470
+  _globals['_SETREGIONLAGREQUEST']._serialized_start=472
+  _globals['_SETREGIONLAGREQUEST']._serialized_end=510
+  _globals['_SETREGIONLAGRESPONSE']._serialized_start=512
+  _globals['_SETREGIONLAGRESPONSE']._serialized_end=534
+  _globals['_EXCHANGECHANGESREQUEST']._serialized_start=536
+  _globals['_EXCHANGECHANGESREQUEST']._serialized_end=577
+  _globals['_EXCHANGECHANGESRESPONSE']._serialized_start=579
+  _globals['_EXCHANGECHANGESRESPONSE']._serialized_end=687
+  _globals['_OFFERHANDOVERREQUEST']._serialized_start=689
+  _globals['_OFFERHANDOVERREQUEST']._serialized_end=711
+  _globals['_OFFERHANDOVERRESPONSE']._serialized_start=713
+  _globals['_OFFERHANDOVERRESPONSE']._serialized_end=784
+  _globals['_REQUESTHANDOVERREQUEST']._serialized_start=786
+  _globals['_REQUESTHANDOVERREQUEST']._serialized_end=858
+  _globals['_REQUESTHANDOVERRESPONSE']._serialized_start=860
+  _globals['_REQUESTHANDOVERRESPONSE']._serialized_end=947
+  _globals['_GRANTHANDOVERREQUEST']._serialized_start=949
+  _globals['_GRANTHANDOVERREQUEST']._serialized_end=1033
+  _globals['_GRANTHANDOVERRESPONSE']._serialized_start=1035
+  _globals['_GRANTHANDOVERRESPONSE']._serialized_end=1101
+  _globals['_ACCEPTHANDOVERREQUEST']._serialized_start=1103
+  _globals['_ACCEPTHANDOVERREQUEST']._serialized_end=1169
+  _globals['_ACCEPTHANDOVERRESPONSE']._serialized_start=1171
+  _globals['_ACCEPTHANDOVERRESPONSE']._serialized_end=1195
+  _globals['_REGIONSERVICE']._serialized_start=1319
+  _globals['_REGIONSERVICE']._serialized_end=2010
 # @@protoc_insertion_point(module_scope)

@@ -64,6 +64,7 @@ class RegionStatus(_message.Message):
     SECURITY_DOMAIN_DIGEST_FIELD_NUMBER: _builtins.int
     LAG_SECONDS_FIELD_NUMBER: _builtins.int
     CLOCK_OFFSET_MS_FIELD_NUMBER: _builtins.int
+    DISCARDED_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The region's name, such as "uksouth"."""
     is_primary: _builtins.bool
@@ -88,6 +89,8 @@ class RegionStatus(_message.Message):
     """How long this region holds back its changes, on the test clock."""
     clock_offset_ms: _builtins.int
     """How far the test clock is ahead of real time, in milliseconds."""
+    discarded: _builtins.int
+    """How many unconfirmed changes this region discarded, if it was last refilled because of a rollback."""
     def __init__(
         self,
         *,
@@ -103,10 +106,11 @@ class RegionStatus(_message.Message):
         security_domain_digest: _builtins.bytes = ...,
         lag_seconds: _builtins.int = ...,
         clock_offset_ms: _builtins.int = ...,
+        discarded: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "clock_offset_ms", b"clock_offset_ms", "due", b"due", "era", b"era", "is_primary", b"is_primary", "lag_seconds", b"lag_seconds", "name", b"name", "other_is_filling", b"other_is_filling", "phase", b"phase", "received", b"received", "security_domain_digest", b"security_domain_digest", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acknowledged", b"acknowledged", "clock_offset_ms", b"clock_offset_ms", "discarded", b"discarded", "due", b"due", "era", b"era", "is_primary", b"is_primary", "lag_seconds", b"lag_seconds", "name", b"name", "other_is_filling", b"other_is_filling", "phase", b"phase", "received", b"received", "security_domain_digest", b"security_domain_digest", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import random
 import uuid
 from dataclasses import replace
 from typing import Any
@@ -139,3 +140,10 @@ def new_pair() -> tuple[Region, Region]:
     extension = join(primary)
     synchronize(primary, extension)
     return primary, extension
+
+
+def chances(seed: int, request: Any, schedules: int) -> list[random.Random]:
+    """Return the random generator of each schedule. The soak runs 20 times as many."""
+    if request.config.getoption("--soak"):
+        schedules *= 20
+    return [random.Random(f"{seed} {number}") for number in range(schedules)]

@@ -10,6 +10,7 @@ from hsm_pool.partition.core.commands import (
     CreateRoleDefinition,
     DeleteRoleAssignment,
     DeleteRoleDefinition,
+    PurgeDeletedObject,
     RecoverDeletedObject,
 )
 from hsm_pool.partition.core.model import KeyReleasePolicy, RoleDefinitionRecord
@@ -107,6 +108,28 @@ def test_a_purge_leaves_an_unseen_version_soft_deleted_for_a_whole_retention_per
     synchronize(first, later)
     assert first.key("k").version_ids == (added,)
     assert first.key("k").scheduled_purge_time_ms == first.now_ms + 90 * DAY_MS
+
+
+def test_a_purge_leaves_a_recovered_key_soft_deleted_for_a_whole_retention_period(regions):
+    first, later = regions
+    first.delete("k")
+    synchronize(first, later)
+    version = first.version("k")
+    first.now_ms = 91 * DAY_MS
+    first.run(PurgeDeletedObject(first.now_ms, oid("k")))
+    later.run(RecoverDeletedObject(later.now_ms, oid("k")))
+    synchronize(first, later)
+    assert first.version("k").key == version.key
+    assert first.key("k").scheduled_purge_time_ms == first.now_ms + 90 * DAY_MS
+
+
+def test_a_recovery_does_not_undo_an_earlier_update(regions):
+    first, later = regions
+    first.update("k", tags={"a": "b"}, enabled=False)
+    later.delete("k")
+    later.run(RecoverDeletedObject(later.now_ms, oid("k")))
+    synchronize(first, later)
+    assert (later.version("k").tags, later.version("k").enabled) == ({"a": "b"}, False)
 
 
 def test_names_that_differ_in_case_are_two_keys(regions):

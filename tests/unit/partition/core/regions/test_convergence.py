@@ -152,26 +152,40 @@ class Workload:
             )
 
 
-def run_schedule(chance: random.Random) -> None:
+class Link:
+    """Delays, repeats, reorders and drops messages."""
+
+    def __init__(self, chance: random.Random, *regions: Region) -> None:
+        self._chance = chance
+        self.in_flight: dict[Region, list[bytes]] = {region: [] for region in regions}
+
+    def step(self) -> None:
+        chance = self._chance
+        region, other = chance.sample(list(self.in_flight), 2)
+        if chance.random() < 0.5:
+            self.in_flight[other].append(region.send())
+        elif self.in_flight[region]:
+            recent = self.in_flight[region][-chance.choice([1, 1, 3, 100]) :]
+            region.receive(chance.choice(recent), changes_max=chance.choice([1, 2, 100]))
+
+
+def run_schedule(chance: random.Random, wrap=lambda region: region) -> None:
     workload = Workload(chance)
     primary = new_primary()
     for _ in range(chance.randrange(10)):
         workload.request(primary)
-    extension = join(primary)
+    extension = wrap(join(primary))
+    primary = wrap(primary)
     regions = [primary, extension]
     for region in regions:
         region.run(SetRegionLag(chance.choice([0, 0, 2_000])))
-    in_flight: dict[Region, list[bytes]] = {primary: [], extension: []}
+    link = Link(chance, *regions)
     request_share = chance.choice([0.2, 0.5, 0.8])
     for _ in range(120):
-        region, other = chance.sample(regions, 2)
         if chance.random() < request_share:
-            workload.request(region)
-        elif chance.random() < 0.5:
-            in_flight[other].append(region.send())
-        elif in_flight[region]:
-            recent = in_flight[region][-chance.choice([1, 1, 3, 100]) :]
-            region.receive(chance.choice(recent), changes_max=chance.choice([1, 2, 100]))
+            workload.request(chance.choice(regions))
+        else:
+            link.step()
     for region in regions:
         region.now_ms += 10_000
     synchronize(primary, extension)
@@ -180,9 +194,10 @@ def run_schedule(chance: random.Random) -> None:
     for name, version_id in workload.created - workload.purged:
         assert version_id in primary.key(name).version_ids
     for region in regions:
+        assert region.record.era == 1, "no rollback must be suspected"
         assert not region.state.get(REFILL)
         assert region.state.journal() == [], "every write, including each tombstone, must be settled"
-        assert not any(map(region.receive, in_flight[region])), "a replayed message must have no effect"
+        assert not any(map(region.receive, link.in_flight[region])), "a replayed message must have no effect"
 
 
 @pytest.mark.longer_with_soak

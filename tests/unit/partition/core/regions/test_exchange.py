@@ -23,8 +23,8 @@ from hsm_pool.partition.core.commands import (
     StartRestore,
     UpdateSettings,
 )
-from hsm_pool.partition.core.model import REFILL, RESTORE, RoleAssignment, VaultRecord
-from hsm_pool.partition.core.regions import journal
+from hsm_pool.partition.core.model import REFILL, RESTORE, RoleAssignment, VaultRecord, estimated_bytes
+from hsm_pool.partition.core.regions import catch_up, journal
 from tests.unit.partition.core.regions.pair import LINK_ID, join, new_pair, new_primary, synchronize
 
 MINUTE_MS = 60_000
@@ -269,6 +269,70 @@ def test_a_region_that_was_rolled_back_stops_serving_and_is_refilled(rolled_back
     assert behind.contents() == other.contents()
 
 
+def test_a_rollback_is_detected_although_the_counts_agree():
+    primary, extension = new_pair()
+    disks = extension.state
+    extension.create("replicated")
+    synchronize(primary, extension)
+    extension.state = disks
+    extension.create("discarded")
+    assert extension.record.written == primary.record.received
+    synchronize(primary, extension)
+    assert extension.contents() == primary.contents()
+    assert (extension.key("discarded"), extension.record.discarded) == (None, 1)
+
+
+def test_a_rollback_is_detected_although_the_eras_agree():
+    primary, extension = new_pair()
+    disks = primary.state
+    for name in ("first", "second"):
+        primary.state = disks
+        primary.run(ResetParts((("controls",),), (), (), clock_offset_ms=0))
+        primary.create(name)
+        synchronize(primary, extension)
+    assert extension.contents() == primary.contents()
+
+
+def test_a_rollback_is_detected_although_a_late_message_repeats_what_was_lost():
+    primary, extension = new_pair()
+    primary.create("k")
+    synchronize(primary, extension)
+    disks = extension.state
+    primary.update("k", enabled=False, tags={"by": "primary"})
+    late = primary.send()
+    synchronize(primary, extension)
+    extension.state = disks
+    extension.update("k", tags={"by": "extension"})
+    extension.receive(late)
+    synchronize(extension, primary)
+    assert primary.version("k").tags == extension.version("k").tags == {"by": "primary"}
+
+
+def test_a_rolled_back_region_keeps_the_only_complete_copy():
+    primary = new_primary()
+    extension = join(primary)
+    primary.receive(extension.send())
+    disks = primary.state
+    primary.create("k")
+    extension.receive(primary.send())
+    primary.state = disks
+    synchronize(primary, extension)
+    assert not primary.state.get(REFILL)
+    assert extension.state.get(REFILL)
+
+
+def test_overwritten_values_take_limited_space_during_a_lag():
+    primary, extension = new_pair()
+    primary.create("k")
+    primary.run(SetRegionLag(MINUTE_MS))
+    for number in range(100):
+        primary.update("k", tags={str(tag): f"{number:256}" for tag in range(15)})
+    assert estimated_bytes(*primary.state.journal()) < 150_000
+    primary.now_ms += MINUTE_MS
+    synchronize(primary, extension)
+    assert extension.contents() == primary.contents()
+
+
 def test_removing_the_extension_removes_every_replication_record(monkeypatch):
     monkeypatch.setattr(limits, "REGION_MESSAGE_CHANGES_MAX", 2)
     primary, _ = new_pair()
@@ -286,3 +350,25 @@ def test_only_a_filled_primary_runs_scheduled_work():
     assert journal.runs_scheduled_work(new_primary().state)
     assert not journal.runs_scheduled_work(extension.state)
     assert not journal.runs_scheduled_work(join(extension).state)
+
+
+def test_scheduled_work_waits_for_due_changes_but_not_for_a_silent_region():
+    primary, extension = new_pair()
+    waiting = catch_up.CatchUp()
+    assert not waiting.must_wait(primary.state, 0)
+    extension.run(SetRegionLag(MINUTE_MS))
+    for name in "ab":
+        extension.create(name)
+    primary.run(AdvanceClock(MINUTE_MS))
+    primary.receive(extension.send())
+    assert waiting.must_wait(primary.state, 0), "the extension does not have the new time"
+    extension.receive(primary.send())
+    primary.receive(extension.send(), changes_max=1)
+    assert waiting.must_wait(primary.state, 6), "its changes are arriving"
+    primary.receive(extension.send())
+    assert not waiting.must_wait(primary.state, 6)
+
+    waiting.note_start()
+    assert [waiting.must_wait(primary.state, now) for now in (10, 14, 15, 16)] == [True, True, False, False]
+    primary.run(AdvanceClock(MINUTE_MS))
+    assert [waiting.must_wait(primary.state, now) for now in (20, 24, 25, 26)] == [True, True, False, False]
