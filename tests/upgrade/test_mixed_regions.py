@@ -20,7 +20,7 @@ from hsm_pool.partition.core.commands import RegionMessage
 from hsm_pool.partition.core.model import REGION
 from hsm_pool.partition.store import codec
 from tests.unit.partition.core.regions.pair import Region, chances
-from tests.unit.partition.core.regions.test_convergence import run_schedule
+from tests.unit.partition.core.regions.schedules import run_schedule
 from tests.upgrade.released import WITH_REGIONS
 
 pytestmark = [pytest.mark.slow, pytest.mark.longer_with_soak]

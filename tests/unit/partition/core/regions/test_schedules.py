@@ -18,7 +18,7 @@ from hsm_pool.partition.core.model import REFILL
 from hsm_pool.partition.core.objects.rotation import DAY_MS
 from tests.support.core_commands import oid
 from tests.unit.partition.core.regions.pair import chances, new_pair, synchronize
-from tests.unit.partition.core.regions.test_convergence import Link, Workload
+from tests.unit.partition.core.regions.schedules import Link, Workload
 
 pytestmark = pytest.mark.longer_with_soak
 
