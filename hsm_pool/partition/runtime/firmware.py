@@ -92,28 +92,28 @@ class PartitionFirmware:
         self._failed_writes: set[str] = set()
         self._source: FirmwareSource | None = None
         self._slots: Slots | None = None
-        self._open_repository()
-        if self._slots:
-            self._confirmed = self._slots.active().confirmed
-            self._floor = self._slots.floor()
-            self.failure = self._slots.failure()
+        if slots := self._open_repository():
+            self._confirmed = slots.active().confirmed
+            self._floor = slots.floor()
+            self.failure = slots.failure()
             if running().security_version < self._floor:
                 raise FirmwareRefused(_BELOW_FLOOR)
         self.verifier = Verifier(anchors, self._policy(), security_version_floor=self._floor)
 
-    def _open_repository(self) -> None:
-        """Start using the pool's repository, if it has one by now."""
+    def _open_repository(self) -> Slots | None:
+        """Start using the pool's repository, if it has one by now, and return the node's images if so."""
         if self._source is not None:
-            return
+            return self._slots
         firmware = locations.settings_of(self._settings)
         if self._settings.firmware is None and not os.access(firmware.root_file, os.R_OK):
-            return
+            return None
         from hsm_pool.partition.firmware.update import FirmwareSource  # loads TUF, which few pools use
 
         directory = Path(firmware.directory)
         root = Path(firmware.root_file).read_bytes()
         self._slots = Slots(directory)
         self._source = FirmwareSource(Path(firmware.repository), directory / "metadata", root)
+        return self._slots
 
     @property
     def confirmed(self) -> bool:

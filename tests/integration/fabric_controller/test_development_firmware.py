@@ -5,6 +5,8 @@ from __future__ import annotations
 import hmac
 import json
 import shutil
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -121,7 +123,8 @@ def test_no_command_acts_on_the_pool_from_a_copy_of_its_directory(pool, tmp_path
     ignored = shutil.ignore_patterns("connection.json", "store", "images", "*.new", "*.sock")
     shutil.copytree(pool.directory, copy, symlinks=True, ignore=ignored)
     arguments = ["1"] if command in {"drain", "restart", "patch", "replace"} else []
-    refused = mhsm("fabric", command, *arguments, "--data-dir", str(copy), check=False)
+    words = [sys.executable, "-m", "fabric_controller", command, *arguments, "--data-dir", copy]
+    refused = subprocess.run(words, capture_output=True, text=True, timeout=60, check=False)
     assert (refused.returncode, "it is a copy of" in refused.stderr) == (5, True)
     assert pool.states() == ["SERVING"] * 3
 
