@@ -151,6 +151,10 @@ def patch(
         suggest(
             f"test the partition, then continue or undo\nmhsm-fabric patch {version}\nmhsm-fabric rollback"
         )
+    elif not (dry_run or as_json) and (Path(settings.data_directory).parent / "policy/region.json").exists():
+        suggest(
+            "each region is patched separately: patch the other one too, if it is behind\nmhsm region status"
+        )
 
 
 @click.command()

@@ -9,7 +9,7 @@ import json
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
@@ -24,6 +24,8 @@ ERASE_FILE: Final = "region-erase"
 """In a pool's directory: its supervisor must delete the pool's state, and then this file."""
 LOST_FILE: Final = "region-lost"
 """In a pool's directory, from the loss of the region until it has been refilled."""
+SECURITY_DOMAIN: Final = "security domain"
+FIRMWARE_FLOOR: Final = "firmware floor"
 _FILE_BYTES_MAX: Final = 64 * 1024
 _WAIT_SECONDS: Final = 60.0
 _COUNT_SECONDS: Final = 3.0
@@ -51,6 +53,8 @@ class Observation:
     written: int = 0
     acknowledged: int = 0
     received: int = 0
+    security_domain: str = ""
+    """The digest of its security-domain file in hex; "" if it has none."""
 
     def undelivered(self, other: Observation) -> int:
         """Return how many of this region's changes the other region is not known to have."""
@@ -70,6 +74,17 @@ class LinkReport:
     failure: str = ""
     """Why the last round failed; "" if it succeeded."""
 
+    @property
+    def primary_has_everything(self) -> bool:
+        """Whether the primary has confirmed all of the extension's changes, and has not been rolled back."""
+        primary = self.primary
+        extension = self.extension
+        return (
+            primary.era == extension.era
+            and extension.written == extension.acknowledged == primary.received
+            and extension.received <= primary.written
+        )
+
 
 @dataclass(frozen=True, slots=True)
 class Loss:
@@ -81,6 +96,8 @@ class Loss:
     observed_at: float
     """When the region was last seen, in Unix seconds. Later changes are not counted."""
     at: float
+    pending: tuple[str, ...] = ()
+    """See :meth:`RegionFiles.pending`. ``changes`` includes them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,18 +194,41 @@ class RegionFiles:
         except (OSError, ValueError, LookupError, TypeError, RecursionError):
             return LinkReport()
 
+    def pending(self, pool: Path, own: Observation, other: Observation) -> tuple[str, ...]:
+        """Return what has changed in the region in ``pool`` outside the journal, but not in the other one."""
+        found = []
+        other_pool = self.primary
+        if pool == self.primary:
+            other_pool = self.extension
+            if own.security_domain and other.security_domain not in {"", own.security_domain}:
+                found.append(SECURITY_DOMAIN)
+        if _firmware_floor(pool) > _firmware_floor(other_pool):
+            found.append(FIRMWARE_FLOOR)
+        return tuple(found)
+
     def record_loss(self, pool: Path, region: str, cause: Literal["lost", "removed"]) -> Loss:
         """Store and return what the region in ``pool`` has not delivered, according to the link."""
         gone, other = self._sides(pool)
-        changes = gone.undelivered(other)
-        loss = Loss(region=region, cause=cause, changes=changes, observed_at=gone.observed_at, at=time.time())
+        pending: tuple[str, ...] = ()
+        if cause == "lost":
+            pending = self.pending(pool, gone, other)
+        changes = gone.undelivered(other) + len(pending)
+        loss = Loss(
+            region=region,
+            cause=cause,
+            changes=changes,
+            observed_at=gone.observed_at,
+            at=time.time(),
+            pending=pending,
+        )
         write_atomically(self.loss_file, json.dumps(asdict(loss)).encode())
         return loss
 
     def last_loss(self) -> Loss | None:
         """Return the record of the region that was last lost or removed. It outlasts the extension."""
         try:
-            return Loss(**_read(self.loss_file))
+            loss = Loss(**_read(self.loss_file))
+            return replace(loss, pending=tuple(loss.pending))
         except (OSError, ValueError, TypeError):
             return None
 
@@ -213,6 +253,15 @@ def condition(pool: Path) -> Condition:
     return "stopped"
 
 
+def _firmware_floor(pool: Path) -> int:
+    """Read the nodes' files, because a region that is stopped or runs older firmware cannot report it."""
+    floor = 1  # the lowest security version
+    for file in pool.glob("nodes/*/firmware/floor"):
+        with suppress(OSError, ValueError):  # that node's partition reports the damage
+            floor = max(floor, int(read_own_file(file, _FILE_BYTES_MAX)))
+    return floor
+
+
 def _is_down(pool: Path) -> bool | None:
     """Return whether the pool's supervisor keeps its region down; None if the supervisor is not running."""
     try:
@@ -224,7 +273,7 @@ def _is_down(pool: Path) -> bool | None:
 def _observation(stored: dict[str, Any]) -> Observation:
     """Check the types, because the supervisor must not trust the link."""
     for name, default in asdict(Observation()).items():
-        if type(stored[name]) is not type(default):
+        if type(stored.get(name, default)) is not type(default):
             raise TypeError(name)
     return Observation(**stored)
 

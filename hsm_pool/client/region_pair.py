@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from operator import attrgetter
 from pathlib import Path
@@ -24,7 +24,7 @@ from hsm_pool.client.errors import CallIndefinite, ClientError
 from hsm_pool.client.messages import message
 from hsm_pool.client.region_files import ControlFailed, Observation, RegionFiles, condition
 from hsm_pool.common import durations, region, timestamps
-from hsm_pool.errors import AvailabilityError, InvalidField, MHSMError, PoolLocked
+from hsm_pool.errors import AvailabilityError, InvalidField, MHSMError, PermissionDenied, PoolLocked
 from hsm_pool.limits import PARTITIONS
 from mhsm.region.v1 import region_pb2
 
@@ -32,6 +32,7 @@ T = TypeVar("T")
 WAIT_SECONDS: Final = 180.0
 _REPORT_SECONDS: Final = 3.0
 """How long to wait for the link's next report, which it writes once a second."""
+_HANDOVER_SECONDS: Final = 20.0
 _POLL_SECONDS: Final = 0.05
 _PROGRESS_SECONDS: Final = 2.0
 _REGION_FILE: Final = f"policy/{region.FILE}"
@@ -50,12 +51,20 @@ class RegionSummary:
     """If the region does not respond, the time of the last known count."""
     lag_seconds: int | None
     data_directory: str
+    pending: tuple[str, ...] = ()
+    """Which of "security domain" and "firmware floor" are among the undelivered changes."""
+    discarded: int = 0
+    """How many unconfirmed changes the region discarded, if it was last refilled because of a rollback."""
 
     @property
     def backlog(self) -> str:
         text = f"changes that have not arrived in the other region: {self.undelivered}"
         if self.counted_at:
             text += f" (as of {self.counted_at})"
+        if self.pending:
+            text += f", including the new {' and '.join(self.pending)}"
+        if self.discarded:
+            text += f"; unconfirmed changes discarded after a rollback of its disks: {self.discarded}"
         if self.lag_seconds:
             text += f"; lag {self.lag_seconds} s"
         return text
@@ -78,6 +87,8 @@ class LostChanges:
     changes: int
     counted_at: str | None
     """None if the region could be asked. Otherwise later changes are not counted."""
+    pending: tuple[str, ...] = ()
+    """Which of "security domain" and "firmware floor" are among the changes."""
 
 
 class RegionPair:
@@ -122,13 +133,15 @@ class RegionPair:
         states, statuses = zip(*map(_observe, directories.values()), strict=True)
         for side, status in enumerate(statuses):
             if status:
-                seen[side] = _observation(status)
+                seen[side] = observation(status, time.time())
         regions = []
         for side, (name, directory) in enumerate(directories.items()):
-            undelivered = seen[side].undelivered(seen[1 - side])
+            pending = self._files.pending(directory, seen[side], seen[1 - side])
+            undelivered = seen[side].undelivered(seen[1 - side]) + len(pending)
             counted_at = None
             if states[side] == "lost":
                 undelivered = 0
+                pending = ()
             elif statuses[side] is None and seen[side].observed_at:
                 counted_at = timestamps.from_unix(seen[side].observed_at)
             state = RegionSummary(
@@ -139,6 +152,8 @@ class RegionPair:
                 counted_at=counted_at,
                 lag_seconds=getattr(statuses[side], "lag_seconds", None),
                 data_directory=str(directory),
+                pending=pending,
+                discarded=getattr(statuses[side], "discarded", 0),
             )
             regions.append(state)
         return Status(tuple(regions), link_cut=self._files.cut_file.exists(), link_failure=report.failure)
@@ -208,11 +223,15 @@ class RegionPair:
         self._require_extension()
         if interruption := self._interruption():
             raise ControlFailed(f"changes cannot arrive, because {interruption}")
+        self._wait(self._firmware_obstacle)
         self.settle()
 
     def settle(self) -> None:
-        """Like :meth:`wait`, but return at once without an extension, or if replication was interrupted."""
-        due: dict[tuple[str, int], int] = {}  # from the first response, so that new writes cannot prolong it
+        """Like :meth:`wait`, but return at once without an extension, or if replication was interrupted.
+
+        It does not wait for a firmware patch.
+        """
+        due: dict[tuple[str, int], int] = {}  # recorded once, so that new writes cannot prolong the wait
 
         def obstacle() -> str:
             if self._interruption() or not self.names:
@@ -222,14 +241,17 @@ class RegionPair:
                 state, status = _observe(directory)
                 if state != "serving" or status is None:
                     return f"{name} is {state}"
-                due.setdefault((status.name, status.era), status.due)
                 statuses.append(status)
-            for source, target in zip(statuses, reversed(statuses), strict=True):
-                if source.era != target.era or source.other_is_filling:
-                    return "a region is being refilled"
-                if source.clock_offset_ms != target.clock_offset_ms:
-                    return "the regions' clocks differ"
-                if (missing := due[source.name, source.era] - target.received) > 0:
+            if difference := self._difference(*statuses):
+                return difference
+            directions = list(zip(statuses, reversed(statuses), strict=True))
+            for source, target in directions:
+                # Only now do both have the same clock. If the source was rolled back, the target is ahead.
+                due.setdefault((source.name, source.era), max(source.due, target.received))
+            for source, target in directions:
+                # The source accepts an acknowledgement only if the digests of its history match.
+                arrived = min(source.acknowledged, target.received)
+                if (missing := due[source.name, source.era] - arrived) > 0:
                     return f"changes that have not arrived in {target.name}: {missing}"
                 if routing := self._routing_obstacle(target.name):
                     return routing
@@ -270,6 +292,23 @@ class RegionPair:
             return "the link is cut"
         return self._stopped()
 
+    def _difference(self, primary: region_pb2.RegionStatus, extension: region_pb2.RegionStatus) -> str:
+        """Return what must agree before the regions' counters can be compared, or ""."""
+        if primary.security_domain_digest != extension.security_domain_digest:
+            return self._firmware_obstacle() or f"the new security domain has not arrived in {extension.name}"
+        if primary.era != extension.era or primary.other_is_filling or extension.other_is_filling:
+            return "a region is being refilled"
+        if primary.clock_offset_ms != extension.clock_offset_ms:
+            return "the regions' clocks differ"
+        return ""
+
+    def _firmware_obstacle(self) -> str:
+        directories = self._directories()
+        for directory, other in zip(directories.values(), reversed(directories), strict=True):
+            if region_files.FIRMWARE_FLOOR in self._files.pending(directory, Observation(), Observation()):
+                return f"{other} has a lower firmware floor: patch the pool in {directories[other]}"
+        return ""
+
     def _routing_obstacle(self, name: str) -> str:
         """Read the table of ``hsm_pool.cloud.routes``, which this package cannot import."""
         table = json.loads((self._files.first_pool / "gateway/routes.json").read_bytes())
@@ -302,7 +341,9 @@ class RegionPair:
         counted_at = None
         if not is_exact:
             counted_at = timestamps.from_unix(loss.observed_at)
-        return LostChanges(region=loss.region, changes=loss.changes, counted_at=counted_at)
+        return LostChanges(
+            region=loss.region, changes=loss.changes, counted_at=counted_at, pending=loss.pending
+        )
 
     def _wait(self, obstacle: Callable[[], str]) -> None:
         """Poll until ``obstacle`` returns "" instead of what is still missing."""
@@ -342,6 +383,38 @@ def settle(connection: Connection) -> None:
         RegionPair(connection.data_directory).settle()
 
 
+def after_advance(connection: Connection) -> None:
+    """Wait for the changes that have become due, for the scheduled work that follows, and for its changes."""
+    if not is_region(connection.data_directory):
+        return
+    regions = RegionPair(connection.data_directory)
+    regions.settle()
+    if regions._interruption():
+        return
+    # Only the primary runs scheduled work, and the extension's clock or changes may have made more due.
+    pending: list[int] = []
+    with suppress(PermissionDenied):  # the client "administrator" may have lost its role
+        while count := _send(regions._files.primary, testing_calls.advance_clock("0s")).pending_actions:
+            pending.append(count)
+            testing_calls.check_progress(pending)
+    regions.settle()
+
+
+def await_handover(connection: Connection) -> str:
+    """Wait briefly until the extension, if any, has the primary's security domain. Return a warning or ""."""
+    if not is_region(connection.data_directory):
+        return ""
+    regions = RegionPair(connection.data_directory, timeout_seconds=_HANDOVER_SECONDS)
+    with suppress(CallIndefinite):
+        regions.settle()
+    if not any(region_files.SECURITY_DOMAIN in each.pending for each in regions.status().regions):
+        return ""
+    return (
+        f"the handover to {regions.names[1]} is pending, so the previous file and its officers still open "
+        "that region; keep that file until mhsm region wait succeeds"
+    )
+
+
 def _observe(directory: Path, partition: int | None = None) -> tuple[str, region_pb2.RegionStatus | None]:
     """Return a region's ``RegionSummary.state``, and its status if it responds."""
     if (state := condition(directory)) != "running":
@@ -357,13 +430,15 @@ def _observe(directory: Path, partition: int | None = None) -> tuple[str, region
     return region_pb2.RegionPhase.Name(status.phase).removeprefix("REGION_PHASE_").lower(), status
 
 
-def _observation(status: region_pb2.RegionStatus) -> Observation:
+def observation(status: region_pb2.RegionStatus, observed_at: float) -> Observation:
     return Observation(
-        observed_at=time.time(),
+        observed_at=observed_at,
+        phase=region_pb2.RegionPhase.Name(status.phase).removeprefix("REGION_PHASE_"),
         era=status.era,
         written=status.written,
         acknowledged=status.acknowledged,
         received=status.received,
+        security_domain=status.security_domain_digest.hex(),
     )
 
 

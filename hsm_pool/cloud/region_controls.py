@@ -18,6 +18,8 @@ from hsm_pool.cloud.resource_manager.fields import location_name
 __all__ = ["Regions"]
 
 _QUERY: Final = "?api-version=2026-02-01"
+_RECENT_SECONDS: Final = 30.0
+"""A region that is being removed rejects writes, so its count is exact unless it had stopped responding."""
 
 
 class Regions(RegionPair):
@@ -59,7 +61,6 @@ class Regions(RegionPair):
         if current is None:
             return None
         began = time.time()
-        is_exact = current.name in self.names and self._prepare_outage(current.name)
         self._patch([])
 
         def obstacle() -> str:
@@ -70,7 +71,7 @@ class Regions(RegionPair):
         self._wait(obstacle)
         loss = self._files.last_loss()
         if loss and loss.at >= began:
-            return self._lost_changes(loss, is_exact=is_exact)
+            return self._lost_changes(loss, is_exact=loss.at - loss.observed_at < _RECENT_SECONDS)
         return LostChanges(region=current.name, changes=0, counted_at=None)
 
     def client(self, name: str, client: str = "application", **options: Any) -> Pool:

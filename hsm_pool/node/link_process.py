@@ -14,6 +14,7 @@ from typing import Final
 import grpc
 
 from hsm_pool.client.region_files import Observation, RegionFiles
+from hsm_pool.client.region_pair import observation
 from hsm_pool.cloud.region_link import LinkFailed, RegionLink
 from hsm_pool.common import inner_channels, logs
 from hsm_pool.common.atomic_write import remove_temporary_files, write_atomically
@@ -27,24 +28,13 @@ _OPTIONS: Final = (("grpc.max_reconnect_backoff_ms", 1_000),)
 _log = logs.ProblemLogger()
 
 
-def _observation(status: region_pb2.RegionStatus, observed_at: float) -> Observation:
-    return Observation(
-        observed_at=observed_at,
-        phase=region_pb2.RegionPhase.Name(status.phase).removeprefix("REGION_PHASE_"),
-        era=status.era,
-        written=status.written,
-        acknowledged=status.acknowledged,
-        received=status.received,
-    )
-
-
 def _observe(stubs: Sequence[region_pb2_grpc.RegionServiceStub], previous: Observation) -> Observation:
     """Return a region's current counters, or ``previous`` if no partition responds."""
     for stub in stubs:
         asked_at = time.time()
         with suppress(grpc.RpcError):
             response = stub.GetRegionStatus(region_pb2.GetRegionStatusRequest(), timeout=_REPORT_SECONDS)
-            return _observation(response.status, asked_at)
+            return observation(response.status, asked_at)
     return previous
 
 
@@ -78,7 +68,7 @@ def run(files: RegionFiles, primary: Sequence[str], extension: Sequence[str]) ->
             if is_cut or failure or files.count_file.exists():
                 sides = [_observe(primary_stubs, report.primary), _observe(extension_stubs, report.extension)]
             else:
-                sides = [_observation(status, began_at) for status in link.statuses if status]
+                sides = [observation(status, began_at) for status in link.statuses if status]
             report = replace(report, primary=sides[0], extension=sides[1])
             with suppress(OSError):  # a full disk must not stop the replication
                 write_atomically(files.link / "report.json", json.dumps(asdict(report)).encode())

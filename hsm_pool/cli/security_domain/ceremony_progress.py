@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from hsm_pool.cli.common.exit_codes import LOCKED, fail
+from hsm_pool.cli.common.terminal import echo
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
 from mhsm.enclave.v1 import enclave_pb2
@@ -148,6 +149,16 @@ def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
             f"mhsm-fabric resume {index}",
             LOCKED,
         )
+
+
+def await_handover(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
+    """After a change of the officers, wait briefly for the extension, and warn if it lacks the change."""
+    if not ceremony.complete or purpose(ceremony) not in {"share_rotation", "new_generation"}:
+        return
+    from hsm_pool.client import region_pair  # most ceremonies do not need its stubs
+
+    if warning := region_pair.await_handover(pool.connection):
+        echo(f"warning: {warning}", err=True)
 
 
 def completion_hints(ceremony: security_domain_pb2.Ceremony) -> str:

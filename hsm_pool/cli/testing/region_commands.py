@@ -17,12 +17,18 @@ from hsm_pool.cli.common.output import format_count, report
 from hsm_pool.cli.common.prompts import confirmed
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.client.region_files import FIRMWARE_FLOOR, SECURITY_DOMAIN
 from hsm_pool.client.region_pair import WAIT_SECONDS, LostChanges, Status
 from hsm_pool.cloud.region_controls import Regions
 
 _REGION = click.argument("name", metavar="REGION")
 _LOSE = "delete the keys, roles and logs in {name}?"
 _REMOVE = "delete the extended region and its audit logs?"
+_LOST_WARNINGS = {
+    SECURITY_DOMAIN: "the new security domain was lost, so the previous file and its officers are in force "
+    "again: repeat the ceremony after the refill, and then take a backup",
+    FIRMWARE_FLOOR: "the other region has a lower firmware floor: patch it before the refill",
+}
 _TIMEOUT = click.option(
     "--timeout", type=click.FloatRange(0.1, 3600), default=WAIT_SECONDS, metavar="SECONDS", help="Time limit."
 )
@@ -70,6 +76,7 @@ def _add_command(
             lines.insert(0, f"{format_count(result.changes, 'change')} lost with {result.region}")
             if result.counted_at:
                 lines[0] += f", as last counted at {result.counted_at}; any later changes were lost too"
+            lines[1:1] = [_LOST_WARNINGS[change] for change in result.pending]
         report(document, as_json=options.as_json, text=lines, next_steps=next_steps(status))
 
     register = region_group.command(command, help=inspect.getdoc(method), short_help=summary)
@@ -101,13 +108,15 @@ def status_lines(current: Status) -> list[str]:
 
 
 def next_steps(current: Status) -> str:
-    """Return the commands that undo the rehearsal's controls."""
+    """Return the commands that undo the rehearsal's controls, or complete a patch."""
     steps = []
     if current.link_cut:
         steps.append("mhsm region restore-link")
-    for region in current.regions:
+    for region, other in zip(current.regions, reversed(current.regions), strict=True):
         if region.state == "lost":
             steps.append(f"to refill {region.name} from the other region:")
         if region.state in {"stopped", "lost"}:
             steps.append(f"mhsm region start {quote(region.name)}")
+        if FIRMWARE_FLOOR in other.pending:
+            steps.append(f"mhsm-fabric patch VERSION --data-dir {quote(region.data_directory)}")
     return "\n".join(steps)

@@ -19,7 +19,7 @@ from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.routes import HsmRoute, RegionRoute
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.node.provisioning import ports
-from hsm_pool.node.supervision import region_state, users
+from hsm_pool.node.supervision import partition_states, region_state, users
 from hsm_pool.node.supervision.hosted_pools import (
     BACKOFF_SECONDS,
     HostedPool,
@@ -31,10 +31,8 @@ from hsm_pool.node.supervision.processes import Child, RunAs
 JOIN_SECONDS: Final = 120.0
 """How long a new extension may take to start and to receive the security domain."""
 _FILL_SECONDS: Final = 1800.0
-DRAIN_SECONDS: Final = 30.0
-"""How long a removal waits for the extension's changes to arrive."""
-_HOPELESS_DRAIN_SECONDS: Final = 5.0
-"""The same while a control prevents their delivery. It allows for a last count."""
+SILENCE_SECONDS: Final = 120.0
+"""How long a removal waits for an extension that should be running, but does not respond."""
 _SETTLE_SECONDS: Final = 2.0
 """How long requests may still arrive after the routing table has excluded the extension."""
 _ONLY_COPY: Final = "the extension has the only complete copy; start the primary and let it refill"
@@ -67,8 +65,10 @@ class Extension:
         self.pool: HostedPool | None = None
         self.link: Child | None = None
         self._started_at = 0.0
-        self._draining_since: tuple[float, float] | None = None
-        """When the removal began to wait for the extension's changes, as Unix and monotonic time."""
+        self._draining_since: float | None = None
+        """When the removal began to wait for the extension's changes, as Unix time."""
+        self._last_seen = (0.0, 0.0)
+        """The extension's latest ``observed_at``, and the monotonic time since which it is silent."""
         self._loss = files.last_loss()
 
     @property
@@ -181,7 +181,7 @@ class Extension:
         return Child("link", command, files.extension, BACKOFF_SECONDS, run_as=user)
 
     def _drain(self, route: RegionRoute) -> RegionRoute:
-        """Begin the deletion once the extension's changes have arrived, or cannot arrive."""
+        """Begin the deletion once the extension's changes have arrived, or it is lost or broken."""
         files = self._files
         assert self._record
         report = files.report()
@@ -190,26 +190,35 @@ class Extension:
             if not _is_complete(files.primary, report.primary):
                 self._draining_since = None
                 return replace(route, reason=_ONLY_COPY)
-            if not self._has_drained(report):
-                return replace(route, accepts_requests=False, reason="delivering the region's changes")
+            if obstacle := self._deliver(report, route.name):
+                return replace(route, accepts_requests=False, reason=obstacle)
             files.record_loss(files.extension, route.name, "removed")
         self.discard()
         return replace(route, accepts_requests=False)
 
-    def _has_drained(self, report: LinkReport) -> bool:
+    def _deliver(self, report: LinkReport, name: str) -> str:
+        """Undo the controls that prevent delivery. Return what the removal waits for, or ""."""
         files = self._files
+        now = time.monotonic()
+        if self._draining_since is None:  # only once, so that the extension can still be stopped and lost
+            region_state.set_leaving(files.extension, is_leaving=True)
+            files.cut_file.unlink(missing_ok=True)
+            for pool in (files.primary, files.extension):
+                (pool / region_files.STOPPED_FILE).unlink(missing_ok=True)
+            self._draining_since = time.time()
+            self._last_seen = (report.extension.observed_at, now)
         files.count_file.touch()
-        self._draining_since = self._draining_since or (time.time(), time.monotonic())
-        unix_time, monotonic_time = self._draining_since
-        is_current = report.extension.observed_at > unix_time + _SETTLE_SECONDS
-        if is_current and not report.extension.undelivered(report.primary):
-            return True
-        limit = DRAIN_SECONDS
-        if files.cut_file.exists() or not (_is_available(files.primary) and _is_available(files.extension)):
-            limit = _HOPELESS_DRAIN_SECONDS
-        elif min(report.primary.observed_at, report.extension.observed_at) < unix_time:
-            limit = JOIN_SECONDS  # a region may still be starting, for example after a kill
-        return time.monotonic() - monotonic_time > limit
+        observed_at = min(report.primary.observed_at, report.extension.observed_at)
+        if observed_at > self._draining_since + _SETTLE_SECONDS and report.primary_has_everything:
+            return ""
+        if report.extension.observed_at != self._last_seen[0] or _is_intact(files.extension):
+            self._last_seen = (report.extension.observed_at, now)
+        elif now - self._last_seen[1] > SILENCE_SECONDS:
+            return ""
+        obstacle = "delivering the region's changes"
+        if report.failure:
+            obstacle += f" ({report.failure}); to discard them, run: mhsm region lose {name}"
+        return obstacle
 
     def _delete(self) -> None:
         files = self._files
@@ -230,6 +239,12 @@ class Extension:
 
 def _is_available(pool: Path) -> bool:
     return not ((pool / region_files.STOPPED_FILE).exists() or (pool / region_files.LOST_FILE).exists())
+
+
+def _is_intact(pool: Path) -> bool:
+    """Return whether a region could deliver after a start or an unlock, or with a link that works."""
+    states = partition_states.last_observed(pool / "fabric", time.time() - SILENCE_SECONDS)
+    return not _is_available(pool) or "LOCKED" in states or "SERVING" in states
 
 
 def _is_complete(pool: Path, seen: Observation) -> bool:

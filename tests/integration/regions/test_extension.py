@@ -60,14 +60,12 @@ def test_a_region_is_added_outlasts_the_primary_and_is_removed(extended_pool: Ex
     accepting = [False, True]
     until(lambda: [region.accepts_requests for region in regions.route().regions] == accepting, 10, "routes")
     create_key(regions.extension, "from-extension")
-    files.start(files.primary)
-    regions.primary.await_states(["SERVING"] * 3)
 
-    regions.remove()
+    regions.remove()  # it must start the primary before it deletes anything
     assert regions.route().lost_changes == 0
     await_key(regions.primary, "from-extension")
     assert not files.extension.exists()
-    assert not processes_of(regions, "/regions/") + processes_of(regions, "link_process")
+    assert not processes_of(regions, str(files.extension)) + processes_of(regions, "link_process")
 
 
 @pytest.mark.full
@@ -110,9 +108,10 @@ def test_controls_outlast_a_restart_and_a_lost_region_is_refilled(extended_pool:
         client.get_key("keys/lost")
 
     files.set_link(cut=True)
-    create_key(regions.extension, "never-delivered")
+    create_key(regions.extension, "delivered-last")
     regions.remove()
-    assert regions.route().lost_changes == 1
+    assert regions.route().lost_changes == 0
+    await_key(regions.primary, "delivered-last")
 
 
 @pytest.mark.full

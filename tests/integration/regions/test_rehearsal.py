@@ -96,9 +96,10 @@ def test_commands_and_reports_cover_both_regions(extended_pool, tmp_path):
     assert [item["lag_seconds"] for item in refilled["regions"]] == [360, 360]
     assert key_names(regions, REGION) == ["seeded"]
 
-    run(extension, "key create doomed --type EC")
+    run(extension, "key create saved --type EC")
     run(first, f"region stop {REGION}")
-    assert f"1 change lost with {REGION}, as last counted at" in run(first, "region remove --yes")
+    assert f"0 changes lost with {REGION}\n" in run(first, "region remove --yes")
+    assert "saved" in run(first, "key list")
     assert "no extended region" in run(first, "region cut-link", 1)
 
 

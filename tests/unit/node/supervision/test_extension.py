@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import time
 from dataclasses import asdict, replace
@@ -21,7 +22,10 @@ from hsm_pool.node import extension_pool
 from hsm_pool.node.provisioning import ports, stored_options, stored_rest_formats
 from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, provision
 from hsm_pool.node.supervision import extension, local_cloud, region_state
+from hsm_pool.partition.core.model import REFILL
 from tests.support.extended_pool import store_extension
+from tests.unit.partition.core.regions import pair
+from tests.unit.partition.core.regions.schedules import Link, Workload
 
 WANTED = state.Extension("uksouth", "first-addition")
 PLAIN = NewPool(attended=False, recoverable_days=7, etcd_binary="/etcd")
@@ -66,7 +70,7 @@ class Site:
         now = time.time() + 10
         report = LinkReport(
             primary=Observation(observed_at=now, phase=primary_phase, received=received),
-            extension=Observation(observed_at=now, phase="SERVING", written=written),
+            extension=Observation(observed_at=now, phase="SERVING", written=written, acknowledged=received),
         )
         (self.files.link / "report.json").write_text(json.dumps(asdict(report)))
 
@@ -211,21 +215,83 @@ def test_a_removal_waits_for_the_changes(site: Site) -> None:
     assert list(site.files.extension.parent.iterdir()) == [site.files.loss_file]
 
 
-def test_a_removal_reports_what_it_could_not_deliver(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(extension, "DRAIN_SECONDS", 0)
+def test_a_removal_reports_what_a_broken_extension_could_not_deliver(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(extension, "SILENCE_SECONDS", 0)
     site.add()
     site.report(written=5, received=3)
     store_extension(site.files, None)
+    site.step()
     assert site.is_removed()
     site.restart()
     assert site.step().lost_changes == 2
+
+
+def test_a_locked_extension_is_kept_until_it_is_lost(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    site.add()
+    site.report(written=5, received=3)
+    locked = {"partitions": [{"state": "LOCKED", "answering": True}] * 3}
+    (site.files.extension / "fabric/status.json").write_text(json.dumps(locked))
+    monkeypatch.setattr(extension, "time", Mock(time=time.time, monotonic=itertools.count(0, 1_000).__next__))
+    store_extension(site.files, None)
+    assert not site.is_removed()
+    (site.files.link / "report.json").unlink()
+    (site.files.extension / region_files.LOST_FILE).touch()
+    assert site.is_removed()
+
+
+def test_a_removal_loses_nothing_while_both_disks_are_intact(site: Site, monkeypatch, seed, request) -> None:
+    """Guarantee G1 across regions, with any controls, a slow link, restarts and a rolled-back primary."""
+    files = site.files
+    controls = [
+        files.cut_file,
+        *(pool / region_files.STOPPED_FILE for pool in (files.primary, files.extension)),
+    ]
+    monkeypatch.setattr(extension, "time", Mock(time=time.time, monotonic=itertools.count(0, 10).__next__))
+
+    def observe(side: pair.Region) -> Observation:
+        record = side.record
+        phase = "FILLING" if side.state.get(REFILL) else "SERVING"
+        return Observation(
+            time.time() + 10, phase, record.era, record.written, record.acknowledged, record.received
+        )
+
+    for number, chance in enumerate(pair.chances(seed, request, 6)):
+        site.add()
+        primary, other = pair.new_pair()
+        disks = primary.state
+        workload = Workload(chance)
+        for _ in range(15):
+            workload.request(other)
+        if number % 2:
+            pair.synchronize(primary, other)
+            primary.state = disks
+        for control in chance.sample(controls, number % 4):
+            control.touch()
+        expected = other.contents()
+        link = Link(chance, primary, other)
+        store_extension(files, None)
+        for _ in range(1_000):
+            report = LinkReport(observe(primary), observe(other))
+            (files.link / "report.json").write_text(json.dumps(asdict(report)))
+            site.step()
+            if "deleting" in files.record_file.read_text():
+                break
+            if chance.random() < 0.02:
+                site.restart()
+            if not any(control.exists() for control in controls):
+                link.step()
+        assert site.is_removed()
+        assert primary.contents() == expected
+        assert site.step().lost_changes == 0
 
 
 @pytest.mark.parametrize("primary_phase", ["EMPTY", "FILLING", "lost"])
 def test_the_only_complete_copy_is_kept_until_it_is_lost_too(
     site: Site, monkeypatch: pytest.MonkeyPatch, primary_phase: str
 ) -> None:
-    monkeypatch.setattr(extension, "DRAIN_SECONDS", 0)
+    monkeypatch.setattr(extension, "SILENCE_SECONDS", 0)
     site.add()
     site.report(primary_phase=primary_phase)
     if primary_phase == "lost":
