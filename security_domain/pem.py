@@ -168,7 +168,9 @@ def wrong_content_error(content: bytes, wanted: str) -> UnreadableFile:
     if not content.strip():
         return UnreadableFile("it is empty")
     description = describe(content)
+    remedy = _REMEDIES.get(description, "")
+    if description == _PKCS12_NAME and wanted != "a private key":
+        remedy = "openssl pkcs12 -in FILE -nokeys -out FILE.pem"
     return UnreadableFile(
-        f"it holds {description}, not {wanted}" if description else f"it is not {wanted}",
-        _REMEDIES.get(description, ""),
+        f"it holds {description}, not {wanted}" if description else f"it is not {wanted}", remedy
     )

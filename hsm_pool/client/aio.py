@@ -10,7 +10,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import channels, streamed_calls, stubs
+from hsm_pool.client import channels, outages, streamed_calls, stubs
 from hsm_pool.client.async_call_stream import AsyncCallStream
 from hsm_pool.client.async_methods import AsyncMethods
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
@@ -141,14 +141,14 @@ class AsyncPool(AsyncMethods):
             for other in pending:
                 other.cancel()
 
-    async def _at(self, call: Call[T], index: int | None) -> T:
-        at = index if index is not None else self._pinned or 0
+    async def _at(self, call: Call[T], index: int) -> T:
         until = time.monotonic() + LEASE_SECONDS
         while True:
             try:
-                return await self._once(call, at, self._timeout_seconds or ATTEMPT_SECONDS[call.kind])
-            except NotFresh:
-                if time.monotonic() > until:
+                return await self._once(call, index, self._timeout_seconds or ATTEMPT_SECONDS[call.kind])
+            except MHSMError as error:
+                if not isinstance(error, NotFresh) or time.monotonic() > until:
+                    outages.name_partition(error, index)
                     raise
             await asyncio.sleep(LEASE_PAUSE_SECONDS)
 

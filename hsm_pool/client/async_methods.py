@@ -6,6 +6,7 @@ After a change run ``scripts/generate-client``.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, TypeVar, Unpack
 
@@ -14,6 +15,7 @@ from hsm_pool.client import (
     calls,
     certificate_calls,
     compat_calls,
+    outages,
     role_calls,
     secret_calls,
     testing_calls,
@@ -36,6 +38,7 @@ from hsm_pool.client.fields import (
     UpdateKeyFields,
     UpdateVaultFields,
 )
+from hsm_pool.errors import MHSMError
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.compat.v1 import compat_pb2
 from mhsm.crypto.v1 import crypto_pb2
@@ -54,6 +57,9 @@ T = TypeVar("T")
 class AsyncMethods:
     """The pool's operations. Subclasses implement how a call is sent and retried."""
 
+    connection: Connection
+    _pinned: int | None
+
     async def _control_regions(self, control: Callable[[Connection], None]) -> None:
         """Run a blocking function of :mod:`hsm_pool.client.region_pair`."""
         raise NotImplementedError
@@ -62,7 +68,11 @@ class AsyncMethods:
         """Send a call, with retries and failover between partitions."""
         raise NotImplementedError
 
-    async def _at(self, call: Call[T], index: int | None) -> T:
+    async def _once(self, call: Call[T], index: int, seconds: float) -> T:
+        """Send a call to one partition, without retries."""
+        raise NotImplementedError
+
+    async def _at(self, call: Call[T], index: int) -> T:
         """Send a call to one partition, without failover."""
         raise NotImplementedError
 
@@ -612,6 +622,27 @@ class AsyncMethods:
         """Return the status of one partition."""
         return await self._at(calls.partition_status(), index)
 
+    async def choose_partition(self, partition: int | None = None) -> int:
+        """Return the partition for a new ceremony or backup: the first one that is in service.
+
+        ``partition``, or else the one that this client is restricted to, is returned without a check. If no
+        partition responds, the result is 0, so that the next call reports the cause.
+        """
+        if partition is not None:
+            return partition
+        if self._pinned is not None:
+            return self._pinned
+        ranks: dict[int, int] = {}
+        for entry in self.connection.partitions:
+            with suppress(MHSMError):
+                status = await self._once(
+                    calls.partition_status(), entry.index, calls.ATTEMPT_SECONDS["read"]
+                )
+                ranks[entry.index] = outages.rank(status, disk_lost=entry.store_disk_lost)
+                if ranks[entry.index] == outages.READY:
+                    break
+        return min(ranks, key=lambda index: ranks[index], default=0)
+
     async def evidence(self, index: int, nonce: bytes) -> evidence_pb2.Evidence:
         """Return a partition's attestation evidence for a nonce of 16 to 64 bytes, without verifying it."""
         return await self._at(calls.evidence(nonce), index)
@@ -629,7 +660,7 @@ class AsyncMethods:
         becomes active once every officer has submitted a share.
         """
         call = calls.download_security_domain(certificates_der, required, request_id)
-        return await self._at(call, partition)
+        return await self._at(call, await self.choose_partition(partition))
 
     async def init_recovery(
         self, partition: int | None = None, file: bytes = b""
@@ -638,17 +669,19 @@ class AsyncMethods:
 
         For a recovery, pass the contents of the lost pool's security-domain file as ``file``.
         """
-        return await self._at(calls.init_recovery(file), partition)
+        return await self._at(calls.init_recovery(file), await self.choose_partition(partition))
 
     async def verify_security_domain(self, partition: int | None = None) -> security_domain_pb2.Ceremony:
         """Start a ceremony that proves that a quorum of officers can open the security domain."""
-        return await self._at(calls.verify_security_domain(), partition)
+        return await self._at(calls.verify_security_domain(), await self.choose_partition(partition))
 
     async def rotate_shares(
         self, certificates_der: Sequence[bytes], required: int, partition: int | None = None
     ) -> security_domain_pb2.Ceremony:
         """Start a ceremony that splits the security domain's secret among a new set of officers."""
-        return await self._at(calls.rotate_shares(certificates_der, required), partition)
+        return await self._at(
+            calls.rotate_shares(certificates_der, required), await self.choose_partition(partition)
+        )
 
     async def new_generation(
         self, certificates_der: Sequence[bytes], required: int, partition: int | None = None
@@ -657,14 +690,16 @@ class AsyncMethods:
 
         Once the ceremony completes, the old security domain cannot decrypt newly written data.
         """
-        return await self._at(calls.new_generation(certificates_der, required), partition)
+        return await self._at(
+            calls.new_generation(certificates_der, required), await self.choose_partition(partition)
+        )
 
     async def rotate_key_encryption_key(self, partition: int | None = None) -> int:
         """Replace the key that encrypts the pool's stored records.
 
         Return the new key's sequence number, which is called its epoch.
         """
-        return await self._at(calls.rotate_key_encryption_key(), partition)
+        return await self._at(calls.rotate_key_encryption_key(), await self.choose_partition(partition))
 
     async def submit_share(
         self, partition: int, attempt_id: bytes, submission: bytes
@@ -682,8 +717,19 @@ class AsyncMethods:
         return await self._at(calls.upload_restore_blob(attempt_id, restore_blob), partition)
 
     async def get_ceremony(self, partition: int | None = None) -> security_domain_pb2.Ceremony | None:
-        """Return the ceremony in progress on a partition, or None."""
-        return await self._at(calls.get_ceremony(), partition)
+        """Return the ceremony in progress on a partition, or None.
+
+        Without ``partition``, return the newest ceremony on any partition that is in service.
+        """
+        if partition is not None or self._pinned is not None:
+            return await self._at(calls.get_ceremony(), await self.choose_partition(partition))
+        ceremonies = []
+        partitions = outages.Outages(entry.index for entry in self.connection.partitions)
+        for index in partitions.available:
+            with partitions.tolerate(index):
+                if ceremony := await self._at(calls.get_ceremony(), index):
+                    ceremonies.append(ceremony)
+        return max(ceremonies, key=lambda ceremony: ceremony.expires.ToMilliseconds(), default=None)
 
     async def cancel_ceremony(self, partition: int, attempt_id: bytes) -> None:
         """Cancel a ceremony and discard the shares submitted so far."""

@@ -14,6 +14,7 @@ from typing import Any
 from hsm_pool.client import stubs
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection
+from hsm_pool.client.outages import Outages
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import timestamps
 from hsm_pool.common.audit_export import PEERS_AFTER
@@ -83,14 +84,15 @@ def newest_checkpoints(connection: Connection) -> list[str]:
     return [text for text in checkpoints if text]
 
 
-def _recorded_checkpoints(pool: Pool, partitions: list[int]) -> list[str]:
+def _recorded_checkpoints(pool: Pool, outages: Outages) -> list[str]:
     """Return the audit log checkpoints that the pool has recorded in its replicated store.
 
-    This queries every partition in ``partitions``, and merges their responses without duplicates.
+    This queries every available partition, and merges their responses without duplicates.
     """
     notes: dict[str, None] = {}
-    for partition in partitions:
-        notes.update(dict.fromkeys(pool.call(get_checkpoint(), partition).noted_checkpoints))
+    for partition in outages.available:
+        with outages.tolerate(partition):
+            notes.update(dict.fromkeys(pool.call(get_checkpoint(), partition).noted_checkpoints))
     return list(notes)
 
 
@@ -100,6 +102,8 @@ def partition_directory(export: Path, partition: int) -> Path:
 
 def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Progress) -> list[int]:
     """Export the audit logs of all partitions to a new directory and return the partitions' indexes.
+
+    A partition that is out of service at the start is omitted, and the export records that.
 
     Each partition signs checkpoints (summaries) of the other partitions' logs, and keeps a list of the
     checkpoints that it has signed. Verification compares these lists with the logs, so the lists are exported
@@ -118,8 +122,9 @@ def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Prog
     building = output.with_name(f".{output.name}.new-{secrets.token_hex(4)}")
     building.mkdir(mode=0o700)
     try:
-        partitions = [entry.index for entry in pool.connection.partitions]
-        recorded = _recorded_checkpoints(pool, partitions)
+        outages = Outages(entry.index for entry in pool.connection.partitions)
+        recorded = _recorded_checkpoints(pool, outages)
+        partitions = outages.available
         for content, renamed in (
             (audit_pb2.EXPORT_CONTENT_PEERS, ""),
             (audit_pb2.EXPORT_CONTENT_LOG, ""),
@@ -132,6 +137,7 @@ def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Prog
             "format": 1,
             "pool_id": pool.connection.pool_id,
             "audit_checkpoints": recorded,
+            "missing_partitions": list(outages.errors),
         }
         (building / EXPORT_FILE).write_text(json.dumps(document) + "\n", encoding="utf-8")
         if root_file and root_file.is_file():

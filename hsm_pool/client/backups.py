@@ -15,8 +15,9 @@ from hsm_pool.client import backup_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.locations import Location, local_path, open_location
 from hsm_pool.client.messages import request_id_or_new
+from hsm_pool.client.outages import UNAVAILABLE_PARTITION
 from hsm_pool.client.pool import Pool
-from hsm_pool.errors import BackupRefused, InvalidField, KeyExists, LimitExceeded, RestoreState
+from hsm_pool.errors import BackupRefused, InvalidField, KeyExists, LimitExceeded, MHSMError, RestoreState
 from hsm_pool.limits import BACKUP_MANIFEST_BYTES_MAX, BACKUP_PART_BYTES_MAX, PARTITIONS
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
@@ -65,8 +66,11 @@ class TakenBackup:
     bytes_written: int
 
 
-def take(pool: Pool, location: Location, progress: Progress, partition: int = 0) -> TakenBackup:
+def take(pool: Pool, location: Location, progress: Progress, partition: int | None = None) -> TakenBackup:
     """Take a full backup, or resume an interrupted one at the same location.
+
+    Without ``partition``, any partition that is in service takes the backup. Once a part has been written,
+    only the partition that holds the snapshot can continue.
 
     Raises:
         KeyExists: The location holds a complete backup or unrelated files.
@@ -80,18 +84,20 @@ def take(pool: Pool, location: Location, progress: Progress, partition: int = 0)
     if STARTED in existing:
         started = location.read(STARTED, BACKUP_MANIFEST_BYTES_MAX)
         backup_id = _field(started, STARTED, "backup_id", str)
-        partition = _field(started, STARTED, "partition", int)
-        if not 0 <= partition < PARTITIONS:
+        started_at = _field(started, STARTED, "partition", int)
+        if not 0 <= started_at < PARTITIONS:
             raise _unreadable(STARTED)
+        if _part(0) in existing:
+            partition = _find_snapshot(pool, backup_id, started_at, partition)
+        else:
+            partition = pool.choose_partition(partition)
     elif existing:
         raise KeyExists("the location is not empty; choose an empty location")
     else:
+        partition = pool.choose_partition(partition)
         # Record the id before starting, so that a retry can resume after an interruption.
         backup_id = uuid.uuid4().hex
         location.write(STARTED, json.dumps({"backup_id": backup_id, "partition": partition}).encode())
-    if _part(0) in existing:
-        # Check that the snapshot still exists: parts of different snapshots must not be mixed.
-        _call_on_snapshot(pool, backup_calls.read_backup_part(backup_id, 0), partition)
     snapshot = pool.call(backup_calls.start_backup(backup_id), partition)
     parts, written = snapshot.parts, 0
     for index in range(parts):
@@ -107,11 +113,42 @@ def take(pool: Pool, location: Location, progress: Progress, partition: int = 0)
     return TakenBackup(backup_id, snapshot.keys, parts, written + len(manifest))
 
 
+def _find_snapshot(pool: Pool, backup_id: str, started_at: int, requested: int | None) -> int:
+    """Return the partition that can resume a backup: parts of different snapshots must not be mixed."""
+    read = backup_calls.read_backup_part(backup_id, 0)
+    if requested is not None and requested != started_at:
+        try:
+            pool.call(read, requested)
+        except RestoreState as error:
+            raise RestoreState(
+                f"partition {requested} cannot resume this backup, which was started at partition "
+                f"{started_at}; omit the partition, or take a new backup in another location"
+            ) from error
+        return requested
+    try:
+        _call_on_snapshot(pool, read, started_at)
+    except MHSMError:
+        if requested is None:
+            # STARTED is never rewritten, so it is outdated if a retry used another partition.
+            for index in {entry.index for entry in pool.connection.partitions} - {started_at}:
+                with suppress(MHSMError):
+                    pool.call(read, index)
+                    return index
+        raise
+    return started_at
+
+
 def _call_on_snapshot(pool: Pool, call: Call[T], partition: int) -> T:
     try:
         return pool.call(call, partition)
     except RestoreState as error:
         raise RestoreState(_LOST.format(partition=partition)) from error
+    except MHSMError as error:
+        if UNAVAILABLE_PARTITION in error.metadata:
+            error.add_note(
+                "only that partition can resume this backup; a backup to another location does not need it"
+            )
+        raise
 
 
 def locate(url: str) -> Location:

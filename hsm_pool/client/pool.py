@@ -11,7 +11,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import channels, streamed_calls, stubs
+from hsm_pool.client import channels, outages, streamed_calls, stubs
 from hsm_pool.client.call_stream import CallStream
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
@@ -153,14 +153,14 @@ class Pool(Methods):
             for other in pending.values():
                 other.cancel()
 
-    def _at(self, call: Call[T], index: int | None) -> T:
-        at = index if index is not None else self._pinned or 0
+    def _at(self, call: Call[T], index: int) -> T:
         until = time.monotonic() + LEASE_SECONDS
         while True:
             try:
-                return self._once(call, at, self._timeout_seconds or ATTEMPT_SECONDS[call.kind])
-            except NotFresh:
-                if time.monotonic() > until:
+                return self._once(call, index, self._timeout_seconds or ATTEMPT_SECONDS[call.kind])
+            except MHSMError as error:
+                if not isinstance(error, NotFresh) or time.monotonic() > until:
+                    outages.name_partition(error, index)
                     raise
             time.sleep(LEASE_PAUSE_SECONDS)
 

@@ -70,7 +70,7 @@ class ConsolePool(Pool):
         with self._record_read(call):
             return super()._run(call)
 
-    def _at(self, call: Call[T], index: int | None) -> T:
+    def _at(self, call: Call[T], index: int) -> T:
         with self._record_read(call):
             return super()._at(call, index)
 

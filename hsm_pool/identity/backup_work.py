@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -25,8 +24,6 @@ from hsm_pool.common import azure_hosts
 from hsm_pool.common.backup_job import KEY_NOT_RESTORED
 from hsm_pool.errors import InvalidField, MHSMError
 from hsm_pool.identity.backup_courier import DOWNLOADS, JOB_SECONDS_MAX, JobFailed, Outcome
-from hsm_pool.limits import PARTITIONS
-from mhsm.enclave.v1 import enclave_pb2
 
 _BACKED_UP_FILE: Final = "backed-up"
 """An empty file in the cloud process's directory, which exists once a backup job has succeeded."""
@@ -111,7 +108,7 @@ class BackupWork:
                 case "check_backup":
                     location.check()
                 case "backup":
-                    backups.take(pool, location, progress, _find_serving_partition(pool))
+                    backups.take(pool, location, progress)
                 case "check_restore":
                     pool.call(backup_calls.check_restore(backups.manifest_of(location)))
                 case "restore":
@@ -204,15 +201,3 @@ def _token_connection(pool_id: str, token_endpoints: Sequence[str], ca_file: str
         fabric_controller={},
         supervisor_process_id=0,
     )
-
-
-def _find_serving_partition(pool: Pool) -> int:
-    """Return the index of the first serving partition, or 0 if none is serving.
-
-    A job must use one partition throughout, because a backup snapshot exists only in that partition's memory.
-    """
-    for index in range(PARTITIONS):
-        with suppress(MHSMError):
-            if pool.partition_status(index).state == enclave_pb2.PARTITION_STATE_SERVING:
-                return index
-    return 0

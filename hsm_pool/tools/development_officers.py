@@ -56,8 +56,8 @@ def activate(
     """Activate the pool with the development officers, and return the partitions' new states.
 
     The officers are created if they do not exist, from the keys in ``generated`` if given. ``await_others``
-    waits until the other partitions have started. It is called after the ceremony, which needs only partition
-    0.
+    waits until the other partitions have started. It is called after the ceremony, which needs only one
+    partition.
 
     Raises:
         CeremonyState: A recovery is in progress, which the activation would make impossible.
@@ -68,7 +68,8 @@ def activate(
     with _lock_officers(directory), Pool.connect(data_directory, "administrator") as pool:
         if _is_done(pool):
             return _await_serving(pool)
-        ceremony = pool.get_ceremony(0)
+        partition = pool.choose_partition()
+        ceremony = pool.get_ceremony(partition)
         if ceremony and ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_RECOVERY:
             raise CeremonyState("a recovery is in progress; finish it, or cancel it before an activation")
         new_keys = {}
@@ -79,9 +80,9 @@ def activate(
                 certificate_pem = officers.self_signed_certificate(f"own-officer-{number + 1}", key)
                 _certificate_file(directory, number).write_bytes(certificate_pem)
                 write_atomically(_key_file(directory, number), officers.save_private_key(key))
-        _cancel_unfinished_ceremony(pool)
+        _cancel_unfinished_ceremony(pool, partition)
         certificates = [_certificate(directory, number) for number in range(_OFFICERS)]
-        started = pool.download_security_domain(certificates, _REQUIRED)
+        started = pool.download_security_domain(certificates, _REQUIRED, partition=partition)
         write_atomically(directory / _DOMAIN_FILE, started.security_domain_file)
         _submit(pool, started, directory, _OFFICERS, new_keys)
     await_others()
@@ -99,8 +100,9 @@ def unlock(data_directory: Path) -> list[PartitionState.ValueType]:
     directory = data_directory / DIRECTORY
     with _lock_officers(directory), Pool.connect(data_directory, "administrator") as pool:
         if not _is_done(pool):
-            _cancel_unfinished_ceremony(pool)
-            _submit(pool, pool.init_recovery(0), directory, _REQUIRED)
+            partition = pool.choose_partition()
+            _cancel_unfinished_ceremony(pool, partition)
+            _submit(pool, pool.init_recovery(partition), directory, _REQUIRED)
         return _await_serving(pool)
 
 
@@ -134,7 +136,7 @@ def _is_done(pool: Pool) -> bool:
     return any(_state(pool, index) == enclave_pb2.PARTITION_STATE_SERVING for index in range(3))
 
 
-def _cancel_unfinished_ceremony(pool: Pool, partition: int = 0) -> None:
+def _cancel_unfinished_ceremony(pool: Pool, partition: int) -> None:
     """Cancel any security domain ceremony that an interrupted command left unfinished."""
     left = pool.get_ceremony(partition)
     if left is not None and not left.complete:

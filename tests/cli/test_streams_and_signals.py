@@ -92,7 +92,7 @@ def test_an_output_file_does_not_reuse_a_closed_standard_descriptor(tmp_path: Pa
     assert result.returncode == 0
     for path in (tmp_path / "o").glob("officer-*"):
         assert path.read_bytes().startswith(b"-----BEGIN")
-        assert b"made" not in path.read_bytes()
+        assert b" officers in " not in path.read_bytes()
 
 
 @pytest.mark.parametrize(

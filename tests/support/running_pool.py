@@ -83,7 +83,10 @@ def mhsm(*arguments: str, check: bool = True, cwd: Path | None = None) -> subpro
     late = {UNREACHABLE, UNKNOWN} if arguments[0] in {"attest", "audit"} else {UNREACHABLE}
     run = functools.partial(forked_cli.run, arguments, cwd, timeout=150)
     completed = run()
-    if completed.returncode in late and (check or arguments[0] not in {"up", "status"}):
+    lacks_log = (
+        check and arguments[1:2] in {("tail",), ("query",)} and "could not be read" in completed.stderr
+    )
+    if lacks_log or (completed.returncode in late and (check or arguments[0] not in {"up", "status"})):
         report_retry(f"mhsm {arguments[0]} after exit code {completed.returncode}")
         completed = run()
     if check and completed.returncode:
@@ -148,7 +151,13 @@ class RetryingPool(Pool):
         # A partition also reports that it is starting until it has fetched the token issuer's keys.
         return self._retry(super()._run, call, (*TRANSIENT, PartitionStarting))
 
-    def _at(self, call: Call[T], index: int | None) -> T:
+    def choose_partition(self, partition: int | None = None) -> int:
+        """Default to partition 0 even if it is slow, so that a test knows where its ceremony runs."""
+        if partition is None:
+            return self._pinned or 0
+        return partition
+
+    def _at(self, call: Call[T], index: int) -> T:
         return self._retry(functools.partial(super()._at, index=index), call, TRANSIENT)
 
     def _retry(self, send: Callable[[Call[T]], T], call: Call[T], errors: tuple[type[MHSMError], ...]) -> T:

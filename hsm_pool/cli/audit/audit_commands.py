@@ -27,7 +27,7 @@ from hsm_pool.cli.audit.audit_files import (
 )
 from hsm_pool.cli.audit.audit_proof_commands import prove, verify_proof
 from hsm_pool.cli.audit.azure_format import azure_lines
-from hsm_pool.cli.common.exit_codes import VERIFICATION, fail
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, VERIFICATION, fail
 from hsm_pool.cli.common.files import refuse_existing
 from hsm_pool.cli.common.input_files import read_bounded
 from hsm_pool.cli.common.lazy import LazyGroup
@@ -42,6 +42,7 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
+from hsm_pool.client.outages import Outages
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit_record import TOKEN_PREFIX, AuditRecord
 from hsm_pool.errors import MHSMError
@@ -94,33 +95,57 @@ def tail(lines: int, follow: bool, partition: int | None, common: CommonOptions)
     with common.connect() as pool:
         next_indexes: dict[int, int] = {}
         entries: list[Entry] = []
-        for index in _partitions(pool, partition):
-            size = pool.call(audit_calls.get_checkpoint(), index).size
-            request = audit_pb2.QueryRecordsRequest(start_index=max(0, size - lines))
-            entries += read_entries(pool, index, request)
-            next_indexes[index] = request.start_index
+        outages = Outages(_partitions(pool, partition))
+        for index in outages.available:
+            with _skip_if_unavailable(outages, index):
+                request = _newest_request(pool, index, lines)
+                entries += read_entries(pool, index, request)
+                next_indexes[index] = request.start_index
         entries.sort(key=lambda entry: entry.record.time)
         for entry in entries[len(entries) - min(lines, len(entries)) :]:
             _show(entry, as_json=common.as_json)
+        missing = set(outages.errors)
         while follow:
             time.sleep(_POLL_SECONDS)
-            for index in next_indexes:
-                _follow(pool, index, next_indexes, as_json=common.as_json)
+            for index in _partitions(pool, partition):
+                try:
+                    if index not in next_indexes:
+                        next_indexes[index] = _newest_request(pool, index, lines).start_index
+                    next_indexes[index] = _follow(pool, index, next_indexes[index], as_json=common.as_json)
+                except MHSMError as error:
+                    # When the partition returns, its log continues at the same index.
+                    if index not in missing:
+                        _warn_missing(index, error.message)
+                    missing.add(index)
+                else:
+                    missing.discard(index)
 
 
-def _follow(pool: Pool, index: int, next_indexes: dict[int, int], *, as_json: bool) -> None:
-    try:
-        request = audit_pb2.QueryRecordsRequest(start_index=next_indexes[index])
-        entries = list(read_entries(pool, index, request))
-    except MHSMError as error:
-        # The partition is restarting; its log will continue at the same index.
-        echo(f"partition {index}: {error.message}", err=True)
-        return
-    next_indexes[index] = request.start_index
-    for entry in entries:
+def _newest_request(pool: Pool, index: int, count: int) -> audit_pb2.QueryRecordsRequest:
+    size = pool.call(audit_calls.get_checkpoint(), index).size
+    return audit_pb2.QueryRecordsRequest(start_index=max(0, size - count))
+
+
+def _follow(pool: Pool, index: int, start_index: int, *, as_json: bool) -> int:
+    """Print a log's records from ``start_index``, and return the index of the next one."""
+    request = audit_pb2.QueryRecordsRequest(start_index=start_index)
+    for entry in list(read_entries(pool, index, request)):
         # Skip the records caused by our own polling, which would never end.
         if entry.record.operation != "QueryRecords":
             _show(entry, as_json=as_json)
+    return request.start_index
+
+
+@contextmanager
+def _skip_if_unavailable(outages: Outages, index: int) -> Iterator[None]:
+    with outages.tolerate(index):
+        yield
+    if index in outages.errors:
+        _warn_missing(index, outages.errors[index].message)
+
+
+def _warn_missing(index: int, cause: str) -> None:
+    echo(f"warning: the log of partition {index} could not be read: {cause}", err=True)
 
 
 @audit_group.command("query")
@@ -189,8 +214,13 @@ def query(
             key_name=key_name,
             result_type=result_type or "",
         )
-        logs = [read_entries(pool, index, new_request()) for index in _partitions(pool, partition)]
-        entries = merge(*logs, key=lambda entry: entry.record.time)
+        outages = Outages(_partitions(pool, partition))
+
+        def read_log(index: int) -> Iterator[Entry]:
+            with _skip_if_unavailable(outages, index):
+                yield from read_entries(pool, index, new_request())
+
+        entries = merge(*map(read_log, outages.available), key=lambda entry: entry.record.time)
         if schema == "azure":
             lines = azure_lines(pool.connection, (entry.record for entry in entries))
         else:
@@ -209,12 +239,18 @@ def query(
 @output_directory_option("--output", help="Directory to create for the export; it must not exist.")
 @common_options
 def export(output: Path, common: CommonOptions) -> None:
-    """Export the logs and checkpoints of all partitions to a directory, for mhsm audit verify."""
+    """Export the logs and checkpoints of all partitions to a directory, for mhsm audit verify.
+
+    A partition that is out of service is named and omitted. Such an export never passes verification.
+    """
     refuse_existing(output)
     partitions = _export(output, "export", common)
+    missing = [index for index in _PARTITIONS if index not in partitions]
+    for index in missing:
+        _warn_missing(index, "it is out of service; export again when it is back")
     size_bytes = sum(path.stat().st_size for path in output.rglob("*") if path.is_file())
     common.report(
-        {"output": str(output), "partitions": partitions, "bytes": size_bytes},
+        {"output": str(output), "partitions": partitions, "missing_partitions": missing, "bytes": size_bytes},
         text=f"the logs of {format_count(len(partitions), 'partition')} are in {output} "
         f"({size_bytes:,} bytes)",
         next_steps=f"mhsm audit verify {shlex.quote(str(output))}",
@@ -255,6 +291,8 @@ def verify(
     Exit code 6: a log was truncated, rewritten, reordered or deleted, or a signed checkpoint is missing or
     forged.
 
+    Exit code 5: a partition was out of service, so its log was not read. The other logs have no finding.
+
     Exit code 1: an --anchor file belongs to another pool or holds no checkpoint, DIRECTORY is neither an
     export nor a data directory, or a log named with --known-lost is not lost.
     """
@@ -278,7 +316,7 @@ def _verify(
     known_lost: tuple[str, ...],
     common: CommonOptions,
 ) -> Report:
-    pool_id, directories, pool_root, recorded = _locate_logs(directory)
+    pool_id, directories, pool_root, recorded, unread = _locate_logs(directory)
     checkpoints = [*anchors, *((text, "the pool's chain") for text in recorded)]
     root = load_root(owner_root or pool_root)
     for text, source in anchors:
@@ -300,26 +338,29 @@ def _verify(
             if done // 1_000_000 != (done := done + size_bytes) // 1_000_000:
                 shown(done, total - done)
 
-        return Verifier(pool_id, root, progress).verify(directories, checkpoints, known_lost)
+        return Verifier(pool_id, root, progress).verify(directories, checkpoints, known_lost, unread)
 
 
-def _locate_logs(directory: Path) -> tuple[str, dict[int, Path], Path, list[str]]:
+def _locate_logs(directory: Path) -> tuple[str, dict[int, Path], Path, list[str], list[int]]:
     """Locate the audit logs in ``directory``, which is an audit export or a pool's data directory.
 
     Returns:
-        The pool ID, each partition's log directory, the path of the pool owner's root certificate, and the
-        checkpoints (signed summaries of the logs) that the pool recorded in etcd. Only an export contains
-        those checkpoints, so the list is empty for a data directory.
+        The pool ID, each partition's log directory, the path of the pool owner's root certificate, the
+        checkpoints (signed summaries of the logs) that the pool recorded in etcd, and the partitions that
+        could not be exported. Both lists are empty for a data directory.
     """
     try:
         if (directory / EXPORT_FILE).is_file():
             document = parse_json(read_bounded(directory / EXPORT_FILE, FILE_BYTES_MAX))
             # Do not take the list of partitions from the export, which could omit one.
             logs = {index: partition_directory(directory, index) for index in _PARTITIONS}
-            return _pool_id(document), logs, directory / ROOT_FILE, list(document["audit_checkpoints"])
+            pool_id = _pool_id(document)
+            missing = document.get("missing_partitions", [])
+            unread = [index for index in _PARTITIONS if index in missing and not logs[index].exists()]
+            return pool_id, logs, directory / ROOT_FILE, list(document["audit_checkpoints"]), unread
         document = parse_json(read_bounded(directory / "pool.json", FILE_BYTES_MAX))
         logs = {index: _audit_directory(directory, index) for index in _PARTITIONS}
-        return _pool_id(document), logs, root_file(directory), []
+        return _pool_id(document), logs, root_file(directory), [], []
     except (OSError, ValueError, LookupError, TypeError):
         fail(f"{directory} is neither an export of audit logs nor a pool", "mhsm audit export --help")
 
@@ -348,6 +389,7 @@ def _report(
         document = {
             "ok": result.ok and not not_lost,
             "root_checked": root_checked,
+            "missing_partitions": result.unread,
             "anchors": result.anchors,
             "anchors_before_first_record": result.anchors_before,
             "logs": [
@@ -402,6 +444,15 @@ def _report(
             for line in _limitations(result, root_checked=root_checked):
                 echo(line)
         return
+    unread = [f"the log of partition {index} was not read" for index in result.unread]
+    if not result.findings:
+        fail(
+            f"the verification is incomplete: {'; '.join(unread)}",
+            "mhsm status\nwhen every partition is back in service, verify the pool or a new export",
+            UNREACHABLE,
+        )
+    for line in unread:
+        echo(line, err=True)
     for finding, count in Counter(result.findings).items():
         where = f"partition {finding.partition}" if finding.partition >= 0 else "all partitions"
         times = f" ({count} times)" if count > 1 else ""

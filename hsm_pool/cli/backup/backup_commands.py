@@ -53,9 +53,9 @@ def backup_group() -> None:
 
 @backup_group.command("create")
 @_output_option
-@partition_option(default=0, show_default=True, help="Partition that takes the backup.")
+@partition_option(help="Partition that takes the backup; by default the first one that is in service.")
 @as_administrator
-def create(output: str, partition: int, common: CommonOptions) -> None:
+def create(output: str, partition: int | None, common: CommonOptions) -> None:
     """Take a full backup. To resume an interrupted backup, run the command again with the same --output.
 
     The backup contains the pool's keys and roles, its vaults with their contents, and the Payment HSM's local

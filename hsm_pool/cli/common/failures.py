@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import click
+
 from hsm_pool.cli.common import inactive_pool, programs
 from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, QUORUM, UNKNOWN, UNREACHABLE, VERIFICATION, Failure
-from hsm_pool.cli.common.suggestions import hints_for_error, quote
+from hsm_pool.cli.common.suggestions import hints_for_error, quote, with_pool_options
 from hsm_pool.client.connection import NoClient, NoConnection, NotAClientDirectory, PoolStarting
 from hsm_pool.client.errors import NoResponse, PoolUnreachable, SignatureInvalid
+from hsm_pool.client.outages import UNAVAILABLE_PARTITION
 from hsm_pool.cloud.client import CloudError, OutcomeUnknown
 from hsm_pool.errors import (
     AlreadyActivated,
@@ -21,6 +24,7 @@ from hsm_pool.errors import (
     NotActivated,
     NotTestingPool,
     Overloaded,
+    PartitionDrained,
     PoolLocked,
     RestoreState,
     ShareRefused,
@@ -86,6 +90,10 @@ def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME
     if isinstance(error, FileNotFoundError) and error.filename == "setpriv":
         return programs.not_found("setpriv")
     failure = _failure_of(error, request_id, key)
+    if isinstance(error, MHSMError) and UNAVAILABLE_PARTITION in error.metadata:
+        index = error.metadata[UNAVAILABLE_PARTITION]
+        failure = failure.with_message(f"partition {index}: {failure.message}")
+        failure.next_steps += "\n" + with_pool_options(_outage_hints(error, index))
     failure.details = tuple(getattr(error, "__notes__", ()))
     if isinstance(error, CloudError):
         failure.reason, failure.definite = error.error.get("code", ""), not isinstance(error, OutcomeUnknown)
@@ -96,6 +104,16 @@ def failure_of(error: Exception, request_id: str | None = None, key: str = "NAME
     if isinstance(error, MHSMError) and "fault_id" in error.metadata:
         failure.next_steps = f"mhsm fault list\nmhsm fault clear\n{failure.next_steps}"
     return failure
+
+
+def _outage_hints(error: MHSMError, index: str) -> str:
+    hints = [f"retry when partition {index} is back in service"]
+    if isinstance(error, PartitionDrained):
+        hints.append(f"mhsm-fabric resume {quote(index)}")
+    context = click.get_current_context(silent=True)
+    if context and context.params.get("attempt_file"):
+        hints.append("a ceremony cannot move: to continue without that partition, start a new ceremony")
+    return "\n".join(hints)
 
 
 def _failure_of(error: Exception, request_id: str | None, key: str) -> Failure:

@@ -14,7 +14,6 @@ import click
 
 from hsm_pool.client.connection import NoClient, NoConnection
 from hsm_pool.errors import MHSMError
-from hsm_pool.limits import PARTITIONS
 from mhsm.security_domain.v1 import security_domain_pb2
 
 RECOVER: Final = (
@@ -55,11 +54,8 @@ def _find_ceremony(data_dir: Path) -> security_domain_pb2.Ceremony | None:
     from hsm_pool.client.pool import Pool  # slow: it imports grpc
 
     with (
-        suppress(NoConnection, NoClient, OSError),
+        suppress(NoConnection, NoClient, OSError, MHSMError),
         Pool.connect(data_dir, "administrator", timeout_seconds=_QUERY_SECONDS) as pool,
     ):
-        for index in range(PARTITIONS):
-            with suppress(MHSMError):
-                if ceremony := pool.get_ceremony(index):
-                    return ceremony
+        return pool.get_ceremony()
     return None

@@ -68,7 +68,10 @@ def send(request: str, host_name: str, partition: int | None, data_dir: Path, as
         with PaymentHost(connection, host_name, partition=partition) as host:
             response = host.command(message.encode("latin-1")).decode("latin-1")
     except OSError as error:
-        fail(f"the Payment HSM did not respond: {error.strerror or error}", "mhsm status", UNREACHABLE)
+        target = "the Payment HSM"
+        if partition is not None:
+            target += f" at partition {partition}"
+        fail(f"{target} did not respond: {error.strerror or error}", "mhsm status", UNREACHABLE)
     result = explain(message, response)
     lines = [f"request {_show(message[:2])}: {result['title']}", *_table(result["request"])]
     if bad := result["malformed"]:

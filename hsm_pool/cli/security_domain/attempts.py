@@ -9,21 +9,17 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import click
 from cryptography import x509
-from cryptography.hazmat.primitives.asymmetric import rsa
 
-from hsm_pool.cli.common.exit_codes import QUORUM, USAGE, fail
+from hsm_pool.cli.common.exit_codes import QUORUM, fail
 from hsm_pool.cli.common.files import write_new
 from hsm_pool.cli.common.input_files import errors_for_file, fail_on_parse_error, read_bounded, read_value
 from hsm_pool.cli.common.options import EXISTING_FILE, NEW_FILE, partition_option
-from hsm_pool.cli.common.prompts import has_terminal
-from hsm_pool.cli.common.terminal import escape
 from hsm_pool.cli.security_domain import evidence_files
 from hsm_pool.cli.security_domain.ceremony_progress import purpose, stage
 from hsm_pool.cli.security_domain.evidence_files import Anchors
@@ -49,17 +45,11 @@ attempt_option = click.option(
 )
 
 ceremony_partition_option = partition_option(
-    default=0,
-    show_default=True,
-    help="Partition to send the request to. A ceremony runs on the partition that started it.",
+    help="Partition that runs the ceremony; by default the first one that is in service."
 )
 azure_output_option = click.option(
     "--azure-output", type=NEW_FILE, help="Also write the security domain to this file, in Azure's format."
 )
-
-
-class _Encrypted(Exception):
-    pass
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,33 +193,6 @@ def require_share(
             QUORUM,
         )
     return officer
-
-
-def unencrypted_key(path: Path) -> rsa.RSAPrivateKey | None:
-    """Load an officer's key without prompting. Return None if it is encrypted, and exit if it is no key."""
-
-    def decline() -> bytes:
-        raise _Encrypted
-
-    with errors_for_file(path), suppress(_Encrypted):
-        return officers.load_private_key(read_bounded(path, officers.FILE_BYTES_MAX), decline)
-    return None
-
-
-def private_key(path: Path, prompt: str = "passphrase") -> rsa.RSAPrivateKey:
-    """Load an officer's private key, prompting at the terminal for its passphrase if it is encrypted."""
-
-    def ask() -> bytes:
-        if not has_terminal():
-            fail(
-                f"{path} is encrypted, and there is no terminal to ask for its passphrase",
-                "run the command at a terminal",
-                USAGE,
-            )
-        return str(click.prompt(escape(prompt), hide_input=True, err=True)).encode()
-
-    with errors_for_file(path):
-        return officers.load_private_key(read_bounded(path, officers.FILE_BYTES_MAX), ask)
 
 
 def officer_names(domain_file: bytes) -> dict[str, str]:

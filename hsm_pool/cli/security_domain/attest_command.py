@@ -9,6 +9,7 @@ from pathlib import Path
 import click
 
 from hsm_pool import limits
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import fail_on_parse_error, read_value
 from hsm_pool.cli.common.options import (
@@ -20,6 +21,7 @@ from hsm_pool.cli.common.options import (
 )
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options, decode, encode
+from hsm_pool.client.outages import Outages
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.attestation.claims import Claims
 from hsm_pool.partition.attestation.evidence import client_report_data
@@ -48,18 +50,24 @@ def attest(
     trust: AnchorOptions,
     common: CommonOptions,
 ) -> None:
-    """Show and verify each partition's attestation evidence: its identity, code and keys."""
+    """Show and verify each partition's attestation evidence: its identity, code and keys.
+
+    If a partition does not respond, the others are still verified, and the exit code is 5.
+    """
     if evidence_file and (output or partition is not None or not nonce_text):
         raise click.UsageError("--verify needs --nonce and cannot be combined with --output or --partition")
     refuse_existing(output)
     nonce = _nonce(nonce_text)
+    outages = Outages(index for index in range(PARTITIONS) if partition in {None, index})
     if evidence_file:
         by_partition = _read(evidence_file)
     else:
-        indexes = range(PARTITIONS) if partition is None else [partition]
+        by_partition = {}
         # Connect before loading the roots, so that a missing pool is the error that gets reported.
         with common.connect() as pool:
-            by_partition = {index: pool.evidence(index, nonce) for index in indexes}
+            for index in outages.available:
+                with outages.tolerate(index):
+                    by_partition[index] = pool.evidence(index, nonce)
     anchors = Anchors.load(common.data_dir, trust)
     data = client_report_data(nonce)
     verified = [
@@ -71,7 +79,8 @@ def attest(
         write_new(output, json.dumps({"evidence": content}, indent=2).encode() + b"\n", 0o644)
     common.report(
         {
-            "verified": True,
+            "verified": not outages.errors,
+            "missing_partitions": list(outages.errors),
             "nonce": nonce.hex(),
             "root_words": anchors.words,
             "partitions": [
@@ -94,6 +103,14 @@ def attest(
         ],
         next_steps=f"mhsm attest --verify {quote(output)} --nonce {nonce.hex()}" if output else "",
     )
+    if outages.errors:
+        fail(
+            "; ".join(
+                f"partition {index} was not attested: {error}" for index, error in outages.errors.items()
+            ),
+            "mhsm status\nretry when every partition is back in service, or select one with --partition",
+            UNREACHABLE,
+        )
 
 
 def _lines(claims: Claims, firmware_version: int | None) -> list[str]:

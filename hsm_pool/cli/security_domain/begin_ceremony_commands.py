@@ -35,6 +35,7 @@ from hsm_pool.cli.security_domain.ceremony_progress import (
     purpose,
     submit_share,
 )
+from hsm_pool.cli.security_domain.officer_keys import OFFICER_FILE
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
@@ -54,7 +55,7 @@ _attempt_output_option = functools.partial(
 _officers = click.option(
     "--officer",
     "certificate_files",
-    type=EXISTING_FILE,
+    type=OFFICER_FILE,
     multiple=True,
     required=True,
     help="Certificate of an officer, PEM or DER. For 3 to 10 officers, repeat the option or list the files.",
@@ -143,7 +144,7 @@ def download(
     attempt_output: Path,
     azure_output: Path | None,
     request_id: str,
-    partition: int,
+    partition: int | None,
     common: CommonOptions,
 ) -> None:
     """Create the security domain. The pool becomes active when every officer has submitted a share.
@@ -156,6 +157,7 @@ def download(
     request_id = request_id or str(uuid.uuid4())
     echo(f"request id {request_id} (retry with it if the response is lost)", err=True)
     with common.connect() as pool:
+        partition = pool.choose_partition(partition)
         require_no_ceremony(pool, set(range(PARTITIONS)) - {partition})
         with report_interruption(partition, f"or retry the download with --request-id {request_id}"):
             ceremony = pool.download_security_domain(certificates, required, request_id, partition)
@@ -215,7 +217,7 @@ def download(
 @common_options
 def init_recovery(
     domain_file: Path | None,
-    partition: int,
+    partition: int | None,
     output: Path,
     exchange_certificate_output: Path | None,
     common: CommonOptions,
@@ -226,7 +228,7 @@ def init_recovery(
 
 def begin_recovery(
     common: CommonOptions,
-    partition: int,
+    partition: int | None,
     output: Path,
     domain_file: Path | None,
     exchange_certificate_output: Path | None = None,
@@ -243,7 +245,12 @@ def begin_recovery(
     elif domain_file and azure_document.is_document(file):
         next_steps = submit_share(output, domain_file) + " --officer-certificate OFFICER.crt"
     ceremony = _begin(
-        common, partition, output, lambda pool: pool.init_recovery(partition, file), next_steps, domain_file
+        common,
+        partition,
+        output,
+        lambda pool, index: pool.init_recovery(index, file),
+        next_steps,
+        domain_file,
     )
     if exchange_certificate_output:
         pem = officers.certificate_pem(exchange_certificate(ceremony))
@@ -256,9 +263,9 @@ def begin_recovery(
 @_attempt_output_option("--output")
 @ceremony_partition_option
 @common_options
-def verify(partition: int, output: Path, common: CommonOptions) -> None:
+def verify(partition: int | None, output: Path, common: CommonOptions) -> None:
     """Start a read-only ceremony that tests whether a quorum of officers can decrypt the security domain."""
-    _begin(common, partition, output, lambda pool: pool.verify_security_domain(partition))
+    _begin(common, partition, output, Pool.verify_security_domain)
 
 
 @click.command(
@@ -272,7 +279,11 @@ def verify(partition: int, output: Path, common: CommonOptions) -> None:
 @ceremony_partition_option
 @common_options
 def rotate_shares(
-    certificate_files: tuple[Path, ...], required: int, partition: int, output: Path, common: CommonOptions
+    certificate_files: tuple[Path, ...],
+    required: int,
+    partition: int | None,
+    output: Path,
+    common: CommonOptions,
 ) -> None:
     """Start a ceremony that splits the existing security domain secret among new officers.
 
@@ -281,7 +292,7 @@ def rotate_shares(
     secret from an old security-domain file.
     """
     certificates = _certificates(certificate_files, required)
-    _begin(common, partition, output, lambda pool: pool.rotate_shares(certificates, required, partition))
+    _begin(common, partition, output, lambda pool, index: pool.rotate_shares(certificates, required, index))
 
 
 @click.command("new-generation", cls=_OfficersCommand)
@@ -291,7 +302,11 @@ def rotate_shares(
 @ceremony_partition_option
 @common_options
 def new_generation(
-    certificate_files: tuple[Path, ...], required: int, partition: int, output: Path, common: CommonOptions
+    certificate_files: tuple[Path, ...],
+    required: int,
+    partition: int | None,
+    output: Path,
+    common: CommonOptions,
 ) -> None:
     """Start replacing the security domain. This is the only ceremony that revokes old shares.
 
@@ -300,14 +315,7 @@ def new_generation(
     backup afterwards.
     """
     certificates = _certificates(certificate_files, required)
-    next_steps = fetch_file(partition)
-    _begin(
-        common,
-        partition,
-        output,
-        lambda pool: pool.new_generation(certificates, required, partition),
-        next_steps,
-    )
+    _begin(common, partition, output, lambda pool, index: pool.new_generation(certificates, required, index))
 
 
 def _certificates(paths: tuple[Path, ...], required: int) -> list[bytes]:
@@ -316,22 +324,25 @@ def _certificates(paths: tuple[Path, ...], required: int) -> list[bytes]:
 
 def _begin(
     common: CommonOptions,
-    partition: int,
+    partition: int | None,
     output: Path,
-    begin: Callable[[Pool], security_domain_pb2.Ceremony],
+    begin: Callable[[Pool, int], security_domain_pb2.Ceremony],
     next_steps: str = "",
     domain_file: Path | None = None,
 ) -> security_domain_pb2.Ceremony:
     refuse_existing(output)
     with common.connect() as pool:
+        partition = pool.choose_partition(partition)
         require_no_ceremony(pool, range(PARTITIONS))
         with report_interruption(partition):
-            ceremony = begin(pool)
+            ceremony = begin(pool, partition)
             write_attempt(output, ceremony, common.data_dir)
     keys = {
         "exchange key": ceremony.exchange_public_key,
         "exchange certificate": exchange_certificate(ceremony),
     }
+    if ceremony.purpose == security_domain_pb2.CEREMONY_PURPOSE_NEW_GENERATION:
+        next_steps = fetch_file(partition)
     if not next_steps and not ceremony.required:
         next_steps = _restore_blob(output)
     common.report(

@@ -24,6 +24,12 @@ from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain import ceremony_progress
+from hsm_pool.cli.security_domain.officer_keys import (
+    TOKENS_UNSUPPORTED,
+    PasswordFiles,
+    is_token_uri,
+    password_file_option,
+)
 from hsm_pool.client import audit_calls
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.pool import Pool
@@ -106,6 +112,7 @@ def list_plans(as_json: bool) -> None:
     type=EXISTING_FILE,
     help='Answers for an unattended run: {"parameters": {NAME: VALUE}, "confirm": ["continue", ...]}.',
 )
+@password_file_option
 @data_directory_option
 @json_option
 @click.pass_context
@@ -115,6 +122,7 @@ def run(
     output_file: Path | None,
     dry_run: bool,
     answers_file: Path | None,
+    passwords: PasswordFiles,
     data_dir: Path,
     as_json: bool,
 ) -> None:
@@ -125,6 +133,8 @@ def run(
     A security-domain ceremony that the plan started but did not finish stays open, and is reported at the
     end.
     """
+    if not all(file.is_file() for file in passwords.files.values()):
+        raise click.UsageError("--password-file must be a regular file, because several steps may read it")
     try:
         plan = _find_plan(plan_name)
         answers = _read_answers(answers_file, plan) if answers_file else None
@@ -133,7 +143,7 @@ def run(
             return
         if output_file is None:
             raise click.UsageError("give --output or --dry-run")
-        context.exit(_run(plan, answers, output_file, data_dir, as_json=as_json))
+        context.exit(_run(plan, answers, passwords, output_file, data_dir, as_json=as_json))
     except PlanRefused as error:
         fail(f"{plan_name}: {error}", "mhsm ceremony run --help", exit_codes.USAGE)
     except IdentityRefused as error:
@@ -143,7 +153,13 @@ def run(
 
 
 def _run(
-    plan: Plan, answers: dict[str, Any] | None, output_file: Path, data_dir: Path, *, as_json: bool
+    plan: Plan,
+    answers: dict[str, Any] | None,
+    passwords: PasswordFiles,
+    output_file: Path,
+    data_dir: Path,
+    *,
+    as_json: bool,
 ) -> int:
     _refuse_used_name(output_file)
     connection = load_connection(data_dir)
@@ -191,7 +207,7 @@ def _run(
         fsync_path(output_file.parent)
 
     before = _active_attempts(connection)
-    outcome = Runner(plan, steps, console, interaction).run(
+    outcome = Runner(plan, steps, console, interaction, passwords.arguments).run(
         journal, identity, write, lambda: audit_calls.newest_checkpoints(connection)
     )
     digest = transcript.sha256(outcome.transcript)
@@ -360,6 +376,13 @@ def _data_directory(data_dir: Path) -> str:
     return check_value(Parameter(DATA_DIRECTORY, "", "path", None), str(data_dir.absolute()))
 
 
+def _check_parameter(parameter: Parameter, value: str) -> str:
+    # Reject a token's URI before it is displayed and recorded, because it may contain a PIN.
+    if parameter.kind == "path" and is_token_uri(value):
+        raise PlanRefused(f"parameter {parameter.name}: {TOKENS_UNSUPPORTED}")
+    return check_value(parameter, value)
+
+
 def _ask(terminal: TerminalInteraction, parameter: Parameter) -> str:
     """Prompt the user for the value of a ceremony plan's parameter, repeating until the value is valid."""
     default = f" [{parameter.default}]" if parameter.default is not None else ""
@@ -368,7 +391,7 @@ def _ask(terminal: TerminalInteraction, parameter: Parameter) -> str:
         if answer is None:
             raise click.Abort
         try:
-            return check_value(parameter, answer.strip() or parameter.default or "")
+            return _check_parameter(parameter, answer.strip() or parameter.default or "")
         except PlanRefused as error:
             echo(str(error), err=True)
 
@@ -379,7 +402,7 @@ def _parameter_values(plan: Plan, values: Mapping[str, str]) -> dict[str, str]:
     for parameter in plan.parameters:
         value = values.get(parameter.name, parameter.default)
         if value is not None:
-            given[parameter.name] = check_value(parameter, value)
+            given[parameter.name] = _check_parameter(parameter, value)
     return given
 
 

@@ -19,13 +19,11 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain.attempts import (
     attempt_option,
     certificates,
-    private_key,
     read_attempt,
     require_evidence,
     require_own_pool,
     require_share,
     to_document,
-    unencrypted_key,
 )
 from hsm_pool.cli.security_domain.begin_ceremony_commands import begin_recovery
 from hsm_pool.cli.security_domain.ceremony_progress import (
@@ -35,6 +33,12 @@ from hsm_pool.cli.security_domain.ceremony_progress import (
     submit_share,
 )
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options
+from hsm_pool.cli.security_domain.officer_keys import (
+    OFFICER_FILE,
+    OfficerKey,
+    PasswordFiles,
+    password_file_option,
+)
 from security_domain import container
 from security_domain.azure import document as azure_document
 from security_domain.azure.items import DOCUMENT_BYTES_MAX
@@ -53,11 +57,12 @@ from security_domain.errors import SecurityDomainError, SubmissionRefused
 @click.option(
     "--officer",
     "officer_files",
-    type=(EXISTING_FILE, EXISTING_FILE),
+    type=(OFFICER_FILE, OFFICER_FILE),
     multiple=True,
     required=True,
     help="Certificate and key of an officer; repeat for a quorum.",
 )
+@password_file_option
 @click.option("--output", type=NEW_FILE, required=True, help="The restore blob to create.")
 @anchor_options
 @common_options
@@ -65,6 +70,7 @@ def restore_blob(
     azure_file: Path,
     attempt_file: Path,
     officer_files: tuple[tuple[Path, Path], ...],
+    passwords: PasswordFiles,
     output: Path,
     trust: AnchorOptions,
     common: CommonOptions,
@@ -94,10 +100,9 @@ def restore_blob(
         require_share(azure_file, parsed, path, der).thumbprint: path
         for path, der in zip(paths, ders, strict=True)
     }
-    for _, key_file in officer_files:
-        unencrypted_key(key_file)
+    key_files = [OfficerKey(path, passwords) for _, path in officer_files]
     echo(*fingerprints, err=True)
-    keys = [private_key(key_file, f"passphrase of {key_file}") for _, key_file in officer_files]
+    keys = [key_file.load(f"passphrase of {key_file.path}") for key_file in key_files]
     try:
         blob = make_restore_blob(parsed, list(zip(keys, ders, strict=True)), exchange)
     except SubmissionRefused as error:
@@ -144,7 +149,7 @@ def upload(
     a recovery that init-recovery started.
     """
     if domain_file and attempt_output and not (blob_file or attempt_file):
-        begin_recovery(common, partition=0, output=attempt_output, domain_file=domain_file)
+        begin_recovery(common, partition=None, output=attempt_output, domain_file=domain_file)
     elif blob_file and attempt_file and not (domain_file or attempt_output):
         _upload_blob(attempt_file, blob_file, common)
     else:

@@ -35,6 +35,8 @@ from hsm_pool.limits import PARTITIONS
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain.fingerprints import words
 
+_NO_CEREMONY = "no ceremony is under way"  # ceremony plans, including users' copies, expect this text
+
 
 @click.group(
     "security-domain",
@@ -57,7 +59,7 @@ def security_domain_group() -> None:
 @security_domain_group.command("rotate-kek")
 @ceremony_partition_option
 @common_options
-def rotate_kek(partition: int, common: CommonOptions) -> None:
+def rotate_kek(partition: int | None, common: CommonOptions) -> None:
     """Rotate the key that encrypts the pool's stored records. No officers are needed.
 
     Records that are written afterwards use the new key. The command is rejected while a ceremony is in
@@ -79,13 +81,13 @@ def rotate_kek(partition: int, common: CommonOptions) -> None:
     type=NEW_FILE,
     help="Also write the ceremony's attempt file, in case the original was lost.",
 )
-@ceremony_partition_option
+@partition_option(help="Partition that runs the ceremony; by default the command finds it.")
 @common_options
 def fetch_file(
     output: Path,
     azure_output: Path | None,
     attempt_output: Path | None,
-    partition: int,
+    partition: int | None,
     common: CommonOptions,
 ) -> None:
     """Write the security-domain file from which officers decrypt their shares in the ongoing ceremony.
@@ -97,8 +99,11 @@ def fetch_file(
     with common.connect() as pool:
         ceremony = pool.get_ceremony(partition)
     if ceremony is None:
+        where = "this partition"
+        if partition is None:
+            where = "any partition that responds"
         fail(
-            "no ceremony is in progress at this partition: the file can only be fetched during one",
+            f"no ceremony is in progress at {where}: the file can only be fetched during one",
             "mhsm security-domain verify --output ATTEMPT.json\n"
             "then fetch the file, and cancel the ceremony if you do not need it",
         )
@@ -137,7 +142,7 @@ def fetch_file(
 def status(common: CommonOptions) -> None:
     """Show the ceremonies in progress, the accepted shares, and the next step.
 
-    The exit code is 5 if a partition did not respond, because the output may then be missing a ceremony.
+    A partition that does not respond is named. The exit code is 5 if more than one does not respond.
     """
     with common.connect() as pool:
         ceremonies = ceremony_progress.active_ceremonies(pool)
@@ -157,12 +162,11 @@ def status(common: CommonOptions) -> None:
         for officer in ceremony.accepted_officers:
             lines.append(f"  accepted: officer {officer}  {names.get(officer, '')}".rstrip())
         next_steps = ceremony_progress.next_command(ceremony)
-    common.report(
-        {"ceremonies": entries},
-        text=lines or "no ceremony is under way",  # ceremony plans, including users' copies, expect this text
-        next_steps=next_steps or "mhsm status",
-    )
-    if any(isinstance(ceremony, str) for ceremony in ceremonies.values()):
+    missing = sum(isinstance(ceremony, str) for ceremony in ceremonies.values())
+    if missing == len(ceremonies) == 1:
+        lines.append(f"{_NO_CEREMONY} at the other partitions")
+    common.report({"ceremonies": entries}, text=lines or _NO_CEREMONY, next_steps=next_steps or "mhsm status")
+    if missing > 1:
         click.get_current_context().exit(UNREACHABLE)
 
 

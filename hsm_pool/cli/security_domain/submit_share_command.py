@@ -25,15 +25,19 @@ from hsm_pool.cli.security_domain.attempts import (
     attempt_option,
     certificates,
     officer_names,
-    private_key,
     read_attempt,
     require_evidence,
     require_own_pool,
     require_share,
     to_document,
-    unencrypted_key,
 )
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options
+from hsm_pool.cli.security_domain.officer_keys import (
+    OFFICER_FILE,
+    OfficerKey,
+    PasswordFiles,
+    password_file_option,
+)
 from hsm_pool.errors import CeremonyState, PermissionDenied
 from mhsm.security_domain.v1 import security_domain_pb2
 from security_domain import container, submission
@@ -64,11 +68,17 @@ _RIGHT_FILE = (
     type=EXISTING_FILE,
     help="The security-domain file, in the native or Azure format.",
 )
-@click.option("--officer-key", "key_file", type=EXISTING_FILE, help="File with the officer's private key.")
+@click.option(
+    "--officer-key",
+    "key_file",
+    type=OFFICER_FILE,
+    help="File with the officer's private key: PEM, DER, OpenSSH or PKCS #12.",
+)
+@password_file_option
 @click.option(
     "--officer-certificate",
     "certificate_file",
-    type=EXISTING_FILE,
+    type=OFFICER_FILE,
     help="The officer's certificate. Required if the security-domain file is in Azure's format, "
     "which holds no certificates.",
 )
@@ -88,6 +98,7 @@ def submit_share(
     attempt_file: Path,
     domain_file: Path | None,
     key_file: Path | None,
+    passwords: PasswordFiles,
     certificate_file: Path | None,
     output: Path | None,
     submission_file: Path | None,
@@ -101,7 +112,7 @@ def submit_share(
     verified first. The evidence must prove that the key is held by a partition of the pool whose root
     certificates you trust (--platform-root and --owner-root, or those in --data-dir). Before anything is
     decrypted or sent, the ceremony's purpose and any new officers are shown, and at a terminal you confirm
-    them. You are prompted for the passphrase of an encrypted key.
+    them. Without --password-file, you are prompted for the passphrase of an encrypted key.
 
     An officer on an offline machine writes the submission to a file with --output, and an administrator
     submits that file later with --submission.
@@ -113,6 +124,8 @@ def submit_share(
                 "--submission cannot be combined with --security-domain, --officer-key, "
                 "--officer-certificate or --output"
             )
+        if passwords.files:
+            raise click.UsageError("--password-file needs --officer-key")
         submitted = read_json(submission_file, submission.SUBMISSION_BYTES_MAX)
         require_own_pool(attempt_file, attempt, common.data_dir)
         _require_in_progress(attempt, common)
@@ -129,7 +142,7 @@ def submit_share(
                 _require_in_progress(attempt, common)
             _confirm([*fingerprints, *lines], yes=yes)
 
-        submitted = _make_submission(attempt, domain_file, key_file, certificate_file, confirm)
+        submitted = _make_submission(attempt, domain_file, key_file, passwords, certificate_file, confirm)
     if output:
         write_new(output, submitted)
         common.report(
@@ -168,6 +181,7 @@ def _make_submission(
     attempt: Attempt,
     domain_file: Path,
     key_file: Path,
+    passwords: PasswordFiles,
     certificate_file: Path | None,
     confirm: Callable[[list[str]], None],
 ) -> bytes:
@@ -191,7 +205,9 @@ def _make_submission(
             "check --officer-certificate and --officer-key",
             QUORUM,
         )
-        key = _confirmed_key(key_file, [officer], wrong_key, lambda: confirm(_purpose_lines(attempt)))
+        key = _confirmed_key(
+            OfficerKey(key_file, passwords), [officer], wrong_key, lambda: confirm(_purpose_lines(attempt))
+        )
         with errors_for_file(domain_file):
             return azure_submission.make_submission(parsed, key, certificate, *binding)
     with errors_for_file(domain_file, _DOMAIN_FILE_HINT):
@@ -210,21 +226,21 @@ def _make_submission(
     )
     holders = [parse_officer(entry.certificate_der) for entry in domain.officers]
     lines = [f"security-domain file: {words(file)}", *_purpose_lines(attempt, file)]
-    key = _confirmed_key(key_file, holders, wrong_key, lambda: confirm(lines))
+    key = _confirmed_key(OfficerKey(key_file, passwords), holders, wrong_key, lambda: confirm(lines))
     with errors_for_file(domain_file):
         return submission.make_submission(file, key, *binding)
 
 
 def _confirmed_key(
-    key_file: Path, holders: list[Officer], wrong_key: Failure, confirm: Callable[[], None]
+    key_file: OfficerKey, holders: list[Officer], wrong_key: Failure, confirm: Callable[[], None]
 ) -> rsa.RSAPrivateKey:
     """Return the key of one of ``holders``. A passphrase is requested only after the confirmation."""
     public_keys = [holder.public_key for holder in holders]
-    key = unencrypted_key(key_file)
+    key = key_file.unencrypted
     if key and key.public_key() not in public_keys:
         raise wrong_key
     confirm()
-    key = key or private_key(key_file)
+    key = key_file.load()
     if key.public_key() not in public_keys:
         raise wrong_key
     return key

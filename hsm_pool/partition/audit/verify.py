@@ -94,9 +94,12 @@ class Report:
     A name contains the partition's boot count, so names repeat after a partition loses its disk.
     """
 
+    unread: list[int] = field(default_factory=list)
+    """The partitions whose logs were not available, and so are neither verified nor known to be lost."""
+
     @property
     def ok(self) -> bool:
-        return not self.findings
+        return not self.findings and not self.unread
 
 
 class Verifier:
@@ -119,6 +122,7 @@ class Verifier:
         directories: dict[int, Path],
         kept: Iterable[tuple[str, str]] = (),
         known_lost: Collection[str] = (),
+        unread: Collection[int] = (),
     ) -> Report:
         """Verify each audit log against its own checkpoints, the other logs and checkpoints saved elsewhere.
 
@@ -128,7 +132,10 @@ class Verifier:
                 stored).
             known_lost: Ids of logs whose loss the operator has acknowledged; their loss is not reported as a
                 problem.
+            unread: The partitions that were out of service when the logs were collected.
         """
+        self._report.unread = sorted(unread)
+        directories = {index: path for index, path in directories.items() if index not in unread}
         for partition, directory in sorted(directories.items()):
             self._collect_signers(partition, directory)
         if self._refused and not self._signers.has_keys():
@@ -143,11 +150,12 @@ class Verifier:
         for partition, why in self._refused:
             self._add_finding(partition, why)
         anchors = [*self._witness_anchors(directories), *self._external_anchors(kept)]
+        anchors = [anchor for anchor in anchors if anchor.checkpoint.partition not in unread]
         for partition in range(PARTITIONS):
             own_anchors = [anchor for anchor in anchors if anchor.checkpoint.partition == partition]
             if partition in directories:
                 self._verify_log(partition, directories[partition], own_anchors)
-            elif not own_anchors:
+            elif not own_anchors and partition not in unread:
                 self._add_finding(partition, "there is no log")
         self._report.lost = lost_logs.find(anchors, self._present, known_lost)
         for lost in self._report.lost:

@@ -38,6 +38,13 @@ OUTPUT_TEXT_TOTAL_BYTES_MAX: Final = 1024 * 1024
 
 INTERRUPTED = "interrupted"
 
+_KEY_COMMANDS: Final = {
+    ("security-domain", "submit-share"),
+    ("security-domain", "restore-blob"),
+    ("payment", "approve"),
+}
+_NEEDS_NO_PASSWORD: Final = ("--submission", "--password-file")
+
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
@@ -95,10 +102,19 @@ class _Interrupts:
 class Runner:
     """Runs the steps of one ceremony plan, and records them in a signed transcript.
 
-    ``steps`` are the plan's steps with parameters substituted.
+    ``steps`` are the plan's steps with parameters substituted. Each of ``password_files`` is passed as
+    --password-file to the commands that read an officer's key. Like a typed passphrase, it is not recorded.
     """
 
-    def __init__(self, plan: Plan, steps: Sequence[Step], console: Console, interaction: Interaction) -> None:
+    def __init__(
+        self,
+        plan: Plan,
+        steps: Sequence[Step],
+        console: Console,
+        interaction: Interaction,
+        password_files: Sequence[str] = (),
+    ) -> None:
+        self._password_options = [f"--password-file={value}" for value in password_files]
         self._plan = plan
         self._steps = steps
         self._console = console
@@ -219,8 +235,13 @@ class Runner:
 
     def _act(self, step: Step, fields: dict[str, Any], output: Output) -> None:
         if step.command:
+            words = list(step.command)
+            if step.command[1:3] in _KEY_COMMANDS and not any(
+                word.startswith(_NEEDS_NO_PASSWORD) for word in words
+            ):
+                words += self._password_options
             try:
-                command.run(step.command, self._interaction.standard_input, self._console, output)
+                command.run(words, self._interaction.standard_input, self._console, output)
             except command.CommandTimeout as error:
                 raise _StepFailed(str(error)) from None
             if output.exit_code != step.exit_code:

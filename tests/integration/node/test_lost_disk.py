@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 
+from hsm_pool.client.pool import Pool
 from hsm_pool.errors import Cause
 from mhsm.keys.v1 import keys_pb2
 from tests.support.fabric_access import drain_now, replace_now
@@ -139,9 +140,11 @@ def test_an_unlock_at_a_lost_disk_fails_and_names_another_partition(
         mhsm("up", *of_pool, check=False)
         advice = "mhsm security-domain init-recovery --partition 1 --output attempt.json"
         until(lambda: advice in mhsm("status", *of_pool, check=False).stderr, 60, "the status names another")
+        with Pool(pool.connection, "administrator") as client:
+            assert client.choose_partition() == 1
 
         attempt.unlink()
-        mhsm("security-domain", "init-recovery", "--output", str(attempt), *of_pool)
+        mhsm("security-domain", "init-recovery", "--partition", "0", "--output", str(attempt), *of_pool)
         submit(certificates[0])
         last = submit(certificates[1], check=False)
         assert (last.returncode, last.stdout) == (3, ""), last

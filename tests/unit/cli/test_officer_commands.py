@@ -172,6 +172,86 @@ def test_a_wrong_file_or_officer_exits_with_4(
     assert not (workspace.directory / "submission").exists()
 
 
+def _export(options: str, number: int, password: str) -> None:
+    command = f"openssl pkcs12 -export -in {number}.crt -inkey {number}.key -out {number}.p12 {options}"
+    subprocess.run([*command.split(), "-passout", f"pass:{password}"], check=True)
+
+
+def _submit(workspace: Workspace, key: str, password: bytes) -> Result:
+    Path("password").write_bytes(password)
+    options = ("--officer-key", key, "--password-file", "password", "--output", "submission")
+    return workspace.share("--security-domain", "domain-1", *options)
+
+
+@pytest.mark.parametrize("saved", [b"passphrase", b"passphrase\n\n", "passphrase\r\n".encode("utf-16")])
+def test_the_passphrase_is_the_first_line_of_the_password_file(workspace: Workspace, saved: bytes) -> None:
+    ended = _submit(workspace, "encrypted.key", saved)
+    assert ended.exit_code == 0, ended.stderr
+
+
+@pytest.mark.parametrize(("options", "password"), [("", " p\u00e4ss "), ("-legacy", "secret"), ("", "")])
+def test_an_officer_key_may_be_pkcs12(workspace: Workspace, options: str, password: str) -> None:
+    _export(options, 1, password)
+    ended = _submit(workspace, "1.p12", password.encode())
+    assert ended.exit_code == 0, ended.stderr
+
+
+@pytest.mark.parametrize(
+    ("key", "options", "password", "message"),
+    [
+        ("encrypted.key", "", "hunter2", "the passphrase is wrong"),
+        ("1.p12", "", "hunter2", "1.p12: the password does not open"),
+        ("1.p12", "-nokeys", "passphrase", "must contain one private key, got 0"),
+        ("pkcs11:token=card?pin-value=hunter2", "", "", "tokens and smart cards are not supported"),
+    ],
+)
+def test_an_unusable_key_is_explained_without_its_secret(
+    workspace: Workspace, key: str, options: str, password: str, message: str
+) -> None:
+    _export(options, 1, "passphrase")
+    ended = _submit(workspace, key, password.encode())
+    assert ended.exit_code != 0
+    assert message in ended.stderr
+    assert "hunter2" not in ended.output
+    assert not Path("submission").exists()
+
+
+def test_restore_blob_takes_a_password_for_each_key_and_reads_pipes(workspace: Workspace) -> None:
+    _export("", 2, "second")
+    Path("second").write_text("second\n")
+    with subprocess.Popen(["cat", "encrypted.key"], stdout=subprocess.PIPE) as pipe:
+        command = (
+            f"restore-blob --azure-file azure-1 --output blob --officer 1.crt /dev/fd/{pipe.stdout.fileno()} "
+            "--officer 2.crt 2.p12 --password-file ./2.p12=second --password-file -"
+        )
+        ended = CliRunner().invoke(
+            mhsm, ["security-domain", *workspace.options(*command.split())], "passphrase"
+        )
+    assert ended.exit_code == 0, ended.stderr
+    assert Path("blob").exists()
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("payment approve --officer-key PKCS11:pin-value=hunter2", "are not supported"),
+        ("security-domain restore-blob --officer answers pkcs11:pin-value=hunter2", "are not supported"),
+        ("ceremony run recovery --dry-run --answers answers", "are not supported"),
+        ("ceremony run recovery --password-file -", "must be a regular file"),
+        ("payment approve --password-file hunter2", "must be FILE or KEY=FILE"),
+        ("payment approve --password-file answers --password-file answers", "only one password file"),
+    ],
+)
+def test_tokens_and_invalid_password_files_are_usage_errors(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: str, message: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("answers").write_text(json.dumps({"parameters": {"officer_a_key": "pkcs11:pin-value=hunter2"}}))
+    ended = CliRunner().invoke(mhsm, command.split())
+    assert (ended.exit_code, message in ended.stderr) == (2, True), ended.stderr
+    assert "hunter2" not in ended.output
+
+
 def test_a_certificate_given_as_the_key_is_rejected_before_the_fingerprints(workspace: Workspace) -> None:
     ended = workspace.share("--security-domain", "domain-1", "--officer-key", "1.crt", "--output", "out")
     assert (ended.exit_code, ended.stderr[:12]) == (1, "mhsm: 1.crt:")

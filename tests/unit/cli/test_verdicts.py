@@ -31,16 +31,19 @@ def test_apply_check_fails_for_an_invalid_seed(tmp_path: Path, text: str) -> Non
     assert "vaults.kv1" in ended.stderr
 
 
-def test_the_ceremony_status_fails_if_a_partition_does_not_respond(
+def test_the_ceremony_status_fails_if_two_partitions_do_not_respond(
     api_pool: InProcessPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def get_ceremony(_: Pool, partition: int) -> None:
-        if partition == 2:
+        if partition > 0:
             raise Overloaded("the partition is busy")
 
     monkeypatch.setattr(Pool, "get_ceremony", get_ceremony)
     ended = CliRunner().invoke(mhsm, ["security-domain", "status", "--data-dir", str(api_pool.directory)])
-    assert (ended.exit_code, ended.stdout) == (5, "partition 2: the partition is busy\n")
+    assert (ended.exit_code, ended.stdout) == (
+        5,
+        "partition 1: the partition is busy\npartition 2: the partition is busy\n",
+    )
 
 
 def test_down_fails_if_the_supervisor_does_not_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,173 @@
+"""G8: operators can work while any one partition is out of service. The commands are in ``outage_table``."""
+
+from __future__ import annotations
+
+import json
+import re
+import signal
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import click
+import pytest
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, pkcs12
+
+from fabric_controller.cli import cli as fabric_group
+from hsm_pool.cli.main import mhsm as mhsm_group
+from hsm_pool.cli.security_domain.ceremony_commands import PLANS
+from hsm_pool.tools import development_officers
+from hsm_pool.tools.ceremony_runner.plan import read_plan
+from mhsm.enclave.v1 import enclave_pb2
+from security_domain.officers import certificate_der, certificate_pem, load_private_key
+from tests.cli import outage_table
+from tests.cli.outage_table import Step
+from tests.selection import full_only
+from tests.support import forked_cli
+from tests.support.fabric_access import drain_now, mhsm_fabric, retry_fabric_command
+from tests.support.running_pool import RunningPool, TestOfficer, until
+
+
+def _commands(command: click.Command, name: str) -> Iterator[str]:
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for child in command.list_commands(context):
+            yield from _commands(command.get_command(context, child), f"{name} {child}")
+    else:
+        yield name
+
+
+def test_every_command_is_in_the_table() -> None:
+    commands = {*_commands(mhsm_group, "mhsm"), *_commands(fabric_group, "mhsm-fabric")}
+    run = {name for name in commands for step in outage_table.STEPS if f"{step.line} ".startswith(f"{name} ")}
+    not_run = {
+        f"{group} {name}"
+        for groups in outage_table.NOT_RUN.values()
+        for group, names in groups.items()
+        for name in names.split(", ")
+    }
+    assert commands - run == not_run, "update tests/cli/outage_table.py"
+
+
+def _await_others(pool: RunningPool, down: int, state: str) -> None:
+    def is_ready(index: int) -> bool:
+        status = pool.status(index)
+        if status is None or enclave_pb2.PartitionState.Name(status.state) != f"PARTITION_STATE_{state}":
+            return False
+        return status.fresh or state != "SERVING"
+
+    until(lambda: all(map(is_ready, {0, 1, 2} - {down})), 60, f"the other partitions are {state}")
+
+
+@contextmanager
+def _outage(pool: RunningPool, kind: str, down: int) -> Iterator[None]:
+    if kind == "drained":
+        drain_now(pool, down)
+        try:
+            yield
+        finally:
+            retry_fabric_command(pool, "resume", str(down))
+        return
+    # A paused node agent restarts nothing, as if its machine were off.
+    with pool.paused(down, "node_agent", "partition", "store_member"):
+        if kind == "killed":
+            pool.signal(down, "partition", signal.SIGKILL)
+            pool.signal(down, "store_member", signal.SIGKILL)
+        yield
+
+
+def _write_inputs(officers: list[TestOfficer]) -> None:
+    for number, officer in enumerate(officers, start=1):
+        Path(f"{number}.crt").write_bytes(certificate_pem(officer.certificate_der))
+        encryption = BestAvailableEncryption(b"passphrase")
+        store = pkcs12.serialize_key_and_certificates(None, officer.key, None, None, encryption)
+        Path(f"{number}.p12").write_bytes(store)
+    Path("password").write_text("passphrase\n")
+    Path("seed.yaml").write_text("vaults: {seeded: {secrets: {db: one}}}")
+    parameters = {"security_domain": "domain", **{f"officer_{n}_key": f"{n}.p12" for n in (1, 2, 3)}}
+    confirm = ["continue"] * len(read_plan(PLANS / "yearly-proof.yaml").steps)
+    Path("answers").write_text(json.dumps({"parameters": parameters, "confirm": confirm}))
+
+
+def _run(pool: RunningPool, steps: list[Step], kind: str, down: int) -> None:
+    values = {"down": down, "last": max({0, 1, 2} - {down}), "case": f"{kind}-{down}-{len(steps)}"}
+    failures = []
+    for step in steps:
+        program, *arguments = step.line.format(**values).split()
+        ended = forked_cli.run(arguments, None) if program == "mhsm" else mhsm_fabric(pool, *arguments)
+        expected = step
+        if kind == "drained" and step.when_drained is not None:
+            expected = Step(step.line, step.when_drained)
+        output = ended.stdout + ended.stderr
+        if ended.returncode != expected.exit_code or not re.search(expected.output.format(**values), output):
+            failures.append(f"{expected} ended with {ended.returncode}:\n{output[-1000:]}")
+    assert not failures, "\n".join(failures)
+
+
+@pytest.fixture(scope="module")
+def active_pool(make_pool: Callable[..., RunningPool]) -> RunningPool:
+    pool = make_pool(attended=False, options=("--activate", "--testing", "--payment"))
+    pool.officers = [
+        TestOfficer(certificate_der(key.with_suffix(".crt").read_bytes()), load_private_key(key.read_bytes()))
+        for key in sorted((pool.directory / development_officers.DIRECTORY).glob("*.key"))
+    ]
+    return pool
+
+
+@pytest.mark.pool
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("kind", "down", "steps"),
+    [
+        ("killed", 0, "CORE"),
+        *(full_only("killed", down, "ACTIVE_POOL") for down in range(3)),
+        full_only("drained", 0, "ACTIVE_POOL"),
+        ("drained", 1, "CORE"),
+        ("drained", 2, "CORE"),
+        full_only("paused", 0, "CORE"),
+        pytest.param("paused", 0, "ACTIVE_POOL", marks=pytest.mark.soak),
+    ],
+)
+def test_operator_commands_work_without_one_partition(
+    active_pool: RunningPool,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    kind: str,
+    down: int,
+    steps: str,
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("MHSM_DATA_DIR", str(active_pool.directory))
+    _write_inputs(active_pool.officers)
+    active_pool.await_states(["SERVING"] * 3)
+    with _outage(active_pool, kind, down):
+        with active_pool.client() as client:  # a write waits for etcd's election and the old lease
+            client.create_key("outage", key_type="EC", curve="P-256")
+        _await_others(active_pool, down, "SERVING")
+        _run(active_pool, getattr(outage_table, steps), kind, down)
+
+
+@pytest.mark.pool
+@pytest.mark.slow
+@pytest.mark.full
+@pytest.mark.parametrize("down", range(3))
+def test_a_pool_is_activated_and_unlocked_without_one_partition(
+    make_pool: Callable[..., RunningPool],
+    officers: list[TestOfficer],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    down: int,
+) -> None:
+    pool = make_pool()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("MHSM_DATA_DIR", str(pool.directory))
+    _write_inputs(officers)
+    with _outage(pool, "killed", down):
+        _run(pool, outage_table.NEW_POOL, "killed", down)
+        _await_others(pool, down, "SERVING")
+        for index in {0, 1, 2} - {down}:
+            pool.signal(index, "partition", signal.SIGKILL)
+        _await_others(pool, down, "LOCKED")
+        _run(pool, outage_table.LOCKED_POOL, "killed", down)
+        _await_others(pool, down, "SERVING")
+    pool.await_states(["SERVING"] * 3)
