@@ -16,7 +16,7 @@ RUN cd /src/hsm_pool/partition/sandbox \
     && cp --remove-destination landlock.py system_calls.py /src/fabric_controller/ \
     && pip install --no-cache-dir --no-deps --no-build-isolation /src \
     && rm -rf /src
-# A directory below the optional volume, because a new pool is created under another name and then renamed.
+# A directory below the optional volume, where the volumes of earlier releases have their pool.
 ENV MHSM_DATA_DIR=/data/pool
 # The pytest option mhsm_image compares this with its own protocol.
 LABEL mhsm.pytest-protocol=1

@@ -168,6 +168,8 @@ class Connection:
     """The Payment HSM; None unless the pool was started with ``--payment``."""
     server_name: str = ""
     """The TLS server name of the endpoints for bearer tokens; "" to use each endpoint's host."""
+    failures: dict[str, int] = field(default_factory=dict)
+    """The number of consecutive failed starts of ``cloud_process`` and ``gateway``, if they run here."""
 
     @classmethod
     def to_grpc_port(cls, endpoint: str, ca_file: Path | str) -> Connection:
@@ -311,6 +313,7 @@ def load_connection(path: Path) -> Connection:
             users=value.get("users", {}),
             rest=RestConnection(**{**rest, "ca_file": str(base / rest["ca_file"])}) if rest else None,
             grpc=value.get("grpc"),
+            failures=value.get("failures", {}),
             gateway=GatewayConnection(**gateway) if gateway else None,
             payment=PaymentConnection(**value["payment"]) if value.get("payment") else None,
         )

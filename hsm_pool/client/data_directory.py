@@ -2,7 +2,7 @@
 
 ::
 
-    D/pool.json  connection.json (while it runs)  last-version  supervisor.lock  supervisor.log
+    D/pool.json  connection.json (while it runs)  inventory.json  last-version  supervisor.*
       pki/               client-ca.crt client-ca.key platform-root.crt owner-root.crt
       policy/            admission-policy.json (optional, written by the owner)
       clients/           administrator.* application.*
@@ -15,6 +15,8 @@
 
 If a pool runs on three machines, each machine has its own data directory, in which ``nodes/`` holds only that
 machine's node. Clients of such a pool use a separate directory, named "operator", which holds no node.
+
+:mod:`hsm_pool.node.files.table` lists every file, and what happens if it is lost.
 """
 
 from __future__ import annotations
@@ -119,15 +121,3 @@ def local_nodes(pool: dict[str, Any]) -> list[int]:
 
 NODE_SETTINGS = ("node.json", "partition.json")
 """Files that each node's directory must contain for the pool to start."""
-
-
-def missing_files(directory: Path, index: int) -> list[str]:
-    """Return the paths of a node's identity and settings files that are missing.
-
-    These files cannot be regenerated, and the node cannot start without them.
-    """
-    node = directory / "nodes" / str(index)
-    needed = [*NODE_SETTINGS, "pki", "platform", "owner"]
-    if any(node.parent.glob("*/firmware/root.json")):
-        needed.append("firmware/root.json")
-    return [f"nodes/{index}/{name}" for name in needed if not (node / name).exists()]

@@ -151,8 +151,8 @@ def load(directory: Path) -> CloudSettings:
         return settings_module.load(CloudSettings, directory / FILE)
     except FileNotFoundError:
         return CloudSettings()
-    except (ValueError, RecursionError) as error:
-        raise DirectoryRefused(f"{directory / FILE} is damaged: {error}") from None
+    except ValueError as error:
+        raise DirectoryRefused(str(error)) from None
 
 
 def store(directory: Path, settings: CloudSettings) -> None:

@@ -477,7 +477,10 @@ def load(kind: type[T], path: Path) -> T:
         ValueError: The file is not JSON, or a key is unknown, missing, of the wrong type or out of range.
         OSError: The file cannot be read.
     """
-    decoded: T = _decode(kind, relocate(json.loads(path.read_text(encoding="utf-8")), path), path.name)
+    try:
+        decoded: T = _decode(kind, relocate(json.loads(path.read_text(encoding="utf-8")), path), path.name)
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"{path} is invalid: {error}") from None
     return decoded
 
 

@@ -2,6 +2,7 @@
 
 - ``provisioning/`` creates a pool's directories, certificates and settings.
 - ``supervision/`` starts, isolates and restarts processes. Its ``agent`` runs a partition and an etcd member.
+- ``files/`` finds and repairs missing and damaged files in a data directory.
 - ``etcd/`` finds, installs and runs etcd.
 
 The entry points are ``supervisor`` (all processes of a machine), ``__main__`` (one node agent),

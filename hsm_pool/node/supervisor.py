@@ -37,7 +37,7 @@ from hsm_pool.client.data_directory import (
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import logs
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.settings import (
     ISSUER_TENANT,
     PAYMENT_HOST,
@@ -48,7 +48,8 @@ from hsm_pool.common.settings import (
 )
 from hsm_pool.identity.issuer_key_cache import KeyCache, stored_source
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.provisioning import ports, server_certificates
+from hsm_pool.node.files import damage, inventory, repair
+from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings, single_port_settings
 from hsm_pool.node.provisioning.machines import Machines, remote_entry
 from hsm_pool.node.supervision import ownership, region_state
@@ -75,6 +76,7 @@ _BACKOFF_SECONDS = (0.1, 5.0)
 _STOP_SECONDS = 15.0
 _KILL_SECONDS = 5.0
 _LOOP_SECONDS = 5.0
+_INVENTORY_SECONDS = 5.0
 _CONTROLLER_DELAY_SECONDS_MAX = 5.0
 _LOCK_SECONDS = 1.0
 _LOCK_POLL_SECONDS = 0.02
@@ -136,6 +138,8 @@ class Supervisor:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._directory_status = directory.stat()
+        self._damage_at_start = repair.before_start(directory)
+        self._next_inventory_at = 0.0
         self._pool = pool_settings(directory)
         self._indexes = local_nodes(self._pool)
         if not self._indexes:
@@ -149,13 +153,12 @@ class Supervisor:
         for path in (self._node(index) / name for index in self._indexes for name in _RECREATED_DIRECTORIES):
             ownership.create_if_missing(path, 0o700, None)
         cloud_file = directory / "token-issuer" / "token-issuer.json"
-        if cloud_file.is_file():
-            development_client.client_secret(cloud_file.parent)  # create it before owners are assigned
+        self._client_secret = ""
+        if cloud_file.is_file():  # create it before owners are assigned
+            self._client_secret = development_client.client_secret(cloud_file.parent)
         has_pin = cloud_file.is_file() and self._pool["format"] == POOL_FORMAT
         self._pin = pins.development_pin(directory) if has_pin else None
-        # Also before _separate, which assigns the files' owners.
         cloud = cloud_settings.load(directory)
-        server_certificates.renew(directory, self._pool["pool_id"], self._indexes, cloud.second_address)
         ports.reserve_stored(directory)  # before _separate, whose mounts can hide other pools' directories
         has_cloud = cloud_settings.is_supported(directory)
         self._cloud = LocalCloud(directory, self._partitions[0]) if has_cloud else None
@@ -272,6 +275,7 @@ class Supervisor:
             if child.due():
                 self._start(child)
         self._controller, self._not_sandboxed = self._create_controller()
+        inventory.record(self._directory)
 
     def _order_agents(self) -> None:
         if self._partitions[0].store.member_peer_urls:
@@ -293,7 +297,7 @@ class Supervisor:
         if self._region_stopped and (self._directory / region_files.ERASE_FILE).exists():
             try:
                 region_state.erase(self._directory)
-                (self._directory / region_files.ERASE_FILE).unlink()
+                remove_durably(self._directory / region_files.ERASE_FILE)
             except OSError as error:  # the region stays down, and the next round tries again
                 _log.warning("the lost region's state was not deleted", reason=error.strerror)
         return self._region_stopped != was_stopped
@@ -341,6 +345,7 @@ class Supervisor:
             changed = self._apply_region_controls() or changed
             if self._cloud:
                 self._cloud.reconcile()
+                self._update_inventory()
             children = self._children()
             for child in children:
                 # Poll only once: a child that exits just after this is cleaned up in the next iteration.
@@ -366,8 +371,14 @@ class Supervisor:
                 self._shared_port.poll([report.process_ids.get("partition") for report in self._reports])
             changed = changed and not self._write_connection()
         self._stop()
+        inventory.record(self._directory)
         (self._directory / "connection.json").unlink(missing_ok=True)
         return 0
+
+    def _update_inventory(self) -> None:
+        if time.monotonic() >= self._next_inventory_at:
+            self._next_inventory_at = time.monotonic() + _INVENTORY_SECONDS
+            inventory.record_cloud_state(self._directory)
 
     def _directory_is_gone(self) -> bool:
         try:
@@ -384,9 +395,26 @@ class Supervisor:
         return [*region, *self._cloud_process, *self._key_fetcher, *cloud]
 
     def _start(self, child: Child) -> None:
+        if needed := self._damaged_files_of(child):
+            _log.warning("cannot start process", name=child.name, reason=damage.describe(needed))
+            child.skip_start()
+            return
         self._prepare(child)
         child.start()
         self._follow(child)
+
+    def _damaged_files_of(self, child: Child) -> list[damage.Damage]:
+        """Return the files without which a child must not start, because it might use defaults instead."""
+        if child in self._agents:
+            prefix = f"nodes/{self._indexes[self._agents.index(child)]}/"
+        elif child in self._cloud_process:
+            prefix = "token-issuer/"
+        else:
+            return []
+        found = self._damage_at_start
+        if child.started_at:
+            found = damage.find(self._directory, self._pool, prefix)
+        return [each for each in found if each.stops and each.name.startswith(prefix)]
 
     def _stop(self) -> None:
         children = [*self._children(), *(self._cloud.stopping_children() if self._cloud else ())]
@@ -486,7 +514,7 @@ class Supervisor:
             "authority": settings.tokens.issuer,
             "tenant_id": ISSUER_TENANT,
             "client_id": development_client.object_id(self._pool["pool_id"], development_client.NAME),
-            "client_secret": development_client.client_secret(self._directory / "token-issuer"),
+            "client_secret": self._client_secret,
         }
 
     def _payment(self) -> dict[str, Any]:
@@ -559,6 +587,14 @@ class Supervisor:
             "ca_file": str(directory / "controller-trusted.crt"),
         }
 
+    def _failures(self) -> dict[str, int]:
+        failures = {}
+        if self._cloud_process:
+            failures["cloud_process"] = self._cloud_process[0].failures
+        if self._cloud:
+            failures["gateway"] = self._cloud.gateway_failures
+        return failures
+
     def _clients(self) -> list[str]:
         """Return the names of the clients whose certificates are stored on this machine."""
         if self._pool["format"] == POOL_FORMAT:
@@ -598,6 +634,7 @@ class Supervisor:
             "fabric_controller": self._fabric_controller(),
             **({"region_stopped": True} if self._region_stopped else {}),
             "supervisor": {"process_id": os.getpid()},
+            "failures": self._failures(),
             "users": {"separated": self._users is not None, "reason": self._not_separated},
         }
 

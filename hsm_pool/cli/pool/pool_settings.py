@@ -29,6 +29,7 @@ from hsm_pool.common.settings import (
 )
 from hsm_pool.limits import ATTESTATION_AUTHORITIES_MAX
 from hsm_pool.node.etcd import etcd_binary
+from hsm_pool.node.files import inventory
 from hsm_pool.node.provisioning import ports, stored_rest_formats
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
@@ -87,16 +88,7 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
         )
     if pool["format"] == data_directory.MACHINE_FORMAT and "etcd_binary" not in explicit:
         usable_etcd(None)  # the machine that created the directory may have had another etcd, or none
-    for index in nodes:
-        for file in data_directory.NODE_SETTINGS:
-            missing = directory / "nodes" / str(index) / file
-            if not missing.is_file():
-                fail(
-                    f"{missing} is missing",
-                    "restore the node's directory, or its pki, platform, owner and *.json: "
-                    "everything else in it can be recreated",
-                )
-        _check_partition_settings(directory / "nodes" / str(index) / "partition.json")
+    _check_settings(directory, nodes)
     rest_port = _changed_rest_port(directory, options.rest_port)
     if options.rest_formats is None:
         rest_format_options.notify_if_unset(directory)
@@ -122,15 +114,19 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
         pool_firmware.pin_root(directory, pool_firmware.first_root(options.firmware_repository))
     stored_options.store(files)
     if rest_port:
+        inventory.forget(directory, ports.REST_PORT_FILE)
         ports.set_rest_port(directory, rest_port)
 
 
-def _check_partition_settings(file: Path) -> None:
-    """Exit if the file is invalid. Users edit it, for example to raise the store's quota."""
+def _check_settings(directory: Path, nodes: list[int]) -> None:
+    """Exit if a file is invalid. Users edit them, for example to raise the store's quota."""
     try:
-        settings.load(settings.PartitionSettings, file)
+        for index in nodes:
+            settings.load(settings.PartitionSettings, directory / f"nodes/{index}/partition.json")
+        if (issuer := directory / "token-issuer/token-issuer.json").is_file():
+            settings.load(settings.TokenIssuerSettings, issuer)
     except ValueError as error:
-        fail(f"{file} is invalid: {error}", "correct the file, or restore it from a copy")
+        fail(str(error), "correct the file, or restore it from a copy")
 
 
 def _changed_rest_port(directory: Path, wanted: int | None) -> int | None:
@@ -250,6 +246,7 @@ def store_credentials(directory: Path, chosen: dict[str, str]) -> None:
         if file.is_file() and file.read_text(encoding="utf-8") == value:
             continue
         require_stopped(directory, "credentials")
+        inventory.forget(directory, f"{issuer.name}/{name}")
         write_atomically(file, value.encode())
 
 

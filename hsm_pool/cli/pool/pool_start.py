@@ -25,7 +25,6 @@ from hsm_pool.node.supervision.process_facts import supervisor_process_id
 from hsm_pool.tools.interruption import defer_signals
 
 if TYPE_CHECKING:
-    from hsm_pool.cli.pool.start_readiness import Readiness
     from hsm_pool.client.connection import Connection
     from mhsm.enclave.v1.enclave_pb2 import PartitionState
 
@@ -40,8 +39,6 @@ _PORT_SECONDS = 5.0
 """How long to wait for another process to release a port."""
 _END_SECONDS = 40.0
 _CONTROLLER_SECONDS = 10.0
-_SERVING_MIN = 2
-"""Number of partitions that a usable pool needs."""
 _MEBIBYTE = 1024 * 1024
 NEW_POOL_BYTES = 400 * _MEBIBYTE
 """Free disk space that a new pool needs: each etcd member preallocates two 64 MB log files."""
@@ -88,6 +85,9 @@ class PoolStart:
         self.joined = self._is_supervised()
         self.awaited: list[str] = []
         """The hosts of a three-machine pool's other machines, if the start waits for one of them."""
+        self.failed_node: int | None = None
+        """The one node that does not start, if any. The pool starts without it."""
+        self.node_failure = ""
 
     def begin(self) -> None:
         """Start the supervisor, which launches the pool's other processes, unless it is already running.
@@ -167,7 +167,7 @@ class PoolStart:
             first_only: Wait only for the first partition, and return only its state.
 
         Raises:
-            NotStarted: The wait timed out, or a process failed to start.
+            NotStarted: The wait timed out, or more than one node failed to start.
         """
         from hsm_pool.cli.pool.start_readiness import Readiness  # slow: imported while the supervisor starts
 
@@ -179,21 +179,55 @@ class PoolStart:
                 if connection := self._connection():
                     if region_files.condition(self._directory) != "running":
                         return []
-                    states, waits_for, awaited = readiness.check(connection, first_only=first_only)
+                    states, waits_for, awaited = readiness.check(
+                        connection,
+                        first_only=first_only and self.failed_node is None,
+                        skipped=self.failed_node,
+                    )
                     if states is not None:
                         self.awaited = list(awaited)
+                        if self.failed_node is not None and readiness.is_ready(connection, self.failed_node):
+                            self.failed_node = None
+                            self.node_failure = ""
+                            continue
                         return states
                 self.on_progress(waits_for)
                 self._check_supervisor()
-                self._check_processes(readiness)
+                self._check_processes()
                 time.sleep(_EARLY_POLL_SECONDS if elapsed < _EARLY_SECONDS else _POLL_SECONDS)
-        raise NotStarted(
+        raise self._timed_out(waits_for)
+
+    def _timed_out(self, waits_for: str) -> NotStarted:
+        return NotStarted(
             f"the pool is not ready after {self._timeout_seconds} s ({waits_for}), and is still starting; "
             "to wait longer, set MHSM_START_TIMEOUT to a number of seconds",
             f"mhsm status\nmhsm down\nlogs: {self._directory}/nodes/*/logs",
             permanent=False,
             reason=STILL_STARTING,
         )
+
+    def await_cloud(self) -> None:
+        """Wait until the cloud process and the gateway accept connections, or raise NotStarted."""
+        from hsm_pool.cli.pool.start_readiness import accepts_connections
+
+        deadline = time.monotonic() + self._timeout_seconds
+        while connection := self._connection():
+            urls = {}
+            if connection.token_issuer and "cloud_process" in connection.failures:
+                urls["cloud_process"] = connection.token_issuer["issuer"]
+            if connection.gateway:
+                urls["gateway"] = connection.gateway.proxy_url
+            silent = next((name for name, url in urls.items() if not accepts_connections(url)), None)
+            if silent is None:
+                return
+            if why := start_failures.cloud_failures(connection).get(silent):
+                raise NotStarted(why, "mhsm status", permanent=False)
+            waits_for = f"the {silent.replace('_', ' ')} does not respond"
+            if time.monotonic() > deadline:
+                raise self._timed_out(waits_for)
+            self.on_progress(waits_for)
+            self._check_supervisor()
+            time.sleep(_EARLY_POLL_SECONDS)
 
     @contextmanager
     def starting_controller(self) -> Iterator[None]:
@@ -264,23 +298,25 @@ class PoolStart:
         except NoConnection:
             return None
 
-    def _check_processes(self, readiness: Readiness) -> None:
+    def _check_processes(self) -> None:
         connection = self._connection()
         if connection is None:
             return
         lost = start_failures.explain_lost_pool(connection)
         if lost:
             raise NotStarted(lost, f"{start_failures.RECOVER}\nmhsm down", permanent=False)
-        why = start_failures.process_failure(connection)
-        if why is None:
+        failed = start_failures.failed_nodes(connection)
+        if not failed or failed == [self.failed_node]:
             return
-        ready = readiness.count_ready(connection)
-        check_disk_space(
-            self._directory, _MEBIBYTE
-        )  # a full disk would be the real cause of any logged error
-        # Keep one machine of three running, so that its partition can be replaced from the first one.
-        useful = ready >= _SERVING_MIN or not all(entry.is_here for entry in connection.partitions)
-        raise NotStarted(why, "mhsm status" if useful else "", permanent=not useful)
+        why = start_failures.process_failure(connection) or ""
+        check_disk_space(self._directory, _MEBIBYTE)  # a full disk would be the cause of any logged error
+        if not all(entry.is_here for entry in connection.partitions):
+            # Keep one machine of three running, so that its partition can be replaced from the first one.
+            raise NotStarted(why, "mhsm status", permanent=False)
+        if len(failed) > 1:
+            raise NotStarted(why, "")
+        self.failed_node = failed[0]
+        self.node_failure = why
 
 
 def check_disk_space(directory: Path, needed_bytes: int) -> None:

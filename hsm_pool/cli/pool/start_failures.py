@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from hsm_pool.client.connection import Connection
 from hsm_pool.common.regular_files import open_own_file
+from hsm_pool.node.files import damage
 
 if TYPE_CHECKING:
     from hsm_pool.node.provisioning.ports import TakenPort
@@ -34,6 +35,10 @@ PROCESSES = {
     "node_agent": ("node agent", "node-agent-{index}"),
 }
 """The display name and log file name of each of a node's processes. They are in dependency order."""
+_CLOUD_PROCESSES = {
+    "cloud_process": ("cloud process", "token-issuer/token-issuer.log"),
+    "gateway": ("gateway", "gateway/gateway.log"),
+}
 
 
 def explain_port_in_use(port: TakenPort, *, is_rest_port: bool = False) -> tuple[str, str]:
@@ -68,6 +73,36 @@ def explain_lost_pool(connection: Connection) -> str | None:
     return f"the disks of partitions {', '.join(lost)} are lost, so the pool cannot be repaired"
 
 
+def failed_nodes(connection: Connection) -> list[int]:
+    """Return the indexes of the nodes that have a process that keeps exiting."""
+    entries = connection.partitions
+    return [entry.index for entry in entries if max(entry.failures.values(), default=0) >= _FAILURES_MIN]
+
+
+def cloud_failures(connection: Connection, failures_min: int = _FAILURES_MIN) -> dict[str, str]:
+    """Return why the cloud process and the gateway keep exiting, if they do, by their field names."""
+    directory = Path(connection.data_directory)
+    found = {}
+    for name, (what, log) in _CLOUD_PROCESSES.items():
+        if connection.failures.get(name, 0) >= failures_min:
+            reason = _damage(directory, f"{Path(log).parent}/")
+            reason = reason or _logged_reason(directory / log, directory / "supervisor.log")
+            found[name] = f"the {what} does not stay up, so Azure programs cannot sign in: {reason}"
+    return found
+
+
+def _damage(directory: Path, prefix: str) -> str:
+    found = damage.find_in_all_pools(directory)
+    return damage.describe([each for each in found if each.path.is_relative_to(directory / prefix)])
+
+
+def store_remedy(index: int) -> str:
+    return (
+        f"if the store member's log reports damaged data in nodes/{index}/store:\n"
+        f"mhsm-fabric drain {index}\nmhsm-fabric replace {index}"
+    )
+
+
 def process_failure(connection: Connection) -> str | None:
     """Return why one of the pool's processes keeps exiting, or None if none does."""
     for name, (what, log) in PROCESSES.items():
@@ -76,7 +111,8 @@ def process_failure(connection: Connection) -> str | None:
                 file = Path(entry.log_directory) / f"{log.format(index=entry.index)}.log"
                 agent_log = file.with_name(f"node-agent-{entry.index}.log")
                 supervisor_log = Path(connection.data_directory, "supervisor.log")
-                reason = _logged_reason(file, supervisor_log if file == agent_log else agent_log)
+                reason = _damage(Path(connection.data_directory), f"nodes/{entry.index}")
+                reason = reason or _logged_reason(file, supervisor_log if file == agent_log else agent_log)
                 return f"partition {entry.index}: its {what} does not stay up: {reason}"
     return None
 

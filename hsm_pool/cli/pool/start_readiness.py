@@ -9,6 +9,7 @@ import socket
 from typing import TYPE_CHECKING, NamedTuple
 
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.settings import listened_on
 from hsm_pool.errors import MHSMError
 from mhsm.enclave.v1 import enclave_pb2
 
@@ -49,10 +50,15 @@ class Readiness:
         while self._clients:
             self._clients.popitem()[1].close()
 
-    def check(self, connection: Connection, *, first_only: bool) -> Progress:
-        """Return the states of this machine's partitions (or the first), or the reason for waiting."""
+    def check(self, connection: Connection, *, first_only: bool, skipped: int | None = None) -> Progress:
+        """Return the states of this machine's partitions (or the first), or the reason for waiting.
+
+        The partition ``skipped`` is not awaited, and is reported as starting.
+        """
         states: list[PartitionState.ValueType] = []
         for entry in filter(lambda entry: entry.is_here, connection.partitions):
+            if entry.index == skipped:
+                continue
             if not entry.process_ids.get("partition"):
                 return Progress(None, f"partition {entry.index}: its process is being started")
             state, what = self._state(connection, entry.index)
@@ -68,11 +74,12 @@ class Readiness:
             # One partition may unseal or heal a moment later than the first: then it is not locked.
             index = states.index(locked)
             return Progress(None, f"partition {index} is getting the pool's keys from its peers")
+        if skipped is not None:
+            states.insert(skipped, enclave_pb2.PARTITION_STATE_STARTING)
         return Progress(states)
 
-    def count_ready(self, connection: Connection) -> int:
-        """Return how many of the pool's partitions, on any machine, are ready."""
-        return sum(self._state(connection, entry.index)[0] in _READY for entry in connection.partitions)
+    def is_ready(self, connection: Connection, index: int) -> bool:
+        return self._state(connection, index)[0] in _READY
 
     def _states_elsewhere(self, connection: Connection) -> list[PartitionState.ValueType | None]:
         others = (entry for entry in connection.partitions if not entry.is_here)
@@ -105,6 +112,18 @@ class Readiness:
             return None, _SILENT
         name = enclave_pb2.PartitionState.Name(status.state).removeprefix("PARTITION_STATE_").lower()
         return status.state, f"{name}, {status.state_reason}" if status.state_reason else name
+
+
+def accepts_connections(url: str) -> bool:
+    """Return whether a process serves a port. The gateway's port is open even while the gateway is down."""
+    host, _, port = listened_on(url.partition("://")[2]).rpartition(":")
+    try:
+        with socket.create_connection((host, int(port)), _CALL_SECONDS) as probe:
+            probe.shutdown(socket.SHUT_WR)
+            probe.recv(1)  # returns when the server has seen the end of the input
+    except OSError:
+        return False
+    return True
 
 
 def _listens(endpoint: str) -> bool:

@@ -28,7 +28,7 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo, escape
-from hsm_pool.cli.pool import start_failures, strict_options
+from hsm_pool.cli.pool import damaged_files, start_failures, strict_options
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.ceremony_progress import purpose
 from hsm_pool.cli.testing import region_commands
@@ -41,6 +41,7 @@ from hsm_pool.common import durations, etcd_versions
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.errors import Cause, MHSMError
 from hsm_pool.identity import issuer_key_cache
+from hsm_pool.node.files import damage
 from hsm_pool.node.supervision import process_facts
 from mhsm.backup.v1 import backup_pb2
 from mhsm.enclave.v1 import enclave_pb2
@@ -65,10 +66,6 @@ harm that the fabric controller can do.
 _FAILURES_SHOWN = 2
 """How often in a row a process must exit before it is reported. A single exit may be a deliberate kill."""
 _STORE_DISK_LOST = "the disk of its store member is lost: the member is down until the partition is replaced"
-_RESTORE_HINT = (
-    "restore them from a copy, because replacing the partition does not recreate them "
-    "(firmware/root.json is the same in all nodes)"
-)
 _SILENT_SECONDS_SHOWN = 20
 """The age of the fabric controller's status file above which the controller is reported as stopped or hung.
 
@@ -220,6 +217,12 @@ def _document(
     from hsm_pool.cli.security_domain.attempts import to_document  # slow: it imports the evidence verifier
 
     keys = issuer_key_cache.status(Path(connection.data_directory))
+    problems = {
+        "cloud_failures": start_failures.cloud_failures(connection, _FAILURES_SHOWN),
+        "damaged_files": damaged_files.to_documents(
+            damage.find_in_all_pools(Path(connection.data_directory))
+        ),
+    }
     return {
         "pool_id": connection.pool_id,
         "version": data_directory.last_version(Path(connection.data_directory)),
@@ -233,6 +236,7 @@ def _document(
         "fabric_controller": _fabric_controller(connection),
         "users": process_facts.inspect_users(connection),
         **({"issuer_keys": keys} if keys else {}),
+        **{name: found for name, found in problems.items() if found},
     }
 
 
@@ -248,8 +252,11 @@ def _show(
     for row in rows:
         for line in _lines(row):
             echo(f"partition {row['index']}: {line}")
-    for line in (*outage_lines(rows), *_machines(connection), *_missing_files(connection)):
+    cloud_failures = start_failures.cloud_failures(connection, _FAILURES_SHOWN)
+    for line in (*outage_lines(rows), *_machines(connection), *cloud_failures.values()):
         echo(line)
+    directory = Path(connection.data_directory)
+    damaged_files.show(directory, damage.find_in_all_pools(directory))
     if reason := _why_no_landlock(connection, rows):
         echo(f"no landlock: {reason}")
     if verbose:
@@ -303,6 +310,9 @@ def next_steps(
         yield "mhsm security-domain status"
         return
     yield from repair_commands(rows)
+    failing = [row for row in rows if row["failures"].get("store_member", 0) >= _FAILURES_SHOWN]
+    if len(failing) == 1 and not any(repair_commands(rows)):
+        yield start_failures.store_remedy(failing[0]["index"])
     states = {row["state"] for row in rows}
     if _SERVING in states:  # a locked partition heals from a serving one
         return
@@ -555,13 +565,6 @@ def _machines(connection: Connection) -> Iterator[str]:
     for entry in connection.partitions:
         if not entry.is_here:
             yield f"partition {entry.index}: on {entry.endpoint.rpartition(':')[0]}"
-
-
-def _missing_files(connection: Connection) -> Iterator[str]:
-    for entry in filter(lambda entry: entry.is_here, connection.partitions):
-        lost = data_directory.missing_files(Path(connection.data_directory), entry.index)
-        if lost:
-            yield f"partition {entry.index}: missing files: {', '.join(lost)}; {_RESTORE_HINT}"
 
 
 def store_lines(rows: list[dict[str, Any]]) -> Iterator[str]:

@@ -30,6 +30,7 @@ from hsm_pool.cli.common.terminal import echo, escape
 from hsm_pool.cli.pool import (
     apply_command,
     cloud_options,
+    damaged_files,
     pool_settings,
     pool_start,
     prerequisites,
@@ -62,6 +63,7 @@ _SILENT_SECONDS: Final = 10.0
 
 @click.command()
 @up_options.options
+@damaged_files.accept_loss_option
 @data_directory_option
 @json_option
 @click.pass_context
@@ -75,6 +77,7 @@ def up(
     client_id: uuid.UUID | None,
     client_secret_file: Path | None,
     export_ca: Path | None,
+    accept_loss: tuple[Path, ...],
     start_timeout: int,
     foreground: bool,
     activate: bool,
@@ -92,6 +95,7 @@ def up(
     --activate.
     """
     directory = data_dir.absolute()
+    damaged_files.check_before_start(directory, accept_loss)
     source = seed_file or context.obj  # see with_loaded_seed
     seed = apply_command.seed_for_start(source, directory, activate=activate, azure_policy=azure_policy)
     credentials = _chosen_credentials(context, client_id, client_secret_file)
@@ -134,6 +138,8 @@ def up(
                 with _starting(start, as_json=as_json):
                     start.begin()
                     states = start.await_ready()
+            with _starting(start, as_json=as_json):
+                start.await_cloud()
             if gateway := load_connection(directory).gateway:
                 cloud_options.await_hosted_pools(directory, gateway.hsm_name, start_timeout)
             if gateway and not is_stopped:
@@ -146,9 +152,18 @@ def up(
                 _export_ca_certificates(directory, export_ca)
         if (keys := issuer_key_cache.status(directory)) and (keys["error"] or not keys["fetched_at"]):
             echo(issuer_key_cache.describe(keys), err=True)
+        _report_failed_node(start)
         from hsm_pool.cli.pool import up_report
 
         up_report.report_started(directory, states, start, created=created, as_json=as_json)
+
+
+def _report_failed_node(start: pool_start.PoolStart) -> None:
+    why = start.node_failure
+    if why and start.attached:  # an error would stop the other two nodes
+        echo(f"warning: {why}", err=True)
+    elif why:
+        fail(why, "the other two partitions are running\nmhsm status", UNREACHABLE)
 
 
 def _chosen_credentials(

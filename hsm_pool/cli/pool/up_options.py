@@ -32,7 +32,7 @@ from hsm_pool.limits import (
 from hsm_pool.node.provisioning import ports
 
 SECRET_VARIABLE: Final = "MHSM_CLIENT_SECRET"  # noqa: S105 - a name
-_WITHOUT_VARIABLE: Final = frozenset({"as_json", "data_dir", "ignore_env", "start_timeout"})
+_WITHOUT_VARIABLE: Final = frozenset({"accept_loss", "as_json", "data_dir", "ignore_env", "start_timeout"})
 """Options for which this module reads no variable. --data-dir and --start-timeout read their own."""
 _IGNORED: Final = f"{__name__}.ignored"
 _SERVICE_LINK: Final = "tcp://"

@@ -138,8 +138,8 @@ def firewall_of(written: Mapping[str, Any]) -> Firewall:
     )
 
 
-def read(file: Path) -> Resources:
-    """Read the stored resources, or raise StateUnreadable. The result is empty if the file does not exist."""
+def read(file: Path, *, must_exist: bool = False) -> Resources:
+    """Read the stored resources, or raise StateUnreadable. A pool has no file until its first change."""
     try:
         stored = json.loads(read_own_file(file, _FILE_BYTES_MAX))
         if stored["format"] != _FORMAT:
@@ -160,6 +160,8 @@ def read(file: Path) -> Resources:
             first_pool_extension=_stored_extension(stored.get("first_pool_extension")),
         )
     except FileNotFoundError:
+        if must_exist:
+            raise StateUnreadable(f"{file} is missing") from None
         return Resources()
     except OSError as error:
         raise StateUnreadable(f"{file} cannot be read: {error.strerror}") from None
@@ -192,6 +194,7 @@ class Store:
 
     def __init__(self, file: Path) -> None:
         self._file = file
+        self._has_existed = file.exists()
         self._lock = threading.RLock()
         self._cached: tuple[object, Resources] = (None, Resources())
         """The identity of the file when it was last read, and its content."""
@@ -202,10 +205,11 @@ class Store:
             try:
                 status = self._file.stat()
             except OSError:
-                return read(self._file)
+                return read(self._file, must_exist=self._has_existed)
+            self._has_existed = True
             identity = status.st_ino, status.st_size, status.st_ctime_ns
             if identity != self._cached[0]:
-                self._cached = identity, read(self._file)
+                self._cached = identity, read(self._file, must_exist=True)
             resources = self._cached[1]
             return replace(resources, groups=dict(resources.groups), hsms=dict(resources.hsms))
 
@@ -229,3 +233,4 @@ class Store:
                 stored["first_pool_extension"] = asdict(resources.first_pool_extension)
             self._cached = None, Resources()
             write_atomically(self._file, json.dumps(stored).encode())
+            self._has_existed = True

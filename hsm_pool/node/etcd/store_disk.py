@@ -22,6 +22,14 @@ _log = logs.ProblemLogger()
 _FILE = "store-member.json"
 
 
+def noted_admission(settings: NodeSettings) -> int | None:
+    """Return the last replacement whose member created a log, or None if the record is missing or damaged."""
+    try:
+        return int(json.loads(Path(settings.data_directory, _FILE).read_bytes())["admission"])
+    except (FileNotFoundError, ValueError, LookupError, TypeError):
+        return None
+
+
 class StoreDisk:
     """Tracks whether a node's etcd member still has its data.
 
@@ -32,9 +40,10 @@ class StoreDisk:
     def __init__(self, settings: NodeSettings, admission: int) -> None:
         self._settings = settings
         self._admission = admission
-        path = self._path
-        noted = json.loads(path.read_text())["admission"] if path.exists() else None
+        noted = noted_admission(settings)
         self._had_log = noted == admission
+        if noted is None and self._path.exists():  # it is damaged, but was written only once there was a log
+            self._note_log()
         self.lost = False
         """Whether the member's write-ahead log was missing when the agent last tried to start it. If so, the
         member is not started.
@@ -61,8 +70,11 @@ class StoreDisk:
     def poll(self) -> None:
         """Check whether the etcd member has created its write-ahead log. If so, record that fact on disk."""
         if self._settings.store_member and not self._had_log and store_member.has_joined(self._settings):
-            write_atomically(self._path, json.dumps({"admission": self._admission}).encode())
-            self._had_log = True
+            self._note_log()
+
+    def _note_log(self) -> None:
+        write_atomically(self._path, json.dumps({"admission": self._admission}).encode())
+        self._had_log = True
 
     def may_start(self) -> bool:
         """Return whether the etcd member may start: False if it once had a write-ahead log and has lost it.

@@ -5,9 +5,7 @@ from __future__ import annotations
 import json
 import os
 import secrets
-import shutil
 import uuid
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -28,7 +26,6 @@ from hsm_pool.client.data_directory import (
 from hsm_pool.client.development_client import object_id
 from hsm_pool.common import development_authority, region, rest_formats
 from hsm_pool.common import settings as settings_module
-from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.common.settings import (
     AttestationAuthority,
@@ -50,14 +47,13 @@ from hsm_pool.common.settings import (
 from hsm_pool.identity.issuer_files import ATTESTATION_KEY, KEYS_PATH, SIGNING_KEY, new_key
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD, KeyCache, KeySource
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.provisioning import pool_firmware
+from hsm_pool.node.provisioning import new_directory, pool_firmware
 from hsm_pool.node.provisioning.machines import Machines, Ports, operators_connection, remote_entry
 from hsm_pool.node.provisioning.pki import POOL_VALIDITY, SHORT_VALIDITY, Authority
 from hsm_pool.node.provisioning.ports import REST_PORT_FILE, reserve_new
 from hsm_pool.node.provisioning.server_certificates import VAULT_HOSTS
 from hsm_pool.pkcs11 import pins
 
-_CONCURRENT_SYNCS = 16
 _FIRMWARE_FILE_BYTES_MAX = 64 * 1024 * 1024
 _KEY_ROLES = ("21dbd100-6940-42c2-9190-5d6cb909625b", "515eb02d-2335-4d2d-92f2-b1cbdf9c3778")
 """Azure's ids of the Crypto User and Crypto Officer roles. They are repeated here because importing the role
@@ -179,31 +175,16 @@ def provision(directory: Path, new: NewPool, machines: Machines | None = None) -
         directory = directory.resolve()
     except RuntimeError:  # Python 3.11 and 3.12; later versions raise OSError when the path is used
         raise DirectoryRefused(f"{directory} cannot be resolved: it has a loop of symbolic links") from None
-    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
-        raise DirectoryRefused(f"{directory} exists and is not a pool's data directory")
     if not limits.RECOVERABLE_DAYS_MIN <= new.recoverable_days <= limits.RECOVERABLE_DAYS_MAX:
         raise DirectoryRefused(f"--recoverable-days must be from 7 to 90, got {new.recoverable_days}")
-    directory.parent.mkdir(parents=True, exist_ok=True)
-    building = directory.with_name(f".{directory.name}.new-{secrets.token_hex(4)}")
-    building.mkdir(mode=0o700)
-    try:
-        pool_id = _Builder(building, directory, new, machines).build()
-        with ThreadPoolExecutor(_CONCURRENT_SYNCS) as threads:  # concurrent syncs share journal commits
-            list(threads.map(fsync_path, [building, *building.rglob("*")]))
-        if directory.exists():
-            directory.rmdir()
-        building.rename(directory)
-    except BaseException:
-        shutil.rmtree(building, ignore_errors=True)
-        raise
-    fsync_path(directory.parent)
-    return pool_id
+    with new_directory.filling(directory) as building:
+        return _Builder(building, directory, new, machines).build()
 
 
 class _Builder:
     """Writes a new pool's files into the temporary directory ``building``.
 
-    Paths stored in those files refer to ``final``, to which the directory is renamed afterwards.
+    Paths stored in those files refer to ``final``, to which they are moved afterwards.
     """
 
     def __init__(self, building: Path, final: Path, new: NewPool, machines: Machines | None) -> None:

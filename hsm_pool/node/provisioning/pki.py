@@ -25,6 +25,8 @@ POOL_VALIDITY = timedelta(days=36_525)
 SHORT_VALIDITY = timedelta(days=825)
 """Lifetime of renewable certificates. Apple systems reject server certificates that last longer."""
 _BACKDATED = timedelta(minutes=5)
+_LONG_LIVED_BACKDATED = timedelta(days=3_653)
+"""A certificate that cannot be renewed must stay valid after a clock that was ahead has been corrected."""
 
 
 def private_key_pem(key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) -> bytes:
@@ -73,7 +75,13 @@ class Authority:
     @classmethod
     def read(cls, certificate_file: Path) -> Authority:
         """Load a CA from its certificate file, NAME.crt, and the private key file next to it, NAME.key."""
-        return cls.load(certificate_file.read_bytes(), certificate_file.with_suffix(".key").read_bytes())
+        key_file = certificate_file.with_suffix(".key")
+        try:
+            return cls.load(certificate_file.read_bytes(), key_file.read_bytes())
+        except ValueError:
+            raise ValueError(
+                f"{key_file} is damaged or does not match {certificate_file.name}: restore both from a copy"
+            ) from None
 
     @property
     def certificate_pem(self) -> bytes:
@@ -190,13 +198,16 @@ def _builder(
     validity: timedelta,
 ) -> x509.CertificateBuilder:
     now = datetime.now(UTC)
+    backdated = _BACKDATED
+    if validity > SHORT_VALIDITY:
+        backdated = _LONG_LIVED_BACKDATED
     return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(issuer)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _BACKDATED)
+        .not_valid_before(now - backdated)
         .not_valid_after(now + validity)
     )
 

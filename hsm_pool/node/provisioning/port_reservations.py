@@ -21,6 +21,7 @@ from typing import Final
 
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.node.provisioning import new_directory
 
 PARENT = Path("/var/tmp")  # noqa: S108 - _lock checks the owner and mode of the directory in it
 RESERVATIONS_MAX: Final = 500
@@ -41,7 +42,8 @@ class _Reservation:
     ports: list[int]
 
     def is_being_created(self) -> bool:
-        return bool(self.building) and os.path.exists(self.building)  # noqa: PTH110 - never raises
+        paths = (self.building, f"{self.directory}/{new_directory.BUILT}")
+        return bool(self.building) and any(map(os.path.exists, paths))
 
     def is_current(self) -> bool:
         # In this order, a concurrent rename of the first directory to the second cannot hide both.

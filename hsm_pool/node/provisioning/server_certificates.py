@@ -24,7 +24,7 @@ this long without a restart.
 
 
 def renew(directory: Path, pool_id: str, nodes: Iterable[int], address: str = "") -> None:
-    """Reissue the partitions' server certificates that are not valid yet, expire soon or lack a name.
+    """Reissue the partitions' server certificates that are missing, invalid, expire soon or lack a name.
 
     The required names are the vault host names and ``address``.
 
@@ -36,7 +36,7 @@ def renew(directory: Path, pool_id: str, nodes: Iterable[int], address: str = ""
         return
     for index in nodes:
         file = directory / "nodes" / str(index) / "pki" / "client.crt"
-        if not file.is_file() or _is_current(file.read_bytes(), address):
+        if not file.parent.is_dir() or _is_current(file, address):
             continue
         authority = authority or Authority.read(key.with_suffix(".crt"))
         uri = f"spiffe://{pool_id}/partition/{index}"
@@ -52,8 +52,11 @@ def renew(directory: Path, pool_id: str, nodes: Iterable[int], address: str = ""
         write_atomically(file, certificate)
 
 
-def _is_current(certificate_pem: bytes, address: str) -> bool:
-    certificate = x509.load_pem_x509_certificate(certificate_pem)
+def _is_current(file: Path, address: str) -> bool:
+    try:
+        certificate = x509.load_pem_x509_certificate(file.read_bytes())
+    except (FileNotFoundError, ValueError):
+        return False
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName)
     now = datetime.now(UTC)
     if certificate.not_valid_before_utc > now:  # the clock was ahead during an earlier start

@@ -17,9 +17,18 @@ _CALL_SECONDS = 1.0
 
 
 def incarnation(settings: NodeSettings) -> int:
-    """Return the partition's incarnation, or 0 if it never started."""
-    path = Path(settings.incarnation_file)
-    return int(path.read_text()) if path.exists() else 0
+    return read_incarnation(Path(settings.incarnation_file))
+
+
+def read_incarnation(file: Path) -> int:
+    """Return 0 if the partition never started, or if the file is damaged.
+
+    The partition then does not start, and the agent must keep running to replace it.
+    """
+    try:
+        return int(file.read_bytes())
+    except (FileNotFoundError, ValueError):
+        return 0
 
 
 def partition_is_dead(settings: NodeSettings) -> bool:

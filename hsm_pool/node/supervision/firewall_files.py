@@ -32,8 +32,9 @@ class FirewallFiles:
         if not directory.is_dir():
             return Firewall()  # the new pool calls await_file before it starts
         wanted = state.firewall_of(settings)
-        if self._written.get(directory) != (wanted, instance_id):
-            file = directory / _FILE
+        file = directory / _FILE
+        is_lost = wanted != Firewall() and not file.exists()
+        if is_lost or self._written.get(directory) != (wanted, instance_id):
             if wanted == Firewall():
                 file.unlink(missing_ok=True)
             else:

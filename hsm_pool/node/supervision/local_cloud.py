@@ -22,6 +22,7 @@ from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
 from hsm_pool.common import azure_hosts, compat_rules, logs
 from hsm_pool.common import settings as settings_module
+from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.firewall import Firewall
 from hsm_pool.common.guids import GUID
 from hsm_pool.common.settings import PartitionSettings, TokenIssuerSettings
@@ -128,6 +129,10 @@ class LocalCloud:
     def run_gateway_as(self, user_id: int) -> None:
         """Set the user of the gateway and of the links between regions. Both relay only ciphertext."""
         self._gateway.run_as = RunAs(user_id)
+
+    @property
+    def gateway_failures(self) -> int:
+        return self._gateway.failures
 
     def children(self) -> list[Child]:
         """Return the child processes to keep running: all but the pools that are being stopped."""
@@ -251,7 +256,7 @@ class LocalCloud:
             return
         directory = cloud_settings.hosted_directory(self._directory, hsm.name)
         if directory.exists():
-            (self._directory / cloud_settings.LAST_PURGE_FILE).touch()
+            write_atomically(self._directory / cloud_settings.LAST_PURGE_FILE, b"")
         delete_pool(directory)
         RegionFiles(self._directory, hsm.name).loss_file.unlink(missing_ok=True)
         self._extensions.pop(hsm.name, None)
@@ -266,12 +271,15 @@ class LocalCloud:
         try:
             status = file.lstat()
         except FileNotFoundError:
+            # Only a file that was read can order the removal of a region or of network rules.
+            if self._wanted_version is None:
+                self._is_unreadable = True
             return
         version = status.st_ino, status.st_mtime_ns, status.st_size
         if version != self._wanted_version:
             self._wanted_version = version
             try:
-                self._wanted = state.read(file)
+                self._wanted = state.read(file, must_exist=True)
                 self._is_unreadable = False
             except state.StateUnreadable as error:
                 self._is_unreadable = True

@@ -24,8 +24,9 @@ from hsm_pool.common import inner_channels, logs
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
+from hsm_pool.node.etcd import store_disk
 from hsm_pool.node.supervision import ownership
-from hsm_pool.node.supervision.exit_notice import incarnation
+from hsm_pool.node.supervision.exit_notice import incarnation, read_incarnation
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.partition.firmware.locations import node_directory
 from hsm_pool.partition.firmware.slots import Slots
@@ -65,9 +66,14 @@ class Admission:
 def read(settings: NodeSettings) -> Admission:
     """Return the latest saved admission, whose ``number`` is 0 if there is none."""
     path = Path(settings.data_directory) / _FILE
-    if not path.exists():
-        return Admission(0, 0, done=True)
-    return Admission(**json.loads(path.read_text()))
+    try:
+        return Admission(**json.loads(path.read_bytes()))
+    except (FileNotFoundError, ValueError, TypeError):
+        # With a number that is too low, the agent would apply the last replacement again and discard data.
+        recovered = Admission(store_disk.noted_admission(settings) or 0, 0, done=True)
+    if recovered.number:
+        _write(settings, recovered)
+    return recovered
 
 
 def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None = None) -> None:
@@ -92,7 +98,7 @@ def apply(settings: NodeSettings, admission: Admission, users: NodeUsers | None 
             ownership.claim_directory(directory, users)
         _remove_older(directory, users)
     old = _replaced_path(incarnation_file.parent, admission) / incarnation_file.name
-    last = int(old.read_text()) if old.exists() else 0
+    last = read_incarnation(old)
     highest = max(last, incarnation(settings), admission.incarnation - 1)
     write_atomically(incarnation_file, str(highest).encode())
     if users:

@@ -153,6 +153,11 @@ class Child:
             _log.warning("cannot start process", name=self.name, reason=error.strerror, file=error.filename)
             self._schedule_restart()
 
+    def skip_start(self) -> None:
+        """Count a start as failed without attempting it, and schedule a retry."""
+        self.started_at = time.monotonic()
+        self._schedule_restart()
+
     def _start(self) -> None:
         output = self._open_log()
         environment = minimal_environment()

@@ -6,6 +6,7 @@ and the etcd client.
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable
 from pathlib import Path
@@ -39,6 +40,8 @@ from hsm_pool.partition.store.clock import system_time_ms
 from hsm_pool.partition.store.etcd_client import EtcdClient
 from hsm_pool.partition.store.sealing import PoolKeys
 from hsm_pool.partition.store.state_file import StateDirectory
+
+_SEALING_KEY_BYTES = 32
 
 
 class PeerKeyFetcher(Protocol):
@@ -179,7 +182,11 @@ class Partition:
             self.firmware.follow(version)
 
     def _read_sealing_key(self) -> SecretBytes:
-        return SecretBytes(Path(self.settings.platform.sealing_key_file).read_bytes())
+        file = self.settings.platform.sealing_key_file
+        key = Path(file).read_bytes()
+        if len(key) < _SEALING_KEY_BYTES:  # the pool's keys must never be sealed under a truncated key
+            raise OSError(errno.EIO, "the sealing key is truncated", file)
+        return SecretBytes(key)
 
     def _create_runtime(self, keys: PoolKeys, recovery_path: str) -> Serving:
         self.audit.note("PartitionServe", recoveryPath=recovery_path)

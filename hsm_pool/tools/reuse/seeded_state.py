@@ -49,7 +49,7 @@ _CHANGING_FILES: Final = (
     *("nodes/?/store", "nodes/?/partition", "nodes/?/store-member.json"),
     # State that follows a reset.
     *("token-issuer/documents.db*", "token-issuer/deliveries.db*", "token-issuer/diagnostics.db*"),
-    *("*/azure-policy.json", "link/*report.json*"),
+    *("*/azure-policy.json", "link/*report.json*", "inventory.json*"),
     # Derived from other files, or written again for each run.
     *("gateway/routes.json", "cloud-clients", "pki/all-authorities.crt", audit_calls.VIEW_START_FILE),
 )

@@ -108,7 +108,8 @@ def refused(files: Path) -> Callable[[str, Any], str]:
         path.write_text(json.dumps(document))
         with pytest.raises(ValueError) as raised:
             settings.load(type(WHOLE[file]), path)
-        return str(raised.value)
+        assert str(raised.value).startswith(f"{path} is invalid: ")
+        return str(raised.value).partition(" is invalid: ")[2]
 
     return load
 

@@ -137,7 +137,8 @@ def test_a_certificate_that_is_not_valid_yet_is_renewed(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr("hsm_pool.node.provisioning.pki._BACKDATED", timedelta(days=-400))
+        for name in ("_BACKDATED", "_LONG_LIVED_BACKDATED"):
+            patch.setattr(f"hsm_pool.node.provisioning.pki.{name}", timedelta(days=-400))
         file = issue(directory, "reports", timedelta(days=400 + 825))
     assert renew(directory, "reports").stdout.startswith("renewed client/reports")
     assert load(file).not_valid_before_utc < datetime.now(UTC)

@@ -279,6 +279,31 @@ def test_an_empty_directory_is_used_and_made_owner_only(tmp_path: Path) -> None:
     assert [path.name for path in tmp_path.iterdir()] == ["data"]
 
 
+def test_an_existing_directory_is_filled_in_place(tmp_path: Path) -> None:
+    """It may be a mount point or a working directory, and its parent may be read-only."""
+    directory = tmp_path / "volume"
+    (directory / "lost+found").mkdir(parents=True)
+    (directory / ".mhsm-building/nodes").mkdir(parents=True)  # left by a creation that was killed
+    os.utime(tmp_path, (0, 0))
+    before = directory.stat()
+    provision(directory, NEW)
+    assert is_pool(directory)
+    assert os.path.samestat(before, directory.stat())
+    assert tmp_path.stat().st_mtime == 0
+    assert not list(directory.glob(".*"))
+
+
+def test_a_creation_that_was_interrupted_while_moving_its_files_is_finished(tmp_path: Path) -> None:
+    provision(tmp_path, NEW)
+    whole = snapshot(tmp_path).keys()
+    (tmp_path / ".mhsm-built").mkdir()
+    for name in ("pool.json", "nodes"):
+        (tmp_path / name).rename(tmp_path / ".mhsm-built" / name)
+    with pytest.raises(DirectoryRefused):  # mhsm up then finds the pool, as after a concurrent creation
+        provision(tmp_path, NEW)
+    assert snapshot(tmp_path).keys() == whole
+
+
 @pytest.mark.parametrize("exists", [True, False])
 def test_a_link_to_an_empty_directory_is_followed(tmp_path: Path, exists: bool) -> None:
     if exists:

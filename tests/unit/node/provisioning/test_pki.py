@@ -341,6 +341,7 @@ def test_a_start_reissues_the_certificates_of_a_start_whose_clock_was_ahead(
     pool_id = provision(pool, NewPool(attended=True, recoverable_days=7, etcd_binary="etcd"))
     with monkeypatch.context() as patch:
         patch.setattr(pki, "_BACKDATED", timedelta(days=-400))
+        patch.setattr(pki, "_LONG_LIVED_BACKDATED", timedelta(days=-400))
         before = start()
     early = {file for file in before if before[file].not_valid_before_utc > datetime.now(UTC)}
     assert {pool / "nodes/2/pki/client.crt", pool / cloud_certificates.CA_CERTIFICATE} <= early

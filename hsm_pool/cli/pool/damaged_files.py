@@ -1,0 +1,87 @@
+"""Reports the missing and damaged files of a data directory for ``mhsm up`` and ``mhsm status``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import click
+
+from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.cli.common.suggestions import print_next_steps, quote, with_pool_options
+from hsm_pool.cli.common.terminal import echo
+from hsm_pool.node.files import damage, inventory
+from hsm_pool.node.files.table import Recovery
+from hsm_pool.node.supervision.process_facts import supervisor_process_id
+
+REASON = "FILE_DAMAGED"
+
+accept_loss_option = click.option(
+    "--accept-loss",
+    type=click.Path(path_type=Path),
+    multiple=True,
+    metavar="FILE",
+    help="Start without a missing or damaged file of the data directory; repeatable. The error that names "
+    "the file says what is lost. This option has no environment variable.",
+)
+
+
+def check_before_start(directory: Path, accepted: Sequence[Path]) -> None:
+    """Restore a stopped pool's settings, and warn of other damage. Exit if the pool must not start."""
+    if supervisor_process_id(directory) is not None:
+        if accepted:
+            fail(
+                "the pool is running: stop it to use --accept-loss", "mhsm down\nthen run this command again"
+            )
+        return
+    found = damage.find_in_all_pools(directory)
+    if restorable := {each.directory for each in found if each.recovery is Recovery.RESTORED}:
+        for pool in restorable:
+            for path in inventory.restore_settings(pool):
+                echo(f"warning: {path} was missing or damaged; restored it as of the last run", err=True)
+        found = damage.find_in_all_pools(directory)
+    if accepted:
+        _accept(directory, accepted, found)
+        found = damage.find_in_all_pools(directory)
+    if fatal := [each for each in found if each.stops == "pool" and each.directory == directory]:
+        fail(damage.describe(fatal), damage.remedies(fatal), reason=REASON)
+    if reissued := [each for each in found if each.is_reissued]:
+        echo(f"warning: {damage.describe(reissued)}; reissuing", err=True)
+    show(directory, [each for each in found if not each.is_reissued], as_warning=True)
+
+
+def _accept(directory: Path, accepted: Sequence[Path], found: list[damage.Damage]) -> None:
+    from hsm_pool.node.files import losses  # slow to import
+
+    by_path = {each.path.resolve(): each for each in found}
+    chosen = []
+    for path in accepted:
+        each = by_path.get((directory / path).resolve())
+        if each is None:
+            fail(f"--accept-loss: {directory / path} is not a missing or damaged file of the pool", "mhsm up")
+        if not each.kind.loss:
+            fail(f"--accept-loss does not apply to {each.path}", each.remedy)
+        chosen.append(each)
+    for each in chosen:
+        losses.accept(each.directory, each.name)
+        echo(f"continuing without {each.path}, which {each.kind.loss}", err=True)
+
+
+def show(directory: Path, found: list[damage.Damage], *, as_warning: bool = False) -> None:
+    """Print the files that have the same remedy on one line, followed by that remedy."""
+    groups: dict[str, list[damage.Damage]] = {}
+    for each in found:
+        remedy = with_pool_options(each.remedy)
+        if each.recovery is Recovery.REBUILT and each.directory != directory:
+            remedy = f"{each.remedy} --data-dir {quote(each.directory)}"
+        groups.setdefault(remedy, []).append(each)
+    for remedy, group in groups.items():
+        if as_warning:
+            echo(f"warning: {damage.describe(group)}", err=True)
+        else:
+            echo(damage.describe(group))
+        print_next_steps(remedy)
+
+
+def to_documents(found: list[damage.Damage]) -> list[dict[str, str]]:
+    return [{"file": str(each.path), "problem": each.problem, "remedy": each.remedy} for each in found]

@@ -1,0 +1,76 @@
+"""Tests of whether a file is complete. They run before every start, so they use no slow library.
+
+They detect what a crash, a full disk or an interrupted copy leaves. A file's reader validates its content.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import struct
+from collections.abc import Callable
+from typing import BinaryIO, Final
+
+Check = Callable[[BinaryIO], bool]
+
+_BYTES_MAX: Final = 64 * 1024 * 1024
+_SQLITE_HEADER: Final = struct.Struct(">16sH10xI")
+"""The magic string, the page size and the number of pages."""
+
+
+def _size(file: BinaryIO) -> int:
+    return os.fstat(file.fileno()).st_size
+
+
+def _read(file: BinaryIO) -> bytes:
+    return file.read(min(_size(file), _BYTES_MAX))
+
+
+def at_least(size_bytes: int) -> Check:
+    return lambda file: _size(file) >= size_bytes and any(_read(file))
+
+
+def number(file: BinaryIO) -> bool:
+    return _read(file).strip().isdigit()
+
+
+def pem(file: BinaryIO) -> bool:
+    content = _read(file)
+    blocks = content.count(b"-----BEGIN ")
+    # The first and the last line of a block each have two runs of dashes.
+    return blocks > 0 and content.count(b"-----") >= 4 * blocks
+
+
+def der(file: BinaryIO) -> bool:
+    """Check the length of a DER value of more than 127 bytes."""
+    start = file.read(2)
+    if len(start) < 2:
+        return False
+    length = int.from_bytes(file.read(start[1] & 0x7F))
+    return _size(file) == file.tell() + length
+
+
+def json_object(file: BinaryIO) -> bool:
+    return _is_object(_read(file))
+
+
+def json_header(file: BinaryIO) -> bool:
+    return _is_object(file.readline(_BYTES_MAX))
+
+
+def _is_object(content: bytes) -> bool:
+    try:
+        return isinstance(json.loads(content), dict)
+    except (ValueError, RecursionError):
+        return False
+
+
+def database(file: BinaryIO) -> bool:
+    header = file.read(_SQLITE_HEADER.size)
+    if len(header) < _SQLITE_HEADER.size:
+        return False
+    magic, page_bytes, pages = _SQLITE_HEADER.unpack(header)
+    if magic != b"SQLite format 3\0":
+        return False
+    # After an interrupted checkpoint, the last pages are still in the write-ahead log.
+    return _size(file) >= page_bytes * pages or os.path.lexists(f"{file.name}-wal")

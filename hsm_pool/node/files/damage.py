@@ -1,0 +1,216 @@
+"""Finds the missing and damaged files of a data directory, and says what to do about them."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from hsm_pool.client.data_directory import (
+    NODE_SETTINGS,
+    POOL_FORMAT,
+    DirectoryRefused,
+    local_nodes,
+    pool_settings,
+)
+from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.node.files import checks, inventory, table
+from hsm_pool.node.files.table import Kind, Recovery
+
+_SETTINGS_BYTES_MAX: Final = 128 * 1024
+_NAMES_SHOWN: Final = 3
+
+
+class Damage(NamedTuple):
+    directory: Path
+    name: str
+    problem: str
+    """Either "missing", "empty" or "damaged"."""
+    kind: Kind
+    recovery: Recovery
+    """REQUIRED instead of the kind's if this directory lacks what is needed to reissue the file."""
+
+    @property
+    def path(self) -> Path:
+        return self.directory / self.name
+
+    @property
+    def is_reissued(self) -> bool:
+        return self.recovery not in {Recovery.REBUILT, Recovery.REQUIRED}
+
+    @property
+    def stops(self) -> str:
+        if self.is_reissued:
+            return ""
+        return self.kind.stops
+
+    @property
+    def remedy(self) -> str:
+        """One hint or command per line."""
+        if self.is_reissued:
+            return "restart the pool to reissue the file"
+        if self.recovery is Recovery.REBUILT:
+            return f"mhsm-fabric replace {table.node_of(self.name)}"
+        restore = "restore the file from a copy, with its owner and mode (cp -a)"
+        if self.kind.loss:
+            command = f"mhsm up --accept-loss {shlex.quote(str(self.path))}"
+            return f"{restore}\nwithout a copy, this command {self.kind.loss}:\n{command}"
+        if self.kind.otherwise:
+            return f"{restore}\nwithout a copy, {self.kind.otherwise}"
+        return restore
+
+
+def describe(found: list[Damage]) -> str:
+    parts = [f"{each.path} is {each.problem}" for each in found[:_NAMES_SHOWN]]
+    if len(found) > _NAMES_SHOWN:
+        parts.append(f"and {len(found) - _NAMES_SHOWN} more")
+    return ", ".join(parts)
+
+
+def remedies(found: Iterable[Damage]) -> str:
+    return "\n".join(dict.fromkeys(each.remedy for each in found))
+
+
+def find(directory: Path, pool: dict[str, Any], prefix: str = "") -> list[Damage]:
+    """Check the files whose paths start with ``prefix``. Skip nested pools, and what this user cannot read.
+
+    ``pool`` is the content of pool.json.
+    """
+    if not local_nodes(pool):
+        return []
+    entries = inventory.read(directory)
+    expected = {*entries, *_expected(directory, pool, entries)}
+    patterns = [pattern for kind in table.KINDS if kind.check for pattern in kind.patterns]
+    is_extension = table.is_extension(directory)
+    found = []
+    for name in sorted(expected.union(table.existing(directory, patterns))):
+        if not name.startswith(prefix) or (is_extension and table.is_from_primary(name)):
+            continue
+        kind = table.kind_of(name)
+        if kind is None:
+            continue
+        entry = entries.get(name)
+        if problem := _problem(directory / name, kind, entry, is_expected=name in expected):
+            found.append(
+                Damage(directory, name, problem, kind, _recovery(directory, pool, name, kind, entry))
+            )
+    return found
+
+
+def _problem(path: Path, kind: Kind, entry: str | int | None, *, is_expected: bool) -> str:
+    try:
+        size = path.stat().st_size
+        is_complete = inventory.is_complete(path, kind)
+    except OSError as error:
+        if is_expected and isinstance(error, FileNotFoundError | NotADirectoryError):
+            return "missing"
+        return ""
+    if isinstance(entry, str):
+        is_complete = is_complete and not inventory.can_restore(path, entry)
+    elif entry:
+        is_complete = is_complete and size >= entry
+    if is_complete:
+        return ""
+    if size:
+        return "damaged"
+    if kind.check is checks.database and not is_expected:
+        return ""  # a new database is empty until its first use
+    return "empty"
+
+
+def _recovery(
+    directory: Path, pool: dict[str, Any], name: str, kind: Kind, entry: str | int | None
+) -> Recovery:
+    if kind.recovery is Recovery.RESTORED:
+        is_possible = isinstance(entry, str) and inventory.can_restore(directory / name, entry)
+    elif kind.recovery is Recovery.CERTIFIED:
+        is_possible = has_client_ca(directory)
+    else:  # on three machines, each node has the issuer's public keys in a file
+        is_possible = name not in table.ISSUER_KEYS or pool["format"] == POOL_FORMAT
+    if is_possible:
+        return kind.recovery
+    return Recovery.REQUIRED
+
+
+def has_client_ca(directory: Path) -> bool:
+    try:
+        with (directory / table.CLIENT_CA_KEY).open("rb") as file:
+            return checks.pem(file)
+    except OSError:
+        return False
+
+
+def _expected(directory: Path, pool: dict[str, Any], entries: inventory.Entries) -> Iterator[str]:
+    """Yield the files that this pool must have, whichever release created it."""
+    nodes = local_nodes(pool)
+    for name in (f"nodes/{index}/{file}" for index in nodes for file in NODE_SETTINGS):
+        yield name
+        yield from _identity_files(directory, name, entries.get(name))
+    identities = []
+    if pool["format"] == POOL_FORMAT:
+        identities.append("clients/administrator")
+    if table.is_extension(directory):
+        identities.append("link/link")
+    if 0 in nodes:
+        identities.append("fabric/controller")
+        yield "fabric/fabric.json"
+    if any(table.existing(directory, ["token-issuer/token-issuer.json"])):
+        identities.append("token-issuer/issuer")
+        if pool["format"] != POOL_FORMAT:
+            yield from table.ISSUER_KEYS
+    yield from (f"{name}.{suffix}" for name in identities for suffix in ("crt", "key"))
+    for kind in table.KINDS:
+        # A nested pool gets its network rules from the Resource Manager of the first pool.
+        if table.RESOURCES in kind.patterns and not any(table.existing(directory, ["gateway"])):
+            continue
+        if any(table.existing(directory, kind.implied_by)):
+            yield from kind.patterns
+
+
+def _identity_files(directory: Path, settings_name: str, copy: str | int | None) -> Iterator[str]:
+    """Yield the node's keys and certificates that one of its settings files refers to."""
+    file = directory / settings_name
+    node = settings_name.rpartition("/")[0]
+    with suppress(OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        if isinstance(copy, str) and inventory.can_restore(file, copy):
+            settings = json.loads(copy)
+        else:
+            settings = json.loads(read_own_file(file, _SETTINGS_BYTES_MAX))
+        # The directory may have been moved since these paths were written.
+        home = settings["data_directory"].removesuffix("/partition")
+        for value in _strings(settings):
+            name = value.removeprefix(f"{home}/")
+            if name.startswith(("pki/", "platform/", "owner/", "firmware/root.json")):
+                yield f"{node}/{name}"
+
+
+def _strings(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict):
+        for inner in value.values():
+            yield from _strings(inner)
+
+
+def find_in_all_pools(directory: Path) -> list[Damage]:
+    """Like :func:`find`, but include nested pools, and their pool.json."""
+    if not (os.path.lexists(directory / "pool.json") or inventory.read(directory)):
+        return []
+    found = []
+    for pool in (directory, *table.nested_pools(directory)):
+        try:
+            found += find(pool, pool_settings(pool))
+        except PermissionError:
+            continue
+        except (OSError, DirectoryRefused):
+            kind = table.kind_of("pool.json")
+            assert kind
+            entry = inventory.read(pool).get("pool.json")
+            if problem := _problem(pool / "pool.json", kind, entry, is_expected=True):
+                recovery = _recovery(pool, {}, "pool.json", kind, entry)
+                found.append(Damage(pool, "pool.json", problem, kind, recovery))
+    return found

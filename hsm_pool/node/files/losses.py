@@ -1,0 +1,115 @@
+"""Lets a stopped pool continue without a required file, for ``mhsm up --accept-loss``."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import time
+import uuid
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+from hsm_pool.client.data_directory import DirectoryRefused
+from hsm_pool.client.region_files import RegionFiles
+from hsm_pool.cloud import routes
+from hsm_pool.cloud import settings as cloud_settings
+from hsm_pool.cloud.documents import DocumentStore
+from hsm_pool.cloud.resource_manager import state
+from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
+from hsm_pool.common import cloud_identity, firewall, settings
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.guids import GUID
+from hsm_pool.node.files import inventory, table
+
+
+def accept(directory: Path, name: str) -> None:
+    """Replace a file as ``Kind.loss`` describes. What is left of it is kept as ``NAME.damaged-TIME``.
+
+    Raises:
+        DirectoryRefused: Another file that is needed for this is damaged too.
+    """
+    path = directory / name
+    _set_aside(path)
+    if name == table.RESOURCES:
+        with state.Store(path).transaction() as resources:
+            _find_resources(directory, resources)
+    elif name == table.DOCUMENTS_KEY:
+        for database in list(table.existing(directory, (table.DOCUMENTS, *table.DELIVERY_DATABASES))):
+            accept(directory, database)
+        write_atomically(path, secrets.token_bytes(32))
+    elif path.suffix == ".db":
+        _set_aside(directory / f"{name}-wal")
+        with closing(DocumentStore(path, secrets.token_bytes(32))) as store:
+            store.get("")  # creates the empty database, which does not depend on the key
+    elif name == cloud_settings.FILE:
+        cloud_settings.store(directory, cloud_settings.CloudSettings(name=_last_name(directory)))
+    inventory.forget(directory, name)
+
+
+def _set_aside(path: Path) -> None:
+    with suppress(FileNotFoundError):
+        path.rename(f"{path}.damaged-{time.time_ns()}")
+
+
+def _last_name(directory: Path) -> str:
+    with suppress(OSError, ValueError, LookupError, TypeError):
+        first = routes.read(directory / routes.FILE).first_pool
+        if not first.has_any_name:
+            return first.name
+    return ""
+
+
+def _find_resources(directory: Path, resources: state.Resources) -> None:
+    """List the pools that exist, so that the supervisor deletes no region and opens no firewall."""
+    resources.first_pool_network = _network(directory)
+    resources.first_pool_purge_protection = _is_protected(directory)
+    resources.first_pool_extension = _extension(directory, cloud_settings.load(directory).hsm_name)
+    for name in table.existing(directory, ["hsms/*/pool.json"]):
+        pool = (directory / name).parent
+        partition = settings.load(settings.PartitionSettings, pool / "nodes/0/partition.json")
+        identity = _read(pool / "nodes/0/pki" / cloud_identity.SETTINGS_FILE)
+        resources.hsms[pool.name] = state.ManagedHsm(
+            name=identity.get("hsm_name", pool.name),
+            instance_id=str(uuid.uuid4()),
+            group=state.FIRST_POOL_GROUP,
+            location=identity.get("location", DEFAULT_LOCATION),
+            created_at=int((directory / name).stat().st_mtime),
+            administrators=tuple(filter(GUID.fullmatch, partition.initial_administrators)),
+            retention_days=partition.recoverable_days,
+            purge_protection=partition.purge_protection or _is_protected(pool),
+            written=_network(pool),
+            extension=_extension(directory, pool.name),
+        )
+
+
+def _is_protected(pool: Path) -> bool:
+    return any(table.existing(pool, [f"nodes/N/{cloud_identity.PURGE_PROTECTION_FILE}"]))
+
+
+def _extension(directory: Path, hsm_name: str) -> state.Extension | None:
+    record = _read(RegionFiles(directory, hsm_name).record_file)
+    if not record or record["stage"] == "deleting":
+        return None
+    return state.Extension(record["name"], record["id"])
+
+
+def _network(pool: Path) -> dict[str, Any]:
+    stored = _read(pool / "policy" / firewall.FILE)
+    if stored.get("networks") is None:
+        return {}
+    rules = {
+        "defaultAction": "Deny",
+        "ipRules": [{"value": network} for network in stored["networks"]],
+        "bypass": "AzureServices" if stored["trusted_services"] else "None",
+    }
+    return {"networkAcls": rules}
+
+
+def _read(file: Path) -> dict[str, Any]:
+    try:
+        return dict(json.loads(file.read_bytes()))
+    except FileNotFoundError:
+        return {}
+    except (ValueError, TypeError):
+        raise DirectoryRefused(f"{file} is damaged too: restore it from a copy, or delete it") from None

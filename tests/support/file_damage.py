@@ -1,0 +1,39 @@
+"""Damages files as a crash does, and runs the part of a start that needs no process."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from unittest import mock
+
+from hsm_pool.cli.pool import damaged_files
+from hsm_pool.client import development_client
+from hsm_pool.common import settings
+from hsm_pool.node.files import inventory, repair
+from hsm_pool.node.provisioning import ports
+from hsm_pool.node.supervision import local_cloud
+from hsm_pool.pkcs11 import pins
+
+WAYS = ("empty", "truncated", "missing")
+
+
+def damage(file: Path, way: str) -> None:
+    if way == "missing":
+        file.unlink()
+    elif way == "empty":
+        os.truncate(file, 0)
+    else:
+        os.truncate(file, len(file.read_bytes().rstrip(b"\0")) // 2)
+
+
+def start_without_processes(directory: Path, *accepted: str) -> local_cloud.LocalCloud:
+    damaged_files.check_before_start(directory, list(map(Path, accepted)))
+    repair.before_start(directory)
+    development_client.client_secret(directory / "token-issuer")
+    pins.development_pin(directory)
+    ports.reserve_stored(directory)
+    partition = settings.load(settings.PartitionSettings, directory / "nodes/0/partition.json")
+    with mock.patch.object(local_cloud, "_listen"):
+        cloud = local_cloud.LocalCloud(directory, partition)
+    inventory.record(directory)
+    return cloud

@@ -1,0 +1,1 @@
+"""Tests of missing and damaged files."""
