@@ -26,4 +26,4 @@ def test_an_image_of_1_2_is_installed_and_is_the_target_of_a_rollback(program_of
     mhsm("fabric", "rollback", *at)
     assert versions(pool.directory) == [2, 2, 2]
     with pool.client() as client:
-        assert len(client.sign("signer", "ES256", bytes(32))) == 64
+        assert len(client.sign("keys/signer", "ES256", bytes(32))) == 64
