@@ -768,7 +768,7 @@ class AsyncMethods:
             if on_progress:
                 on_progress(response.pending_actions)
             response = await self._run(testing_calls.advance_clock("0s"))
-        await self._control_regions(region_pair.settle)
+        await self._control_regions(region_pair.after_advance)
         return response.clock
 
     async def set_role_delay(self, duration: testing_calls.Duration, request_id: str | None = None) -> None:

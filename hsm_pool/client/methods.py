@@ -736,7 +736,7 @@ class Methods:
             if on_progress:
                 on_progress(response.pending_actions)
             response = self._run(testing_calls.advance_clock("0s"))
-        self._control_regions(region_pair.settle)
+        self._control_regions(region_pair.after_advance)
         return response.clock
 
     def set_role_delay(self, duration: testing_calls.Duration, request_id: str | None = None) -> None:

@@ -155,6 +155,7 @@ def submit_share(
     with common.connect() as pool:
         ceremony = pool.submit_share(attempt.partition, attempt.attempt_id, submitted)
         ceremony_progress.await_unlocked(pool, ceremony)
+        ceremony_progress.await_handover(pool, ceremony)
     if submission_file:
         next_steps = (
             f"mhsm security-domain submit-share --attempt {quote(attempt_file)} --submission SUBMISSION"
