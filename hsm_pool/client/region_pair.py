@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 import grpc
 
 from hsm_pool.client import channels, region_files, stubs, testing_calls
-from hsm_pool.client.calls import ATTEMPT_SECONDS, Call
+from hsm_pool.client.calls import ATTEMPT_SECONDS, Call, partition_status
 from hsm_pool.client.connection import Connection, NoConnection, load_running
 from hsm_pool.client.data_directory import is_pool
 from hsm_pool.client.errors import CallIndefinite, ClientError
@@ -26,6 +26,7 @@ from hsm_pool.client.region_files import ControlFailed, Observation, RegionFiles
 from hsm_pool.common import durations, region, timestamps
 from hsm_pool.errors import AvailabilityError, InvalidField, MHSMError, PermissionDenied, PoolLocked
 from hsm_pool.limits import PARTITIONS
+from mhsm.enclave.v1 import enclave_pb2
 from mhsm.region.v1 import region_pb2
 
 T = TypeVar("T")
@@ -185,8 +186,9 @@ class RegionPair:
                 return ""
             if state != "serving":
                 return f"{name} is {state}"
-            if not all(_observe(directory, index)[1] for index in range(PARTITIONS)):
-                return f"a partition of {name} is not serving"
+            for index in range(PARTITIONS):
+                if not _observe(directory, index)[1] and not _is_withdrawn(directory, index):
+                    return f"partition {index} of {name} is not serving"
             return self._routing_obstacle(name)
 
         self._wait(obstacle)
@@ -440,6 +442,15 @@ def observation(status: region_pb2.RegionStatus, observed_at: float) -> Observat
         received=status.received,
         security_domain=status.security_domain_digest.hex(),
     )
+
+
+def _is_withdrawn(directory: Path, partition: int) -> bool:
+    """Return whether a partition is drained or quarantined, so that waiting for it cannot help."""
+    try:
+        state = _send(directory, partition_status(), partition).state
+    except (MHSMError, NoConnection):
+        return False
+    return state in {enclave_pb2.PARTITION_STATE_DRAINED, enclave_pb2.PARTITION_STATE_QUARANTINED}
 
 
 def _send(directory: Path, call: Call[T], partition: int | None = None) -> T:

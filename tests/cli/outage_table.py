@@ -152,7 +152,19 @@ NEW_POOL = [
     *_shares("activation", "domain", 3),
 ]
 LOCKED_POOL = [Step("mhsm security-domain init-recovery --output unlock"), *_shares("unlock", "domain")]
-STEPS = [*ACTIVE_POOL, *NEW_POOL, *LOCKED_POOL]
+REGIONS = [
+    Step("mhsm region add westus"),
+    Step("mhsm region status"),
+    Step("mhsm region lag 0s"),
+    Step("mhsm region cut-link"),
+    Step("mhsm region restore-link"),
+    Step("mhsm region wait"),
+    Step("mhsm region stop local"),
+    Step("mhsm region start local"),
+    Step("mhsm region lose westus --yes"),
+    Step("mhsm region remove --yes"),
+]
+STEPS = [*ACTIVE_POOL, *REGIONS, *NEW_POOL, *LOCKED_POOL]
 
 NOT_RUN = {
     "calls no partition": {
@@ -167,9 +179,6 @@ NOT_RUN = {
     "serves until it is stopped": {
         "mhsm": "console, pytest-server, pkcs11 serve, pkcs11 stdio",
         "mhsm-fabric": "serve",
-    },
-    "needs a second pool": {
-        "mhsm region": "add, status, wait, lag, cut-link, restore-link, stop, lose, start, remove"
     },
     "sends only requests that fail over, like its siblings in STEPS": {
         "mhsm": "deploy",

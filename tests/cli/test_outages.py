@@ -171,3 +171,16 @@ def test_a_pool_is_activated_and_unlocked_without_one_partition(
         _run(pool, outage_table.LOCKED_POOL, "killed", down)
         _await_others(pool, down, "SERVING")
     pool.await_states(["SERVING"] * 3)
+
+
+@pytest.mark.pool(count=2)
+@pytest.mark.slow
+@pytest.mark.full
+def test_regions_are_managed_while_a_partition_is_drained(
+    make_pool: Callable[..., RunningPool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A drain is the only kind of outage that outlasts the restart of a region."""
+    pool = make_pool(attended=False, options=("--activate", "--testing"))
+    monkeypatch.setenv("MHSM_DATA_DIR", str(pool.directory))
+    drain_now(pool, 0)
+    _run(pool, outage_table.REGIONS, "drained", 0)
