@@ -17,6 +17,7 @@ from hsm_pool.client.connection import Connection
 from hsm_pool.client.outages import Outages
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import timestamps
+from hsm_pool.common.atomic_write import publish, write_atomically
 from hsm_pool.common.audit_export import PEERS_AFTER
 from hsm_pool.errors import MHSMError
 from mhsm.audit.v1 import audit_pb2
@@ -59,7 +60,7 @@ def export_records(
 
 def start_views_now(directory: Path) -> None:
     """Hide the records of a reused pool's earlier runs from queries that have no start time."""
-    (directory / VIEW_START_FILE).write_text(timestamps.now(), encoding="ascii")
+    write_atomically(directory / VIEW_START_FILE, timestamps.now().encode("ascii"))
 
 
 def view_start(connection: Connection) -> str:
@@ -142,7 +143,7 @@ def export_pool(pool: Pool, output: Path, root_file: Path | None, progress: Prog
         (building / EXPORT_FILE).write_text(json.dumps(document) + "\n", encoding="utf-8")
         if root_file and root_file.is_file():
             shutil.copyfile(root_file, building / ROOT_FILE)
-        building.rename(output)
+        publish(building, output)
     except BaseException:
         shutil.rmtree(building, ignore_errors=True)
         raise

@@ -16,6 +16,7 @@ from typing import Any, Protocol
 import fsspec
 
 from hsm_pool.client.new_file import write_new_file
+from hsm_pool.common.atomic_write import create_directories
 from hsm_pool.errors import InvalidField, KeyExists
 
 __all__ = ["open_location"]
@@ -90,7 +91,7 @@ class _Directory:
         return _check_size(content, name, bytes_max)
 
     def write(self, name: str, content: bytes) -> None:
-        self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_directories(self._path, 0o700)
         try:
             write_new_file(self._path / name, content)
         except FileExistsError:

@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.errors import MHSMError
 
@@ -160,7 +160,7 @@ class RegionFiles:
 
     def start(self, pool: Path) -> None:
         """Start a stopped or lost region's processes. Do not wait until it serves requests."""
-        (pool / STOPPED_FILE).unlink(missing_ok=True)
+        remove_durably(pool / STOPPED_FILE)
         _wait(lambda: _is_down(pool) is False, "the region did not start")
 
     def lose(self, pool: Path, region: str) -> Loss:
@@ -181,7 +181,7 @@ class RegionFiles:
         if cut:
             write_atomically(self.cut_file, b"")
         else:
-            self.cut_file.unlink(missing_ok=True)
+            remove_durably(self.cut_file)
         _wait(lambda: self.report().is_cut == cut, "the link did not respond")
 
     def report(self) -> LinkReport:

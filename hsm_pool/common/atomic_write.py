@@ -41,8 +41,9 @@ def publish(temporary: Path, target: Path) -> None:
     """Sync a finished file or directory tree, and rename it to ``target``."""
     from concurrent.futures import ThreadPoolExecutor  # slow to import
 
+    paths = [path for path in temporary.rglob("*") if not path.is_symlink()]
     with ThreadPoolExecutor(_CONCURRENT_SYNCS) as threads:  # concurrent syncs share journal commits
-        list(threads.map(fsync_path, [temporary, *temporary.rglob("*")]))
+        list(threads.map(fsync_path, [temporary, *paths]))
     temporary.rename(target)
     fsync_path(target.parent)
 

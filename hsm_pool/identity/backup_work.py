@@ -21,6 +21,7 @@ from hsm_pool.cloud.blobs import sas
 from hsm_pool.cloud.blobs.backups import Job, Route, request_route
 from hsm_pool.cloud.settings import BLOB_CA_CERTIFICATE
 from hsm_pool.common import azure_hosts
+from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.backup_job import KEY_NOT_RESTORED
 from hsm_pool.errors import InvalidField, MHSMError
 from hsm_pool.identity.backup_courier import DOWNLOADS, JOB_SECONDS_MAX, JobFailed, Outcome
@@ -98,7 +99,7 @@ class BackupWork:
             raise
         if kind != "backup":
             return Outcome(details=details)
-        self._backed_up.touch()
+        write_atomically(self._backed_up, b"")
         return Outcome(folder_url=url)
 
     def _transfer(self, request: Mapping[str, Any], location: BlobFolder, progress: backups.Progress) -> str:

@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.atomic_write import create_directories, remove_durably, write_atomically
 from hsm_pool.pkcs11.constants import Attribute, ReturnValue
 from hsm_pool.pkcs11.encoding import Template, Value
 from hsm_pool.pkcs11.objects import TokenObject, with_defaults
@@ -66,12 +66,12 @@ class StoredObjects:
         content = json.dumps({"format": FORMAT, "attributes": encoded}).encode()
         if len(content) > OBJECT_BYTES_MAX:
             raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
-        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        create_directories(self._directory, 0o700)
         write_atomically(self._file(stored), content)
 
     def remove(self, stored: TokenObject) -> None:
         """Delete an object's file, if it exists."""
-        self._file(stored).unlink(missing_ok=True)
+        remove_durably(self._file(stored))
 
     def _file(self, stored: TokenObject) -> Path:
         name = stored.identity.removeprefix("kept ")

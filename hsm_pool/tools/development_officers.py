@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from hsm_pool.client.pool import Pool
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.atomic_write import create_directories, write_atomically
 from hsm_pool.errors import CeremonyState, MHSMError
 from hsm_pool.tools import new_officers
 from mhsm.enclave.v1 import enclave_pb2
@@ -64,7 +64,7 @@ def activate(
         MHSMError: The pool rejected the activation.
     """
     directory = data_directory / DIRECTORY
-    directory.mkdir(mode=0o700, exist_ok=True)
+    create_directories(directory, 0o700)
     with _lock_officers(directory), Pool.connect(data_directory, "administrator") as pool:
         if _is_done(pool):
             return _await_serving(pool)
@@ -77,9 +77,11 @@ def activate(
             if not _key_file(directory, number).is_file():
                 generated = generated or new_officers.generate()
                 key = new_keys[number] = generated[number].result()
-                certificate_pem = officers.self_signed_certificate(f"own-officer-{number + 1}", key)
-                _certificate_file(directory, number).write_bytes(certificate_pem)
                 write_atomically(_key_file(directory, number), officers.save_private_key(key))
+            else:  # an earlier activation was interrupted, perhaps before it had written the certificate
+                key = new_keys[number] = _load_key(directory, number)
+            certificate_pem = officers.self_signed_certificate(f"own-officer-{number + 1}", key)
+            write_atomically(_certificate_file(directory, number), certificate_pem, 0o644)
         _cancel_unfinished_ceremony(pool, partition)
         certificates = [_certificate(directory, number) for number in range(_OFFICERS)]
         started = pool.download_security_domain(certificates, _REQUIRED, partition=partition)
@@ -91,7 +93,7 @@ def activate(
         return _await_serving(pool)
 
 
-def unlock(data_directory: Path) -> list[PartitionState.ValueType]:
+def unlock(data_directory: Path, failed_node: int | None = None) -> list[PartitionState.ValueType]:
     """Unlock the pool with a quorum of the development officers, and return the partitions' new states.
 
     Raises:
@@ -103,7 +105,7 @@ def unlock(data_directory: Path) -> list[PartitionState.ValueType]:
             partition = pool.choose_partition()
             _cancel_unfinished_ceremony(pool, partition)
             _submit(pool, pool.init_recovery(partition), directory, _REQUIRED)
-        return _await_serving(pool)
+        return _await_serving(pool, failed_node)
 
 
 def verify(data_directory: Path, partition: int) -> None:
@@ -160,7 +162,7 @@ def _submit(
         key = new_keys.get(number) if new_keys else None
         share = submission.make_submission(
             started.security_domain_file,
-            key or officers.load_private_key(_key_file(directory, number).read_bytes()),
+            key or _load_key(directory, number),
             started.attempt_id,
             started.exchange_public_key,
             name.removeprefix("CEREMONY_PURPOSE_").lower(),
@@ -168,7 +170,7 @@ def _submit(
         pool.submit_share(started.partition_index, started.attempt_id, share)
 
 
-def _await_serving(pool: Pool) -> list[PartitionState.ValueType]:
+def _await_serving(pool: Pool, failed_node: int | None = None) -> list[PartitionState.ValueType]:
     """Wait until each partition is serving, drained or quarantined, and return the partitions' states.
 
     Return without an error on timeout, because clients can use the partitions that are already serving.
@@ -177,6 +179,8 @@ def _await_serving(pool: Pool) -> list[PartitionState.ValueType]:
     states = []
     for index in range(3):
         while (state := _state(pool, index)) not in _FINAL_STATES and time.monotonic() < until:
+            if index == failed_node:
+                break
             time.sleep(_POLL_SECONDS)
         states.append(state)
     return states
@@ -191,6 +195,10 @@ def _state(pool: Pool, index: int) -> PartitionState.ValueType:
     if status.state == enclave_pb2.PARTITION_STATE_SERVING and not status.fresh:
         return enclave_pb2.PARTITION_STATE_STARTING
     return status.state
+
+
+def _load_key(directory: Path, number: int) -> RSAPrivateKey:
+    return officers.load_private_key(_key_file(directory, number).read_bytes())
 
 
 def _key_file(directory: Path, number: int) -> Path:

@@ -25,6 +25,7 @@ from tuf.api.exceptions import RepositoryError
 from tuf.api.metadata import Metadata, Root, Snapshot, TargetFile, Targets, Timestamp
 
 from hsm_pool.client.new_file import write_new_file
+from hsm_pool.common.atomic_write import publish
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.image import IMAGE_BYTES_MAX
 from hsm_pool.partition.firmware.published_images import Published, images_of, target_path
@@ -240,7 +241,7 @@ class Repository:
         self._sign("timestamp", metadata, [signer])
         new = self._metadata / f".timestamp-{os.getpid()}-{metadata.signed.version}"
         self._write_file(new, metadata.to_bytes())
-        new.replace(self._metadata / "timestamp.json")
+        publish(new, self._metadata / "timestamp.json")
 
     def _write(self, name: str, metadata: Metadata[Any], signers: Sequence[CryptoSigner]) -> None:
         self._sign(name.split(".")[1], metadata, signers)

@@ -238,7 +238,9 @@ def _start_and_activate(
             return start.await_ready()
 
     with start.starting_controller():
-        return _activate_or_unlock(directory, states, generated, await_all, as_json=as_json)
+        return _activate_or_unlock(
+            directory, states, generated, await_all, start.failed_node, as_json=as_json
+        )
 
 
 def _activate_or_unlock(
@@ -246,6 +248,7 @@ def _activate_or_unlock(
     states: list[PartitionState.ValueType],
     generated: NewOfficers | None,
     await_all: Callable[[], list[PartitionState.ValueType]],
+    failed_node: int | None = None,
     *,
     as_json: bool,
 ) -> list[PartitionState.ValueType]:
@@ -273,7 +276,7 @@ def _activate_or_unlock(
         if is_new:
             states = development_officers.activate(directory, generated, await_all)
         else:
-            states = development_officers.unlock(directory)
+            states = development_officers.unlock(directory, failed_node)
     except MHSMError as error:
         fail(error.message, "mhsm status", UNREACHABLE if isinstance(error, PoolUnreachable) else FAILED)
     if is_new:

@@ -12,6 +12,7 @@ from hsm_pool.cli.common.lazy import LazyGroup
 from hsm_pool.cli.common.options import json_option, output_directory_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
+from hsm_pool.common.atomic_write import create_directories
 from security_domain import officers
 
 _IGNORED_BY_GIT = b"# Private keys are here.\n*\n"
@@ -38,7 +39,7 @@ def create(count: int, output_dir: Path, as_json: bool) -> None:
 
     In production, each officer generates their own key on their own machine.
     """
-    output_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
+    create_directories(output_dir, 0o700)
     targets = [
         (output_dir / f"officer-{index}.crt", output_dir / f"officer-{index}.key")
         for index in range(1, count + 1)

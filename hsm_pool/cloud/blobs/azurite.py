@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from hsm_pool import limits
 from hsm_pool.cloud.messages import ApiError
+from hsm_pool.common.atomic_write import create_directories, publish
 
 VERSION: Final = "3.37.0"
 _PROGRAM: Final = "node_modules/azurite/dist/src/blob/main.js"
@@ -43,13 +44,13 @@ def install() -> Path:
     """
     directory = user_directory()
     staged = directory.with_name(f".{directory.name}.new-{os.getpid()}")
-    staged.mkdir(parents=True, exist_ok=True)
+    create_directories(staged)
     try:
         options = ["--no-fund", "--no-audit", "--ignore-scripts", "--loglevel=error", f"--prefix={staged}"]
         command = ["npm", "install", *options, f"azurite@{VERSION}"]
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, timeout=limits.AZURITE_INSTALL_SECONDS)
         shutil.rmtree(directory, ignore_errors=True)
-        staged.rename(directory)
+        publish(staged, directory)
     finally:
         shutil.rmtree(staged, ignore_errors=True)
     return directory / _PROGRAM

@@ -27,6 +27,7 @@ from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.resource_manager.encrypted import PRIVATE
 from hsm_pool.cloud.resource_manager.providers.diagnostic_settings import ALIAS
 from hsm_pool.common import logs, timestamps
+from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.common.audit_record import AuditRecord
 
 FILE: Final = "diagnostics.db"
@@ -99,6 +100,7 @@ class LogDelivery:
 
     def prepare(self) -> None:
         self._file.touch(0o600)
+        fsync_path(self._file.parent)  # after a restart, its existence resumes the delivery
 
     def resume(self) -> None:
         """Start the thread, if there ever was a setting that delivers."""

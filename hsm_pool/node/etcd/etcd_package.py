@@ -17,6 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from hsm_pool.common.atomic_write import create_directories, publish
 from hsm_pool.node.etcd.etcd_binary import EtcdUnusable, usable_version, user_binary
 
 _PACKAGE = "etcd-server"
@@ -99,13 +100,13 @@ def install(content: bytes, binary: Path) -> None:
         NotFetched: The binary is unusable; the destination is unchanged.
         OSError: The destination cannot be written.
     """
-    binary.parent.mkdir(parents=True, exist_ok=True)
+    create_directories(binary.parent)
     new = binary.with_name(f".{binary.name}.{os.getpid()}.new")
     try:
         new.write_bytes(content)
         new.chmod(0o755)
         usable_version(str(new))
-        new.replace(binary)
+        publish(new, binary)
     except EtcdUnusable as error:
         raise NotFetched(str(error).replace(str(new), "the package's binary")) from None
     finally:

@@ -140,8 +140,10 @@ class Extension:
                 request_purge_protection(files.extension)
             # The first call comes before the pool's process starts, and before the users are known.
             has_started = self.pool.child.started_at and (files.extension / "connection.json").exists()
-            if self.link is None and has_started:
+            # Without its region file, the primary would stop replicating.
+            if has_started and (self.link is None or not (files.primary / region_state.REGION_FILE).exists()):
                 region_state.pin(files.primary, location, files.extension, record.name, is_primary=True)
+            if has_started and self.link is None:
                 self.link = self._create_link(link_user)
         report = files.report()
         _note_refill(files.primary, report.primary)

@@ -9,7 +9,7 @@ from typing import Final
 
 from hsm_pool.client.data_directory import ADMISSION_POLICY, OWNER_ROOT, PLATFORM_ROOT
 from hsm_pool.common import firewall, region
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.azure_policy import pool_policy
 
 _POLICIES: Final = Path(ADMISSION_POLICY).parent
@@ -36,10 +36,10 @@ def pin(pool: Path, name: str, other: Path, other_name: str, *, is_primary: bool
 def set_leaving(pool: Path, *, is_leaving: bool) -> None:
     """While a region is leaving it accepts no write, so the last count of its changes stays true."""
     mark = pool / _POLICIES / region.LEAVING_FILE
-    if is_leaving:
-        mark.touch()
-    else:
-        mark.unlink(missing_ok=True)
+    if not is_leaving:
+        remove_durably(mark)
+    elif not mark.exists():
+        write_atomically(mark, b"", 0o644)
 
 
 def copy_policies(primary: Path, extension: Path) -> None:

@@ -10,6 +10,7 @@ import threading
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.partition.audit import files
 from hsm_pool.partition.audit.checkpoint import FIRST_PREVIOUS, Checkpoint, Note, SignerKey
 from security_domain.encoding import canonical
@@ -92,6 +93,7 @@ class CheckpointHistory:
                 path = self._directory / files.checkpoints_name(note.checkpoint.number)
                 self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
                 self._signers.clear()
+                fsync_path(self._directory)
             self._write({"checkpoint": note.text}, signer)
             self.newest = note
 

@@ -88,4 +88,5 @@ def _write_new_file(path: Path, content: bytes) -> None:
     with tempfile.NamedTemporaryFile(dir=path.parent, suffix=".partial") as partial:
         partial.write(content)
         partial.flush()
+        os.fsync(partial.fileno())
         os.link(partial.name, path)

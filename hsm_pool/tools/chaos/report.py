@@ -9,6 +9,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
+from hsm_pool.client.new_file import write_new_file
 from hsm_pool.tools.chaos.observations import GAP_KINDS
 from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Result, count_text, others_not_checked
 from hsm_pool.tools.chaos.timeline import timeline
@@ -46,10 +47,8 @@ def write(result: Result, directory: Path) -> list[str]:
         "idle": [_idle_document(period) for period in result.idle_periods],
         "samples": _samples(result),
     }
-    with (directory / DOCUMENT).open("x", encoding="utf-8") as file:
-        file.write(json.dumps(document, indent=1) + "\n")
-    with (directory / PAGE).open("x", encoding="utf-8") as file:
-        file.write(page(result))
+    write_new_file(directory / DOCUMENT, (json.dumps(document, indent=1) + "\n").encode(), 0o666)
+    write_new_file(directory / PAGE, page(result).encode(), 0o666)
     return [PAGE, DOCUMENT]
 
 

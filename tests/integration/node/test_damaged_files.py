@@ -145,6 +145,15 @@ def test_a_file_that_one_node_requires(stopped):
 
 
 @pytest.mark.full
+def test_an_attended_pool_is_unlocked_without_its_damaged_node(make_pool):
+    pool = make_pool(attended=True, options=("--activate",))
+    pool.down()
+    damage(pool.directory / "nodes/0/pki/peer.key", "missing")
+    assert "nodes/0/pki/peer.key is missing" in run(pool, "up", "--activate", check=False).stderr
+    assert run(pool, "status").returncode == 0
+
+
+@pytest.mark.full
 def test_a_file_that_the_pool_requires(stopped):
     file = stopped.directory / table.RESOURCES
     file.unlink()
@@ -224,7 +233,7 @@ def read_everything(directory):
     StoreDisk(node, admission)
     key = hmac.digest((directory / table.DOCUMENTS_KEY).read_bytes(), b"document encryption", "sha256")
     with closing(DocumentStore(directory / table.DOCUMENTS, key)) as store:
-        documents = store.below("/subscriptions")
+        documents = store.below("/subscription")
     assert documents
     unchanged = ("nodes/1/platform/*", "nodes/1/owner/*", "pki/*-root.crt", "fabric/controller*.[ck]??")
     unchanged += (

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.tools.chaos.checkers.linearizability import Operation
 from hsm_pool.tools.chaos.checkers.models import SPECIFICATIONS
 
@@ -136,6 +137,8 @@ class History:
         with path.open("w", encoding="utf-8") as file:
             for line in (header, *map(_as_document, self.operations())):
                 file.write(json.dumps(line) + "\n")
+        fsync_path(path)
+        fsync_path(path.parent)
 
 
 @dataclass(frozen=True, slots=True)

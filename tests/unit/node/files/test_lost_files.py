@@ -111,7 +111,12 @@ def test_files_that_are_deleted_while_the_pool_runs_remove_nothing(directory, or
     cloud = start(directory)
     store = state.Store(directory / table.RESOURCES)
     (directory / table.RESOURCES).unlink()
-    (directory / "policy/firewall.json").unlink()
+    for child in cloud.children():
+        child.started_at = 1.0
+    (directory / "regions/mhsm/connection.json").write_text("{}")
+    cloud.reconcile()
+    for name in RESTRICTIONS:
+        (directory / name).unlink()
     with pytest.raises(state.StateUnreadable, match="is missing"), store.transaction():
         pass
     assert_intact(directory, original, cloud)

@@ -1,0 +1,41 @@
+"""A lasting file is written through common/atomic_write.py or client/new_file.py, which sync it (G1)."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+PACKAGE = Path(__file__).resolve().parents[2] / "hsm_pool"
+PLAIN_WRITE = re.compile(r'\.write_(text|bytes)\(|open\(.*"[wxa]b?"|shutil\.copy|O_CREAT')
+SYNC = re.compile(r"\b(fsync|fdatasync|fsync_path|publish|new_directory\.filling)\(")
+NOT_LASTING = {
+    "locks and logs": (
+        "cli/pool/pool_start.py",
+        "node/supervision/processes.py",
+        "node/supervisor.py",
+        "pkcs11/server.py",
+    ),
+    "written again at each start": ("node/supervision/hosted_pools.py",),
+    "of no use once their processes have ended": (
+        "cli/pool/temporary_pool.py",
+        "cloud/isolated_runs.py",
+        "cloud/isolation/",
+        "partition/services/keys/external/external_key_identity.py",
+        "seed/template_schema.py",
+        "testing/plugin/image.py",
+        "testing/server.py",
+        "tools/chaos/faults/",
+        "tools/chaos/moved_clock.py",
+        "tools/chaos/own_disk.py",
+        "tools/demo/",
+        "tools/external_key_manager/server.py",
+        "tools/reuse/",
+    ),
+}
+
+
+def test_a_module_that_writes_a_file_directly_also_syncs() -> None:
+    exempt = tuple(prefix for prefixes in NOT_LASTING.values() for prefix in prefixes)
+    sources = {str(file.relative_to(PACKAGE)): file.read_text() for file in PACKAGE.rglob("*.py")}
+    unsynced = [name for name, text in sources.items() if PLAIN_WRITE.search(text) and not SYNC.search(text)]
+    assert [name for name in unsynced if not name.startswith(exempt)] == []
