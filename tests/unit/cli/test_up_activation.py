@@ -33,7 +33,7 @@ def test_only_an_activation_begins_before_the_other_partitions_are_ready(
         await_others()
         return [SERVING] * 3
 
-    def unlock(_directory: Path) -> list[Any]:
+    def unlock(_directory: Path, _failed_node: None) -> list[Any]:
         steps.append("unlock")
         return [SERVING] * 3
 

@@ -33,10 +33,13 @@ class _Pool:
         )
         return SimpleNamespace(state=state, fresh=self.serves)
 
+    def choose_partition(self) -> int:
+        return 0
+
     def get_ceremony(self, _: int) -> None:
         return None
 
-    def download_security_domain(self, *_: object) -> Any:
+    def download_security_domain(self, *_: object, **__: object) -> Any:
         self.begun.append("activation")
         return SimpleNamespace(security_domain_file=b"domain")
 
