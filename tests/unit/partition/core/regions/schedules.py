@@ -155,6 +155,7 @@ def run_schedule(chance: random.Random, wrap=lambda region: region) -> None:
 
     assert primary.contents() == extension.contents()
     for name, version_id in workload.created - workload.purged:
+        assert primary.key(name)
         assert version_id in primary.key(name).version_ids
     for region in regions:
         assert region.record.era == 1, "no rollback must be suspected"
