@@ -58,6 +58,8 @@ class PasswordFiles:
         if file not in self._cache:  # a pipe can be read only once
             text = read_text(file, CERTIFICATE_PASSWORD_LENGTH_MAX)
             self._cache[file] = next(iter(text.encode().splitlines()), b"")
+        if not self._cache[file]:
+            fail(f"{key_file} is encrypted, but the first line of {file} is empty")
         return self._cache[file]
 
 

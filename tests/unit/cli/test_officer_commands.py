@@ -201,6 +201,7 @@ def test_an_officer_key_may_be_pkcs12(workspace: Workspace, options: str, passwo
     [
         ("encrypted.key", "", "hunter2", "the passphrase is wrong"),
         ("1.p12", "", "hunter2", "1.p12: the password does not open"),
+        ("1.p12", "", "", "the first line of password is empty"),
         ("1.p12", "-nokeys", "passphrase", "must contain one private key, got 0"),
         ("pkcs11:token=card?pin-value=hunter2", "", "", "tokens and smart cards are not supported"),
     ],
