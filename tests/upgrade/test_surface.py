@@ -25,6 +25,21 @@ CORRECTED = {
     "--phone of mhsm certificate contact add is None if it is not given, and was ''",
     # The default is still N, except under the variant LMK, where the command used to fail.
     "--exportability of mhsm payment load-key is None if it is not given, and was 'N'",
+    # The default is still partition 0, except while it is out of service, when these used to fail.
+    "partition of hsm_pool.client.backups.take is None if it is not given, and was 0",
+    "--partition of mhsm backup create is None if it is not given, and was 0",
+    *(
+        f"--partition of mhsm security-domain {command} is None if it is not given, and was 0"
+        for command in (
+            "download",
+            "init-recovery",
+            "verify",
+            "rotate-shares",
+            "new-generation",
+            "rotate-kek",
+            "fetch-file",
+        )
+    ),
 }
 """Intended differences: each corrects a wrong result, and all old invocations are still accepted."""
 IMPORTING = """
@@ -116,7 +131,7 @@ def test_the_documented_python_api_is_backward_compatible(
             lost.append(f"{path} says {new[path].get('error')}, and said {old[path].get('error')}")
         bases = set(old[path].get("bases", ())) - set(new[path].get("bases", ()))
         lost += [f"{path} is no {base} any more" for base in bases]
-    assert lost == []
+    assert set(lost) - CORRECTED == set()
 
 
 def test_the_released_python_api_is_listed_as_public(surfaces: tuple[dict[str, Any], dict[str, Any]]) -> None:
