@@ -727,6 +727,7 @@ class AsyncMethods:
         partitions = outages.Outages(entry.index for entry in self.connection.partitions)
         for index in partitions.available:
             with partitions.tolerate(index):
+                await self.partition_status(index)  # its short timeout detects a paused partition
                 if ceremony := await self._at(calls.get_ceremony(), index):
                     ceremonies.append(ceremony)
         return max(ceremonies, key=lambda ceremony: ceremony.expires.ToMilliseconds(), default=None)
