@@ -297,6 +297,9 @@ class CommitRestore:
     restore_id: str
     new_ids: tuple[tuple[str, str], ...] = ()
     """Pairs of a principal's id in the backup and its id in this pool. They apply to role assignments."""
+    is_from_this_hsm: bool = False
+    """Whether either region of this Managed HSM took the backup."""
+    is_from_this_region: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
 from hsm_pool.errors import BackupRefused, KeyExists, RestoreState
+from hsm_pool.partition.core.access import resource_scopes
 from hsm_pool.partition.core.commands import (
     AdvanceRestore,
     CancelRestore,
@@ -157,20 +158,40 @@ def _commit(command: CommitRestore, view: View) -> Changes:
             phase="STAGING",
         )
     staged = [staged.record for staged in view.staged(_ALL)]
-    if view.get(REGION) and _has_vaults(view.access_records()) and not _has_vaults(staged):
-        raise BackupRefused(
-            "the backup has no vaults, so it may be from the extended region, and restoring it would delete "
-            "this pool's vaults: restore single keys from it, or remove the extended region first"
-        )
-    own = sum(isinstance(record, ObjectRecord) and not record.object_id.vault for record in staged)
-    pool_limits.check_restored(view, own)
+    if view.get(REGION) and not command.is_from_this_region:
+        _check_primary_state(view, restore, staged)
+    if not command.is_from_this_hsm:  # its own regions may have merged into more keys than the limit
+        own = sum(isinstance(record, ObjectRecord) and not record.object_id.vault for record in staged)
+        pool_limits.check_restored(view, own)
     changes = _move_assignments(view, dict(command.new_ids))
     changes[RESTORE] = replace(restore, phase=RestorePhase.REMOVING)
     return changes
 
 
-def _has_vaults(records: Iterable[Restorable]) -> bool:
-    return any(isinstance(record, VaultRecord) for record in records)
+def _check_primary_state(view: View, restore: RestoreRecord, staged: Iterable[Restorable]) -> None:
+    """Reject a backup that may be the extension's, if the restore would delete what only the primary has."""
+    retained = set(_retained_roles(view, restore))
+    deleted = [record for record in view.access_records() if name_of(record) not in retained]
+    if lost := _unreplicated_kinds(deleted) - _unreplicated_kinds(staged):
+        raise BackupRefused(
+            f"the backup has no {' or '.join(sorted(lost, reverse=True))}, so it may be from the extended "
+            "region, and restoring it would delete those of this pool: restore single keys from it, or "
+            "remove the extended region first"
+        )
+
+
+def _unreplicated_kinds(records: Iterable[Restorable]) -> set[str]:
+    kinds = set()
+    for record in records:
+        match record:
+            case VaultRecord():
+                kinds.add("vaults")
+            case RoleDefinitionRecord() if record.azure:
+                kinds.add("custom Azure roles")
+            case PrincipalRecord():
+                if any(entry.scope.startswith(resource_scopes.PREFIXES) for entry in record.assignments):
+                    kinds.add("Azure role assignments")
+    return kinds
 
 
 def _move_policies(record: Restorable, new_ids: Mapping[str, str]) -> Restorable:
@@ -259,7 +280,7 @@ def restore_object(command: RestoreObject, view: View) -> Changes:
             key=conflict.object_id.name,
         )
     pool_limits.check_objects(view, vault=command.record.object_id.vault)
-    pool_limits.check_versions(view, command.record.object_id, len(command.record.version_ids))
+    pool_limits.check_restored_versions(view, command.record.object_id, len(command.record.version_ids))
     changes: dict[RecordName, Record | None] = {}
     for record, versions in ((command.record, command.versions), *command.linked):
         # An object from a full backup may be soft-deleted, with a purge date that has passed.

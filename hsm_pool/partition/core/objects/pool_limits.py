@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from hsm_pool import limits
 from hsm_pool.errors import LimitExceeded
-from hsm_pool.partition.core.model import Record, stored_bytes
+from hsm_pool.partition.core.model import REGION, Record, stored_bytes
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View, pool_record
 
@@ -60,9 +60,18 @@ def check_staged_bytes(view: View, changes: Changes) -> None:
 def check_restored(view: View, keys: int) -> None:
     """Check that the number of Managed HSM keys in a full backup is within this pool's key limit.
 
-    The pool's existing keys are not counted, because the restore replaces them.
+    The pool's existing keys are not counted, because the restore replaces them. A pool with the highest
+    possible limit accepts any number: only a merge of two regions exceeds it, and that must be recoverable.
     """
-    check_objects(view, keys - view.object_count(""))
+    if 0 < pool_record(view).keys_max < limits.KEYS_MAX:
+        check_objects(view, keys - view.object_count(""))
+
+
+def check_restored_versions(view: View, object_id: ObjectId, versions: int) -> None:
+    """Like :func:`check_versions`, but accept a key whose excess may come from a merge of two regions."""
+    may_be_merged = view.get(REGION) or versions_max(view, object_id) == limits.VERSIONS_PER_KEY_MAX
+    if object_id.vault or not may_be_merged:
+        check_versions(view, object_id, versions)
 
 
 def check_backup(object_id: ObjectId, records: Iterable[Record]) -> None:

@@ -135,11 +135,8 @@ class Backups:
             if isinstance(payment := source.state.get(PAYMENT), PaymentRecord):
                 assigned.append(StoredAccess(payment))
             head, keys = source.head, all_objects(source.state)
-            partition = self._partition
-            checkpoints = (*partition.audit.newest_checkpoints(), *partition.noted_checkpoints())
-            snapshot = Snapshot(
-                partition.settings.pool_id, head.sequence, head.digest, len(keys), checkpoints
-            )
+            pool_id = self._partition.settings.pool_id
+            snapshot = Snapshot(pool_id, head.sequence, head.digest, len(keys), self._checkpoints())
             domain = self._domain()
             sealer = Sealer(backup_id, domain, _backup_key(serving.keyring(), domain))
             backup = _Backup(sealer, snapshot, contents.into_parts([*keys, *assigned]), used_at=boot_time())
@@ -284,11 +281,25 @@ class Backups:
         serving, access = self._partition.serving(), call.access()
         restore_id = values.backup_id(restore_id, "restore_id")
         record = self._status_of(call, access, restore_id).record
-        new_ids: tuple[tuple[str, str], ...] = ()
+        command = CommitRestore(restore_id)
         if record.phase is RestorePhase.STAGING:
-            new_ids = self._new_ids(self._open(serving, record.manifest))
-        self._commit(serving, call, access, CommitRestore(restore_id, new_ids))
+            manifest = self._open(serving, record.manifest)
+            command = CommitRestore(
+                restore_id,
+                self._new_ids(manifest),
+                is_from_this_hsm=manifest.snapshot.source_pool_id == self._partition.settings.pool_id,
+                is_from_this_region=self._names_own_audit_log(manifest.snapshot),
+            )
+        self._commit(serving, call, access, command)
         return self._status_of(call, access, restore_id)
+
+    def _checkpoints(self) -> tuple[str, ...]:
+        return (*self._partition.audit.newest_checkpoints(), *self._partition.noted_checkpoints())
+
+    def _names_own_audit_log(self, snapshot: Snapshot) -> bool:
+        """Both regions have the same pool id, but separate logs. A checkpoint's first line names its log."""
+        own = {text.partition("\n")[0] for text in self._checkpoints()}
+        return any(text.partition("\n")[0] in own for text in snapshot.audit_checkpoints)
 
     def _new_ids(self, manifest: Manifest) -> tuple[tuple[str, str], ...]:
         """Return each built-in principal's id in the backup's pool, paired with its id in this pool.
@@ -440,6 +451,10 @@ class Backups:
         ]
         for stored in named:
             if stored.record.object_id == key.object_id:
+                if stored.split:  # this part has only some of its versions
+                    raise BackupRefused(
+                        f"{key.object_id.label} is too large to restore alone: restore the whole backup"
+                    )
                 command = RestoreObject(stored.record, stored.versions, accept_existing)
                 response = mutations.commit(serving, call, access, command, request)
                 return RestoredKey(response, len(stored.versions), existed=existed and accept_existing)
