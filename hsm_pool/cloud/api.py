@@ -8,8 +8,10 @@ from __future__ import annotations
 import hmac
 import json
 import secrets
+import threading
 import uuid
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -45,6 +47,7 @@ from hsm_pool.cloud.resource_manager.first_pool import FirstPool
 from hsm_pool.cloud.resource_manager.key_client import KeyClient
 from hsm_pool.cloud.resource_manager.policy.assignments import assigned
 from hsm_pool.cloud.resource_manager.policy_pools import PolicyPools, send_policy
+from hsm_pool.cloud.resource_manager.providers import hsm_connections
 from hsm_pool.cloud.resource_manager.providers.identity_blocks import IdentityBlocks
 from hsm_pool.cloud.resource_manager.providers.managed_hsms import ManagedHsms
 from hsm_pool.cloud.resource_manager.providers.recorded import WrittenTypes
@@ -126,6 +129,7 @@ class CloudApi:
             FirstPool(pool_url, settings.identity.ca_file, resets.TIMEOUT_SECONDS) if testing else None,
             partial(self._own_token, _OWN_NAME),
             policy_pools.sync,
+            partial(hsm_connections.restore, self._documents, hsms),
         )
         self.compat = compat.Compatibility(
             read_routes().strict_rules,
@@ -193,6 +197,13 @@ class CloudApi:
         policy_pools.resume()
         self.deliveries.resume()
         self.logs.resume()
+        if testing:
+            watch = partial(hsm_connections.watch, self._documents, hsms, self.follow_resets)
+            threading.Thread(target=watch, name="hsm-connections", daemon=True).start()
+
+    def follow_resets(self) -> None:
+        with suppress(ApiError, state.StateUnreadable):
+            self._resets.follow()
 
     def handle(self, request: Request, *, tls: bool = True, administrator: bool = False) -> Response:
         """Return the response to a request.
@@ -289,6 +300,7 @@ class CloudHandler(RequestHandler):
         response = self._api.handle(Request(self.command, self.path, headers, body), tls=self._tls)
         is_sign_in = not self._tls or azure_hosts.normalize(headers.get("host", "")) == azure_hosts.LOGIN
         if self._network_claims and is_sign_in:
+            self._api.follow_resets()  # a reset may have removed the caller's private endpoint
             response = self._api.private_sign_in.with_claims(response, self._network_claims)
         self._send(response)
 

@@ -2,7 +2,7 @@
 
 The pool stores a random id for its latest reset. The document store records the id that it last saw, so a
 reset is noticed whichever API started it, and also after a restart. The pool is asked only while a request is
-served or an event is delivered, so an idle pool still sleeps.
+served, an event is delivered or a Managed HSM has a private endpoint, so an idle pool still sleeps.
 """
 
 from __future__ import annotations
@@ -38,6 +38,7 @@ class Resets:
         pool: The first pool; None if it is not a testing pool, which is never reset.
         token: Returns an access token for the pool. It needs no role.
         sync_policy: Gives the pools the current and the seeded Azure Policy assignments.
+        on_reset: Updates state outside the documents, after they were reset.
     """
 
     def __init__(
@@ -46,11 +47,13 @@ class Resets:
         pool: FirstPool | None,
         token: Callable[[], str],
         sync_policy: Callable[[], None] = lambda: None,
+        on_reset: Callable[[], None] = lambda: None,
     ) -> None:
         self._documents = documents
         self._pool = pool
         self._token = token
         self._sync_policy = sync_policy
+        self._on_reset = on_reset
         self._lock = threading.Lock()
 
     def serve(self, request: Request, handle: Callable[[], Response]) -> Response:
@@ -132,11 +135,15 @@ class Resets:
     def _catch_up(self) -> bool:
         """Apply a reset that the store has not seen yet. Return False if the pool cannot be asked."""
         reset_id = self._latest_reset()
-        if reset_id and reset_id != self._documents.reset_id():
+        # While the lock is held, the documents may be reset but the state outside them not yet.
+        if reset_id and (reset_id != self._documents.reset_id() or self._lock.locked()):
             with self._lock:
                 # Ids have no order, and another thread may have applied a later one in the meantime.
-                if reset_id := self._latest_reset():
+                if reset_id != self._documents.reset_id():
+                    reset_id = self._latest_reset()
+                if reset_id and reset_id != self._documents.reset_id():
                     self._documents.reset(reset_id)
+                    self._on_reset()
                     with suppress(ApiError):  # a pool that does not respond gets the supervisor's copy
                         self._sync_policy()
         return reset_id is not None

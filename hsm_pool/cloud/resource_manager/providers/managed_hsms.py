@@ -120,6 +120,12 @@ class ManagedHsms:
             raise ApiError(409, "Conflict", f"The Managed HSM '{target.name}' is not provisioned yet.")
         return balancer.ready_port(route) or route.port
 
+    def connections(self) -> Iterator[tuple[ResourceId, list[Connection]]]:
+        """Yield the id and the private endpoint connections of each Managed HSM that is not deleted."""
+        for hsm in self._running(self._store.read()):
+            group = ResourceId.parse(f"/subscriptions/{self._tenant_id}/resourceGroups/{hsm.group}")
+            yield group.child(documents.TYPE, hsm.name), private_link.connections(hsm.written)
+
     def change_connections(
         self, target: ResourceId, change: Callable[[list[Connection]], list[Connection]]
     ) -> list[Connection]:

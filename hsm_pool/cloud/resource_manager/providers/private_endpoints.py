@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -156,6 +156,20 @@ class PrivateEndpoints:
     def _store_state(self, endpoint: Document, state: Document) -> None:
         _set_state(endpoint["properties"], "Succeeded", state)
         self._documents.put(ResourceId.parse(endpoint["id"]).key, TYPE, endpoint)
+
+
+def recorded_connections(documents: DocumentStore) -> Iterator[tuple[ResourceId, Connection]]:
+    """Yield each endpoint's vault or Managed HSM, and the endpoint's copy of the connection."""
+    for endpoint in documents.below("", TYPE):
+        fields = JsonFields(endpoint)
+        if target := _target_of(fields):
+            _, connection = _connection_of(fields)
+            state = connection.nested("properties").nested(STATE)
+            name = connection.string("name")
+            yield (
+                target,
+                Connection(endpoint["id"], name, state.string("status"), state.string("description")),
+            )
 
 
 def find_interface(documents: DocumentStore, target: ResourceId) -> Document | None:
