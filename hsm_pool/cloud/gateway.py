@@ -22,7 +22,6 @@ import argparse
 import asyncio
 import base64
 import re
-import resource
 import signal
 import socket
 from collections.abc import Callable
@@ -40,7 +39,8 @@ from hsm_pool.cloud import failover, private_network, routes
 from hsm_pool.cloud.balancer import Backend, Balancer
 from hsm_pool.cloud.blobs import lookup
 from hsm_pool.cloud.settings import LOOPBACK
-from hsm_pool.common import azure_hosts, logs
+from hsm_pool.common import azure_hosts, logs, open_files
+from hsm_pool.common.connections import LimitWarning, is_idle
 from hsm_pool.common.isolated_addresses import is_isolated
 
 fast_imports.finish_imports()
@@ -117,6 +117,7 @@ class Gateway:
         """Connections whose request is incomplete, oldest first."""
         self._tunnels: dict[asyncio.Transport, asyncio.Task[None]] = {}
         self._watchers: set[asyncio.Transport] = set()
+        self._warning = LimitWarning("gateway")
         self._logged: set[str] = set()
         self._balancer = Balancer(read_routes)
 
@@ -171,7 +172,7 @@ class Gateway:
 
         ``early`` holds any bytes that the client sent after the request. They are forwarded to the host.
         """
-        if lookup.account_name(azure_hosts.normalize(host)) and len(self._tunnels) < self._tunnels_max:
+        if lookup.account_name(azure_hosts.normalize(host)) and self._make_room():
             client.pause_reading()
             self._tunnels[client] = asyncio.create_task(self._open_storage(client, host, port, early))
         else:
@@ -249,10 +250,22 @@ class Gateway:
         else:
             self._open(client, destination, early, b"")
 
+    def _make_room(self) -> bool:
+        """Return whether another tunnel may be opened. At the limit, close the oldest idle one."""
+        if len(self._tunnels) < self._tunnels_max:
+            return True
+        self._warning.log(self._tunnels_max)
+        for client in self._tunnels:
+            if not client.is_closing() and is_idle(client.get_extra_info("socket")):
+                self.forget(client)
+                client.abort()
+                return True
+        return False
+
     def _open(
         self, client: asyncio.Transport, destination: _Destination, early: bytes, greeting: bytes
     ) -> None:
-        if len(self._tunnels) >= self._tunnels_max:
+        if not self._make_room():
             _respond(client, HTTPStatus.SERVICE_UNAVAILABLE, "the gateway has too many connections")
             return
         client.pause_reading()
@@ -454,9 +467,8 @@ def _respond(client: asyncio.Transport, status: HTTPStatus, message: str) -> Non
 def _tunnels_max() -> int:
     """Raise the process's open file limit, and return how many CONNECT tunnels fit in the new limit."""
     others = limits.GATEWAY_PENDING_MAX + limits.GATEWAY_WATCHERS_MAX + _SPARE_FILES
-    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-    return min(limits.GATEWAY_TUNNELS_MAX, max(_SPARE_FILES, (hard - others) // 2))
+    files = open_files.raise_limit()
+    return min(limits.GATEWAY_TUNNELS_MAX, max(_SPARE_FILES, (files - others) // 2))
 
 
 async def _serve(listeners: dict[socket.socket, Callable[[], asyncio.Protocol]]) -> None:

@@ -146,13 +146,17 @@ def _open_browser(url: str) -> None:
 def _serve(app: ASGIApp, listener: socket.socket) -> None:
     import uvicorn
 
+    from hsm_pool.console.connections import EvictingProtocol
+
     config = uvicorn.Config(
         app,
+        http=EvictingProtocol,
         ws="none",
         log_level="warning",
         access_log=False,  # it would contain the link
         proxy_headers=False,
         server_header=False,
+        backlog=_CONNECTIONS_MAX,
         limit_concurrency=_CONNECTIONS_MAX,
         timeout_graceful_shutdown=_SHUTDOWN_SECONDS,
     )

@@ -37,7 +37,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from http import HTTPStatus
-from http.server import HTTPServer
 from pathlib import Path
 from typing import Any
 
@@ -52,9 +51,10 @@ from hsm_pool.cloud import internal_errors
 from hsm_pool.cloud.api import RUN_PATHS, CloudApi, CloudHandler
 from hsm_pool.cloud.messages import Request
 from hsm_pool.cloud.settings import API_CERTIFICATE
-from hsm_pool.common import azure_hosts, development_authority, logs
+from hsm_pool.common import azure_hosts, development_authority, logs, open_files
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.backup_job import JOBS_PATH, OVERLAP_HEADER
+from hsm_pool.common.connections import BoundedServer
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.common.settings import REQUESTED_RESOURCE_CLAIM, TokenIssuerSettings, listened_on
 from hsm_pool.identity import attestation_authority, azure_directory
@@ -83,9 +83,9 @@ _REQUEST_BYTES_MAX = 32 * 1024
 _CONNECTION_SECONDS = 5.0
 _REQUEST_SECONDS = 10.0
 """Time limit for a whole request, including the TLS handshake and the response."""
-_THREADS = 32
+_REQUESTS_MAX = 32
 _CONNECTIONS_MAX = 512
-"""Connections being served or waiting for a thread; further ones are closed."""
+"""Connections that are being served, or wait for their turn."""
 _TLS_HANDSHAKE = b"\x16"
 """The first byte that a TLS client sends."""
 _ADMINISTRATOR_PATHS = frozenset({TOKEN_PATH, CREDENTIALS_PATH, attestation_authority.TOKEN_PATH, *RUN_PATHS})
@@ -199,14 +199,12 @@ def _requested(resource: str) -> dict[str, str]:
     return {REQUESTED_RESOURCE_CLAIM: resource} if resource else {}
 
 
-class _Server(HTTPServer):
+class _Server(BoundedServer):
     """An HTTPS server with a bounded thread pool. TLS handshakes run in the worker threads.
 
     The same port also accepts plain HTTP, because Azure's libraries call the managed identity endpoint
     without TLS. The server tells the two protocols apart by the first byte of a connection.
     """
-
-    request_queue_size = _CONNECTIONS_MAX
 
     def __init__(
         self, issuer: Issuer, courier: BackupCourier, pool_url: str = "", cloud: CloudApi | None = None
@@ -214,11 +212,12 @@ class _Server(HTTPServer):
         self.cloud = cloud
         host, _, port = listened_on(issuer.settings.endpoint).rpartition(":")
         self.issuer, self.courier, self.pool_url = issuer, courier, pool_url
-        self._threads = ThreadPoolExecutor(_THREADS)
-        self._slots = threading.BoundedSemaphore(_CONNECTIONS_MAX)
+        connections_max = min(_CONNECTIONS_MAX, open_files.limit() // 6)
+        self._threads = ThreadPoolExecutor(connections_max)
+        self._requests = threading.BoundedSemaphore(_REQUESTS_MAX)
         self._open: dict[Any, float] = {}
         """The deadline of each connection that a thread is serving."""
-        super().__init__((host, int(port)), _Handler)
+        super().__init__((host, int(port)), _Handler, "cloud process", connections_max)
         identity = issuer.settings.identity
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=identity.ca_file)
         context.verify_mode = ssl.CERT_OPTIONAL
@@ -230,12 +229,18 @@ class _Server(HTTPServer):
             azure_hosts.select_by_server_name(context, cloud_context)
 
     def process_request(self, request: Any, client_address: Any) -> None:
-        """Pass a new connection to a worker thread, or close it if the connection limit has been reached."""
-        if not self._slots.acquire(blocking=False):
-            self.shutdown_request(request)
-            return
         request.settimeout(_CONNECTION_SECONDS)
-        self._threads.submit(self._serve, request, client_address)
+        self._threads.submit(self._serve_in_turn, request, client_address)
+
+    def _serve_in_turn(self, request: Any, client_address: Any) -> None:
+        try:
+            # A connection that sends nothing must not count as a request.
+            with suppress(OSError):
+                if request.recv(1, socket.MSG_PEEK):
+                    with self._requests:
+                        self._serve(request, client_address)
+        finally:
+            self.shutdown_request(request)
 
     def service_actions(self) -> None:
         """Shut down connections that have passed their deadline; called about twice a second."""
@@ -267,7 +272,6 @@ class _Server(HTTPServer):
             internal_errors.report(error, "connection")
         finally:
             self._open.pop(request, None)
-            self._slots.release()
             self.shutdown_request(request)
 
     def server_close(self) -> None:
@@ -461,6 +465,7 @@ def main() -> int:
         return worker.do(request)
 
     logs.configure()
+    open_files.raise_limit()
     cloud = None
     if arguments.cloud:
         cloud = CloudApi(directory, settings, keys[0], arguments.pool_url, testing=arguments.testing)

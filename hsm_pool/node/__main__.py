@@ -11,6 +11,7 @@ import os
 import sys
 from pathlib import Path
 
+from hsm_pool.common import open_files
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
@@ -34,6 +35,7 @@ def main() -> int:
     if arguments.partition_user is not None and arguments.store_user is not None:
         users = NodeUsers(os.getuid(), arguments.partition_user, arguments.store_user)
     hardening.harden_process()
+    open_files.raise_limit()  # also for etcd, and for a partition with older firmware
     processes.use_batch_scheduling()
     settings = store_member.with_binary(settings_module.load(NodeSettings, arguments.settings))
     hardening.filter_system_calls(system_calls.NODE_AGENT)

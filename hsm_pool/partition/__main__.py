@@ -16,7 +16,7 @@ from pathlib import Path
 
 import structlog
 
-from hsm_pool.common import logs
+from hsm_pool.common import logs, open_files
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import REST_SOCKET, PartitionSettings
 from hsm_pool.partition.api.grpc.listening import CannotListen
@@ -80,6 +80,7 @@ def main() -> int:
     # Blocked before any thread exists, so that only sigwait below sees them.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT})
     hardening.harden_process()
+    open_files.raise_limit()
     settings = settings_module.load(PartitionSettings, arguments.settings)
     measurement()  # measure the code now, before a later install can change it
     confinement.confine_partition(settings)

@@ -26,6 +26,8 @@ from typing import Any, Final
 
 import structlog
 
+from hsm_pool.common import open_files
+from hsm_pool.common.connections import LimitWarning
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import DisallowedByPolicy, MHSMError, PermissionDenied
 from hsm_pool.pkcs11 import crypto_calls, object_calls, session_calls, slot_calls
@@ -274,8 +276,13 @@ class Server:
 
     def serve(self) -> None:
         """Serve each application in its own thread until :meth:`close` is called."""
+        open_files.raise_limit()
+        warning = LimitWarning("PKCS #11")
         while not self._closed:
-            self._free.acquire()
+            # An idle connection holds its application's sessions, so a new one waits instead of replacing it.
+            if not self._free.acquire(blocking=False):
+                warning.log(APPLICATIONS_MAX)
+                self._free.acquire()
             try:
                 connected, _ = self._socket.accept()
                 threading.Thread(target=self._serve, args=(connected,), daemon=True).start()

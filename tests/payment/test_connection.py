@@ -13,10 +13,10 @@ from hsm_pool.partition.payment import limits
 FRAME = b"\x00\x060000NC"
 
 
-def connect(server=None):
+def connect(server=None, principal="host"):
     server = server or SimpleNamespace(connections=set(), schedule=lambda _: None)
     transport = Mock(**{"get_extra_info.return_value": None, "is_closing.return_value": False})
-    connection = Connection(server, lambda _: None, 4)
+    connection = Connection(server, lambda _: SimpleNamespace(uri=principal), 4)
     connection.connection_made(transport)
     return connection, transport
 
@@ -60,6 +60,13 @@ def test_a_partition_that_cannot_serve_responds_and_then_closes():
     assert connection.next_request() is None
 
 
-def test_connections_beyond_the_limit_are_closed():
-    server = SimpleNamespace(connections=set(range(limits.CONNECTIONS_MAX - 1)), schedule=lambda _: None)
-    assert [connect(server)[1].abort.called for _ in range(2)] == [False, True]
+def test_a_host_that_holds_all_connections_gets_no_more_and_yields_half_to_another():
+    server = SimpleNamespace(connections=set(), schedule=lambda _: None)
+    leaked = [connect(server, "leaking") for _ in range(limits.CONNECTIONS_MAX)]
+    assert connect(server, "leaking")[1].abort.called
+    leaked[0][0].busy = True
+    leaked[1][0].respond([Response(b"in use", closes=False)])
+    rejected = [connect(server, "other")[1].abort.called for _ in range(limits.CONNECTIONS_MAX)]
+    assert rejected.index(True) == limits.CONNECTIONS_MAX // 2
+    assert [transport.abort.called for _, transport in leaked[:3]] == [False, False, True]
+    assert len(server.connections) == limits.CONNECTIONS_MAX

@@ -17,7 +17,6 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from socketserver import ThreadingTCPServer
 from typing import Any, Final
 
 from hsm_pool import limits
@@ -34,7 +33,9 @@ from hsm_pool.cloud.settings import (
     PROBE_CERTIFICATE,
     PROBE_DOMAINS,
 )
+from hsm_pool.common import open_files
 from hsm_pool.common.compat_rules import CONTAINER_EXISTS
+from hsm_pool.common.connections import BoundedServer
 from hsm_pool.common.http_requests import RequestHandler
 
 _DIRECTORY: Final = "blobs"
@@ -47,11 +48,8 @@ _APPLIED: Final = {"PUT": (201, 409), "DELETE": (202, 404)}
 _HOP_BY_HOP: Final = {"connection", "expect", "host", "keep-alive", "te", "transfer-encoding", "upgrade"}
 
 
-class BlobServer(ThreadingTCPServer):
+class BlobServer(BoundedServer):
     """Listens on a free loopback port, and serves from its own threads until :meth:`close`."""
-
-    daemon_threads = True
-    request_queue_size = limits.BLOB_CONNECTIONS_MAX
 
     def __init__(self, directory: Path, access: Access) -> None:
         self.access = access
@@ -65,8 +63,8 @@ class BlobServer(ThreadingTCPServer):
         self._probe_context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         self._probe_context.load_cert_chain(directory / PROBE_CERTIFICATE)
         self.queue_properties = probes.QueueProperties(directory / _DIRECTORY)
-        self._slots = threading.BoundedSemaphore(limits.BLOB_CONNECTIONS_MAX)
-        super().__init__((LOOPBACK, 0), _Handler)
+        connections_max = min(limits.BLOB_CONNECTIONS_MAX, open_files.limit() // 8)
+        super().__init__((LOOPBACK, 0), _Handler, "blobs", connections_max)
         self.port: int = self.server_address[1]
         # Without a polling interval, so that an idle pool sleeps.
         threading.Thread(target=self.serve_forever, args=(None,), name="blobs", daemon=True).start()
@@ -77,19 +75,12 @@ class BlobServer(ThreadingTCPServer):
         if host and host.lower().endswith(PROBE_DOMAINS):
             connection.context = self._probe_context
 
-    def verify_request(self, *_: Any) -> bool:
-        """Return whether there is room for another connection."""
-        return self._slots.acquire(blocking=False)
-
     def finish_request(self, request: Any, client_address: Any) -> None:
-        try:
-            request.settimeout(limits.BLOB_IDLE_SECONDS)
-            with suppress(OSError, http.client.HTTPException):
-                _accept_tunnel(request)
-                with self._context.wrap_socket(request, server_side=True) as connection:
-                    _Handler(connection, client_address, self)
-        finally:
-            self._slots.release()
+        request.settimeout(limits.BLOB_IDLE_SECONDS)
+        with suppress(OSError, http.client.HTTPException):
+            _accept_tunnel(request)
+            with self._context.wrap_socket(request, server_side=True) as connection:
+                _Handler(connection, client_address, self)
 
     @contextmanager
     def start_request(

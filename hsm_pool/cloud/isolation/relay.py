@@ -6,7 +6,6 @@ Like the gateway, the relay only copies bytes, so TLS still ends inside a partit
 from __future__ import annotations
 
 import asyncio
-import resource
 import socket
 from collections.abc import Callable
 from contextlib import suppress
@@ -24,7 +23,7 @@ from hsm_pool.cloud.balancer import Backend, Balancer
 from hsm_pool.cloud.isolation.destinations import Destinations
 from hsm_pool.cloud.routes import Rejected
 from hsm_pool.cloud.settings import LOOPBACK
-from hsm_pool.common import azure_hosts
+from hsm_pool.common import azure_hosts, open_files
 
 _QUERY_BYTES_MAX: Final = 4096
 _CHUNK_BYTES: Final = 64 * 1024
@@ -104,8 +103,7 @@ class Relay:
 
     def _accept(self, listener: socket.socket) -> None:
         # Not raised earlier, because the program would inherit the higher limit.
-        _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+        files_max = open_files.raise_limit()
         # Half of the files stay free, so that accept does not fail while the listener remains readable.
         tunnels_max = min(limits.GATEWAY_TUNNELS_MAX, files_max // 4)
         with suppress(OSError):

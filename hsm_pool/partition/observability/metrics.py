@@ -14,7 +14,6 @@ import time
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from http import HTTPStatus
-from http.server import HTTPServer
 from itertools import accumulate
 from typing import Any
 
@@ -29,6 +28,7 @@ from prometheus_client.core import (
 from prometheus_client.exposition import make_wsgi_app
 from prometheus_client.metrics_core import Metric
 
+from hsm_pool.common.connections import BoundedServer
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.partition.audit import record
 from hsm_pool.partition.observability.calls import GRPC
@@ -42,7 +42,8 @@ _OTHER = "other"
 _AVAILABILITY_SECONDS = 60.0
 """The aggregation interval of the availability metric: Azure's time grain, PT1M."""
 _CONNECTION_SECONDS = 2.0
-"""The timeout for one scrape connection. It is short because scrapes are served one at a time."""
+"""The timeout for one scrape connection."""
+_CONNECTIONS_MAX = 8
 
 _log = structlog.get_logger()
 
@@ -266,7 +267,10 @@ class _Handler(RequestHandler):
         }
         headers: list[tuple[str, str]] = []
         try:
-            content = b"".join(self.server.application(environment, lambda _, found: headers.extend(found)))
+            with self.server.scraping:
+                content = b"".join(
+                    self.server.application(environment, lambda _, found: headers.extend(found))
+                )
         except Exception as error:  # noqa: BLE001 - log only the type: the message could contain secrets
             _log.error("metrics scrape failed", kind=type(error).__name__)
             self.reject(HTTPStatus.INTERNAL_SERVER_ERROR)
@@ -274,12 +278,11 @@ class _Handler(RequestHandler):
         self.respond(HTTPStatus.OK, content, headers)
 
 
-class _Server(HTTPServer):
-    request_queue_size = 5
-
+class _Server(BoundedServer):
     def __init__(self, address: tuple[str, int], registry: CollectorRegistry) -> None:
         self.application: Callable[..., Iterable[bytes]] = make_wsgi_app(registry)
-        super().__init__(address, _Handler)
+        self.scraping = threading.Lock()
+        super().__init__(address, _Handler, "metrics", _CONNECTIONS_MAX)
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Ignore an error in a connection, which typically means that the scraper disconnected.
@@ -289,7 +292,7 @@ class _Server(HTTPServer):
 
 
 class MetricsListener:
-    """Serves metrics on loopback, one scrape at a time, in a single thread."""
+    """Serves metrics on loopback, one scrape at a time."""
 
     def __init__(self, endpoint: str, registry: CollectorRegistry) -> None:
         host, _, port = endpoint.rpartition(":")

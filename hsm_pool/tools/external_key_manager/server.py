@@ -20,6 +20,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, keywrap, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 
+from hsm_pool.common.connections import BoundedServer
 from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.node.provisioning.pki import Authority
 from security_domain.encoding import decode, encode
@@ -30,6 +31,7 @@ Key = rsa.RSAPrivateKey | bytes
 
 API_VERSION: Final = "0.1-preview"
 _BODY_BYTES_MAX: Final = 64 * 1024
+_CONNECTIONS_MAX = 256
 _SILENCE_SECONDS: Final = 10
 _HASHES: Final = {"RSA-OAEP-256": hashes.SHA256(), "RSA-OAEP": hashes.SHA1()}  # noqa: S303 - as named
 _WRAPS: Final = {
@@ -76,7 +78,9 @@ class ExternalKeyManager:
             identity.touch(0o600)
             identity.write_bytes(b"".join(authority.issue("urn:external-key-manager", server=True)))
             context.load_cert_chain(identity)
-        self._server = http.server.ThreadingHTTPServer(("127.0.0.1", port), self._handler())
+        self._server = BoundedServer(
+            ("127.0.0.1", port), self._handler(), "external key manager", _CONNECTIONS_MAX
+        )
         # Handshake in each connection's own thread, so that a stalled client does not block others.
         self._server.socket = context.wrap_socket(
             self._server.socket, server_side=True, do_handshake_on_connect=False
@@ -88,7 +92,7 @@ class ExternalKeyManager:
     @property
     def host(self) -> str:
         """This server's address as ``host:port``, for use in the pool's external key manager connection."""
-        return f"localhost:{self._server.server_port}"
+        return f"localhost:{self._server.server_address[1]}"
 
     def __enter__(self) -> Self:
         self._thread.start()

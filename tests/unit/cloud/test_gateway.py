@@ -226,7 +226,16 @@ def test_idle_connections_make_room_for_a_complete_request(running, monkeypatch)
     assert status(idle[0]) == 408
 
 
-def test_tunnels_are_limited_and_a_closed_one_frees_its_slot(running):
+def test_a_leaked_tunnel_makes_room_for_a_new_one(running, monkeypatch):
+    monkeypatch.setattr(limits, "CONNECTION_IDLE_SECONDS", 0)
+    leaked = running.connect(VAULT)
+    assert status(leaked) == 200
+    assert [status(running.connect(VAULT)) for _ in range(10)] == [200] * 10
+    assert read_all(leaked) == b""
+
+
+def test_tunnels_are_limited_and_a_closed_one_frees_its_slot(running, monkeypatch):
+    monkeypatch.setattr(limits, "CONNECTION_IDLE_SECONDS", 600)
     clients = [running.connect(VAULT) for _ in range(3)]
     assert list(map(status, clients)) == [200] * 3
     assert status(running.connect(VAULT)) == 503

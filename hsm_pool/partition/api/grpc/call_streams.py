@@ -71,13 +71,20 @@ class CallStreams:
         self._lock = threading.Lock()
         self._open: set[grpc.ServicerContext] = set()
 
-    def handler(self, identify: Callable[[grpc.ServicerContext], Caller], watch: CallWatch) -> Any:
+    def handler(
+        self,
+        identify: Callable[[grpc.ServicerContext], Caller],
+        watch: CallWatch,
+        on_call: Callable[[str, str], None],
+    ) -> Any:
         """Return the gRPC method handler that serves the StreamCalls RPC on one listener.
 
         ``watch`` cancels a stream whose client neither reads a response nor sends a request in time.
         """
         serialize = crypto_pb2.StreamCallsResponse.SerializeToString
-        return grpc.stream_stream_rpc_method_handler(partial(self._serve, identify, watch), None, serialize)
+        return grpc.stream_stream_rpc_method_handler(
+            partial(self._serve, identify, watch, on_call), None, serialize
+        )
 
     def close(self) -> None:
         """Cancel the open streams, which would otherwise delay the shutdown of their listeners."""
@@ -89,12 +96,15 @@ class CallStreams:
         self,
         identify: Callable[[grpc.ServicerContext], Caller],
         watch: CallWatch,
+        on_call: Callable[[str, str], None],
         messages: Iterator[bytes],
         context: grpc.ServicerContext,
     ) -> Iterator[crypto_pb2.StreamCallsResponse]:
         watched = watch.begin(context)
         try:
-            caller, address = identify(context), caller_address(context.peer())
+            caller = identify(context)
+            peer = context.peer()
+            address = caller_address(peer)
             opening = IncomingRequest(
                 caller, STREAM_CALLS, address, Deadline.after(limits.CRYPTO_SECONDS_MAX)
             )
@@ -107,6 +117,7 @@ class CallStreams:
                     watch.end(watched)
                     if caller.expires_at is not None:
                         caller = identify(context)  # a token can expire, or its signing key be withdrawn
+                    on_call(peer, caller.uri)
                     response = self._run_message(caller, address, data)
                     watched = watch.begin(context)
                     yield response

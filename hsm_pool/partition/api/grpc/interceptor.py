@@ -78,7 +78,7 @@ class PipelineInterceptor(grpc.ServerInterceptor):
 
     ``rate_limit`` is called before the pipeline runs, and raises an exception to reject the call. With
     ``bare_errors``, errors carry only their status code. Only the client listeners have ``call_streams``, and
-    only those of a testing pool have ``faults``.
+    only those of a testing pool have ``faults``. ``on_call`` receives each call's peer and principal.
     """
 
     def __init__(
@@ -93,7 +93,9 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         bare_errors: bool = False,
         faults: FaultInjector | None = None,
         call_streams: CallStreams | None = None,
+        on_call: Callable[[str, str], None] = lambda _peer, _principal: None,
     ) -> None:
+        self._on_call = on_call
         self._pipeline = pipeline
         self._identify = identify
         self._observer = observer
@@ -104,7 +106,7 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         self._faults = faults
         self._wrapped: dict[str, Any] = {}
         if call_streams:
-            self._wrapped[STREAM_CALLS] = call_streams.handler(identify, reader.watch)
+            self._wrapped[STREAM_CALLS] = call_streams.handler(identify, reader.watch, on_call)
 
     def intercept_service(self, continuation: Any, handler_call_details: Any) -> Any:
         method = handler_call_details.method
@@ -131,9 +133,11 @@ class PipelineInterceptor(grpc.ServerInterceptor):
 
     def _authenticate(self, context: grpc.ServicerContext, method: str) -> IncomingRequest:
         caller = self._identify(context)
+        peer = context.peer()
+        self._on_call(peer, caller.uri)
         if self._rate_limit is not None:
             self._rate_limit(caller, method)
-        return IncomingRequest(caller, method, caller_address(context.peer()), _call_deadline(context))
+        return IncomingRequest(caller, method, caller_address(peer), _call_deadline(context))
 
     def _abort(self, context: grpc.ServicerContext, error: Exception, observed: Observation) -> None:
         failure = self._pipeline.to_failure(error, observed.method).error

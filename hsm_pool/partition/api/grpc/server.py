@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +21,7 @@ from grpc_health.v1 import health_pb2_grpc
 
 from hsm_pool import limits
 from hsm_pool.common.settings import Identity, PartitionSettings, listened_on
+from hsm_pool.partition.api.connection_budget import connection_budget
 from hsm_pool.partition.api.grpc import reflection
 from hsm_pool.partition.api.grpc.audit_service import AuditService
 from hsm_pool.partition.api.grpc.backlog import Backlog
@@ -28,6 +30,7 @@ from hsm_pool.partition.api.grpc.batch_service import BatchService
 from hsm_pool.partition.api.grpc.call_streams import CallStreams
 from hsm_pool.partition.api.grpc.certificate_service import CertificateService
 from hsm_pool.partition.api.grpc.compat_service import CompatService
+from hsm_pool.partition.api.grpc.connections import ConnectionSweeper, ListenerConnections
 from hsm_pool.partition.api.grpc.crypto_service import CryptoService
 from hsm_pool.partition.api.grpc.enclave_guard import CallRateLimiter, EnclaveGuard
 from hsm_pool.partition.api.grpc.enclave_service import EnclaveService
@@ -87,6 +90,7 @@ _OPTIONS = (
     ("grpc.so_reuseport", 0),
     ("grpc.max_receive_message_length", limits.MESSAGE_BYTES_MAX),
     ("grpc.max_send_message_length", limits.MESSAGE_BYTES_MAX),
+    ("grpc.server_handshake_timeout_ms", 30_000),
     ("grpc.max_concurrent_streams", 128),
     ("grpc.max_metadata_size", 16 * 1024),
     ("grpc.http2.min_recv_ping_interval_without_data_ms", 1_000),
@@ -167,12 +171,14 @@ class PlaneServers:
             reads: tuple[int, int] = _INTERNAL_READS,
             pipeline: RequestPipeline = services.internal_pipeline,
             **options: Any,
-        ) -> PipelineInterceptor:
+        ) -> partial[PipelineInterceptor]:
             reader, responses = RequestReader(*reads), UnreadResponses()
             self._watches += (reader, responses)
-            return PipelineInterceptor(pipeline, identify, observer, reader, responses, **options)
+            return partial(PipelineInterceptor, pipeline, identify, observer, reader, responses, **options)
 
-        def client_interceptor(identify: Callable[[grpc.ServicerContext], Caller]) -> PipelineInterceptor:
+        def client_interceptor(
+            identify: Callable[[grpc.ServicerContext], Caller],
+        ) -> partial[PipelineInterceptor]:
             return interceptor(
                 identify,
                 _CLIENT_READS,
@@ -230,18 +236,28 @@ class PlaneServers:
         def node_plane(server: grpc.Server) -> None:
             node_pb2_grpc.add_NodeServiceServicer_to_server(_servicer(self._node_service), server)
 
+        budget = connection_budget(has_payment=settings.payment is not None)
+        self._sweeper = ConnectionSweeper()
         self._servers = [
             _server(
                 settings.client_endpoint,
+                self._sweeper.add_listener("gRPC for clients", budget.client),
                 settings.client_plane,
                 client_interceptor(certificates),
                 client_plane,
                 backlog=Backlog(_CLIENT_THREADS, limits.CLIENT_CALLS_MAX),
                 options=_CLIENT_OPTIONS,
             ),
-            _server(settings.peer_endpoint, settings.peer_plane, interceptor(certificates), peer_plane),
+            _server(
+                settings.peer_endpoint,
+                self._sweeper.add_listener("gRPC for peers", budget.internal),
+                settings.peer_plane,
+                interceptor(certificates),
+                peer_plane,
+            ),
             _server(
                 settings.enclave_endpoint,
+                self._sweeper.add_listener("gRPC for the controller", budget.internal),
                 settings.fabric_plane,
                 interceptor(
                     certificates,
@@ -253,7 +269,13 @@ class PlaneServers:
                 guards=(EnclaveGuard(),),
                 options=_FABRIC_OPTIONS,
             ),
-            _server(settings.node_endpoint, settings.node_plane, interceptor(certificates), node_plane),
+            _server(
+                settings.node_endpoint,
+                self._sweeper.add_listener("gRPC for node agents", budget.internal),
+                settings.node_plane,
+                interceptor(certificates),
+                node_plane,
+            ),
         ]
         tokens = settings.tokens
         if tokens is not None:
@@ -261,6 +283,7 @@ class PlaneServers:
             self._servers.append(
                 _server(
                     tokens.endpoint,
+                    self._sweeper.add_listener("gRPC for clients with tokens", budget.client),
                     settings.client_plane,
                     client_interceptor(TokenIdentities(BearerAuthenticator(verifier))),
                     client_plane,
@@ -274,11 +297,13 @@ class PlaneServers:
     def start(self) -> None:
         for server in self._servers:
             server.start()
+        self._sweeper.start()
         with listening(self._metrics_endpoint):
             self._metrics_listener = MetricsListener(self._metrics_endpoint, self._registry)
 
     def close(self) -> None:
         """Stop listening and wait a limited time for calls in progress."""
+        self._sweeper.close()
         self.health_watchers.close()
         self._call_streams.close()
         self._node_service.close()
@@ -314,8 +339,9 @@ def _tracing(settings: PartitionSettings) -> Tracing | None:
 
 def _server(
     endpoint: str,
+    connections: ListenerConnections,
     identity: Identity,
-    interceptor: PipelineInterceptor,
+    create_interceptor: partial[PipelineInterceptor],
     add_services: Callable[[grpc.Server], None],
     *,
     backlog: Backlog | None = None,
@@ -329,14 +355,16 @@ def _server(
         root_certificates=Path(identity.ca_file).read_bytes() if client_certificates else None,
         require_client_auth=client_certificates,
     )
+    interceptor = create_interceptor(on_call=connections.observe_call)
     server = grpc.server(
         backlog or ThreadPoolExecutor(_INTERNAL_THREADS, thread_name_prefix="call"),
         interceptors=[*([backlog] if backlog else []), *filters, interceptor, *guards],
-        options=options,
+        options=(*options, ("grpc.max_allowed_incoming_connections", connections.limit)),
         maximum_concurrent_rpcs=None if backlog else limits.CALLS_IN_FLIGHT_MAX,
     )
     add_services(server)
     with listening(endpoint):
-        if server.add_secure_port(listened_on(endpoint), credentials) == 0:
+        connections.port = server.add_secure_port(listened_on(endpoint), credentials)
+        if connections.port == 0:
             raise OSError
     return server

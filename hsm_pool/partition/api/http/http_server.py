@@ -17,10 +17,12 @@ import uvloop
 
 from hsm_pool import limits
 from hsm_pool.common import azure_hosts
+from hsm_pool.common.connections import LimitWarning
 from hsm_pool.common.settings import Identity
+from hsm_pool.partition.api.connection_budget import connection_budget
 from hsm_pool.partition.api.http.connection import Connection
 from hsm_pool.partition.api.http.messages import HttpRequest, HttpResponse
-from hsm_pool.partition.api.http.shared_listener import SharedListener
+from hsm_pool.partition.api.http.shared_listener import SharedListener, bind
 from hsm_pool.partition.deadline import WouldBlock, boot_time
 from hsm_pool.partition.services.pipeline.admission import THREADS
 
@@ -80,31 +82,23 @@ class HttpServer:
         self._in_progress: set[Future[None]] = set()
         self._loop = uvloop.new_event_loop()
         self._loop.set_exception_handler(_log_failure)
-        host, _, port = endpoint.rpartition(":")
-        self._shared: SharedListener | None = None
+        self._budget = connection_budget()
+        self._warning = LimitWarning("REST")
         self._context = context = _tls_context(identity.certificate_file, identity.key_file)
         if cloud_certificate_file:
             azure_hosts.select_by_server_name(context, _tls_context(cloud_certificate_file))
-        self._server = self._loop.run_until_complete(
-            self._loop.create_server(
-                self._connection,
-                host,
-                int(port),
-                ssl=context,
-                ssl_handshake_timeout=limits.REST_HANDSHAKE_SECONDS,
-                backlog=limits.REST_CONNECTIONS_MAX,
-                start_serving=False,
-            )
-        )
+        self._socket = bind(endpoint)
+        self._listeners = [SharedListener(self._loop, self._socket, context, self._connection)]
         self._thread = threading.Thread(target=self._loop.run_forever, name="rest", daemon=True)
 
     def share(self, listener: socket.socket, should_accept: Callable[[], bool]) -> None:
         """Also serve on the port that all partitions share. Call this before :meth:`start`."""
-        self._shared = SharedListener(self._loop, listener, self._context, self._connection, should_accept)
+        self._listeners.append(
+            SharedListener(self._loop, listener, self._context, self._connection, should_accept)
+        )
 
     def start(self) -> None:
-        self._loop.call_soon(self._sweep)
-        self._loop.run_until_complete(self._server.start_serving())
+        self._sweep()
         self._thread.start()
 
     def close(self) -> None:
@@ -117,6 +111,7 @@ class HttpServer:
             self._thread.join()
         self._threads.shutdown(wait=False, cancel_futures=True)
         self._loop.close()
+        self._socket.close()
 
     # -- callbacks for connections -----------------------------------------------------------
 
@@ -181,11 +176,13 @@ class HttpServer:
             self._loop.call_soon_threadsafe(callback)
 
     def _connection(self) -> Connection:
-        if len(self.connections) >= limits.REST_CONNECTIONS_MAX:
+        if len(self.connections) >= self._budget.rest:
+            self._warning.log(self._budget.rest)
             idle = next((other for other in self.connections if not other.busy), None)
-            if idle is not None:
-                self.connections.pop(idle)
-                idle.close()
+            if idle is None:
+                raise ConnectionRefusedError
+            self.connections.pop(idle)
+            idle.close()
         return Connection(self)
 
     # -- lifecycle -----------------------------------------------------------------------------
@@ -197,17 +194,15 @@ class HttpServer:
         """
         self._loop.call_later(_SWEEP_SECONDS, self._sweep)
         self._slow_targets.clear()
-        if self._shared:
-            self._shared.refresh()
+        for listener in self._listeners:
+            listener.refresh()
         now = boot_time()
         for connection in [other for other in self.connections if other.until <= now]:
             connection.close()
 
     def _stop_listening(self) -> None:
-        self._server.close()
-        if self._shared:
-            self._shared.end()
-            self._shared = None
+        while self._listeners:
+            self._listeners.pop().end()
 
     async def _end(self) -> None:
         await asyncio.sleep(0)  # the last responses are sent in the next loop iteration

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, cast
 
+from hsm_pool.common.connections import LimitWarning
 from hsm_pool.errors import Unauthenticated
 from hsm_pool.partition.api.payment.dispatcher import Host, Response
 from hsm_pool.partition.deadline import boot_time
@@ -17,6 +19,7 @@ from hsm_pool.partition.payment import limits
 from hsm_pool.partition.services.pipeline.authorization import Caller
 
 _BUFFER_BYTES: Final = 2 * limits.MESSAGE_BYTES_MAX
+_warning = LimitWarning("payment")
 
 
 class Server(Protocol):
@@ -47,6 +50,7 @@ class Connection(asyncio.Protocol):
         """
         self.busy = False
         """Whether a worker thread is handling a request, which later ones must wait for."""
+        self.used_at = boot_time()
         self.until = math.inf
         """The boot-clock time at which the connection is closed as stalled, unless the host first completes a
         request or reads its responses.
@@ -62,10 +66,24 @@ class Connection(asyncio.Protocol):
             self.abort()
             return
         self.host = Host(caller, (transport.get_extra_info("peername") or ("",))[0])
-        if len(self._server.connections) >= limits.CONNECTIONS_MAX:
+        if len(self._server.connections) >= limits.CONNECTIONS_MAX and not self._evict():
             self.abort()
         else:
             self._server.connections.add(self)
+
+    def _evict(self) -> bool:
+        """Close an idle connection of the principal with the most, if that is at least two more than ours."""
+        connections = self._server.connections
+        counts = Counter(other.host.caller.uri for other in connections)
+        ((principal, count),) = counts.most_common(1)
+        _warning.log(limits.CONNECTIONS_MAX, principal=principal, connections=count)
+        idle = [other for other in connections if other.host.caller.uri == principal and not other.busy]
+        if not idle or count < counts[self.host.caller.uri] + 2:
+            return False
+        oldest = min(idle, key=lambda other: other.used_at)
+        connections.remove(oldest)
+        oldest.abort()
+        return True
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002
         self._server.connections.discard(self)
@@ -118,6 +136,7 @@ class Connection(asyncio.Protocol):
             return
         if responses:
             self._transport.write(b"".join([response.frame for response in responses]))
+            self.used_at = boot_time()
             self.until = math.inf
             if any(response.closes for response in responses):
                 self._end()

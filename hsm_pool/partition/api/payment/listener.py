@@ -16,9 +16,8 @@ import structlog
 import uvloop
 
 from hsm_pool.common.settings import PLAIN_PAYMENT_HOST, Identity, PartitionSettings, PaymentSettings
-from hsm_pool.limits import REST_HANDSHAKE_SECONDS
 from hsm_pool.partition.api.grpc.listening import listening
-from hsm_pool.partition.api.http.shared_listener import SharedListener
+from hsm_pool.partition.api.http.shared_listener import SharedListener, bind
 from hsm_pool.partition.api.payment.connection import Connection
 from hsm_pool.partition.api.payment.dispatcher import HostDispatcher, Response
 from hsm_pool.partition.deadline import WouldBlock, boot_time
@@ -58,28 +57,19 @@ class HostListener:
         self._thread = threading.Thread(target=self._loop.run_forever, name="payment", daemon=True)
         pool_id, context = settings.pool_id, _tls_context(settings.client_plane)
         with_tls = partial(Connection, self, lambda uris: identify(uris, pool_id), payment.header_bytes)
-        with listening(payment.endpoint):
-            self._server = self._loop.run_until_complete(
-                self._loop.create_server(
-                    with_tls,
-                    *_address(payment.endpoint),
-                    ssl=context,
-                    ssl_handshake_timeout=REST_HANDSHAKE_SECONDS,
-                    backlog=limits.CONNECTIONS_MAX,
-                    start_serving=False,
-                )
-            )
-        self._sockets = [_bind_shared(payment.shared_endpoint)]
-        self._shared = [SharedListener(self._loop, self._sockets[0], context, with_tls, should_accept)]
+        self._sockets = [_bind(payment.endpoint, shared=False), _bind(payment.shared_endpoint, shared=True)]
+        self._listeners = [
+            SharedListener(self._loop, self._sockets[0], context, with_tls),
+            SharedListener(self._loop, self._sockets[1], context, with_tls, should_accept),
+        ]
         if payment.plain_endpoint:
             caller = identify([f"spiffe://{pool_id}/client/{PLAIN_PAYMENT_HOST}"], pool_id)
             plain = partial(Connection, self, lambda _: caller, payment.header_bytes)
-            self._sockets.append(_bind_shared(payment.plain_endpoint))
-            self._shared.append(SharedListener(self._loop, self._sockets[1], None, plain, should_accept))
+            self._sockets.append(_bind(payment.plain_endpoint, shared=True))
+            self._listeners.append(SharedListener(self._loop, self._sockets[2], None, plain, should_accept))
 
     def start(self) -> None:
-        self._loop.call_soon(self._sweep)
-        self._loop.run_until_complete(self._server.start_serving())
+        self._sweep()
         self._thread.start()
 
     def close(self) -> None:
@@ -142,33 +132,23 @@ class HostListener:
     def _sweep(self) -> None:
         """Close stalled connections, and start or stop listening on the shared ports."""
         self._loop.call_later(_SWEEP_SECONDS, self._sweep)
-        for shared in self._shared:
-            shared.refresh()
+        for listener in self._listeners:
+            listener.refresh()
         now = boot_time()
         for connection in [other for other in self.connections if other.until <= now and not other.busy]:
             connection.abort()
 
     async def _end(self) -> None:
-        self._server.close()
-        for shared in self._shared:
-            shared.end()
-        self._shared.clear()
+        for listener in self._listeners:
+            listener.end()
+        self._listeners.clear()
         for connection in list(self.connections):
             connection.abort()
 
 
-def _address(endpoint: str) -> tuple[str, int]:
-    host, _, port = endpoint.rpartition(":")
-    return host, int(port)
-
-
-def _bind_shared(endpoint: str) -> socket.socket:
-    listener = socket.socket()
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+def _bind(endpoint: str, *, shared: bool) -> socket.socket:
     with listening(endpoint):
-        listener.bind(_address(endpoint))
-    return listener
+        return bind(endpoint, shared=shared)
 
 
 def _tls_context(identity: Identity) -> ssl.SSLContext:

@@ -66,7 +66,7 @@ def connect(tmp_path: Path, echo: Echo, monkeypatch: pytest.MonkeyPatch) -> Iter
     for name, data in (("certificate", certificate), ("key", key), ("ca", authority.certificate_pem)):
         (tmp_path / name).write_bytes(data)
     server = HttpServer("127.0.0.1:0", identity, echo)
-    port = server._server.sockets[0].getsockname()[1]
+    port = server._socket.getsockname()[1]
     server.start()
     context = ssl.create_default_context(cafile=identity.ca_file)
     sockets: list[ssl.SSLSocket] = []
@@ -277,9 +277,25 @@ def test_trickling_bytes_does_not_keep_a_connection_open(
     until(lambda: is_closed(connection), 60, "the end of a slow request")
 
 
-def test_idle_connections_are_evicted(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connections_without_a_handshake_are_limited(request, monkeypatch) -> None:
+    monkeypatch.setattr(limits, "HANDSHAKES_MAX", 3)
+    monkeypatch.setattr(limits, "REST_HANDSHAKE_SECONDS", 600)
+    monkeypatch.setattr(limits, "CONNECTION_IDLE_SECONDS", 0.2)
+    connect = request.getfixturevalue("connect")
+    address = connect().getpeername()
+    silent = [socket.create_connection(address, 60) for _ in range(6)]
+    for each in silent:
+        request.addfinalizer(each.close)
+    new = connect()
+    new.sendall(b"GET /b HTTP/1.1\r\nHost: localhost\r\n\r\n")
+    assert read_responses(new, 1) == [(200, b"GET /b 0")]
+    assert [each.recv(1) for each in silent[:4]] == [b""] * 4
+
+
+def test_idle_connections_are_evicted(request, monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that holds all connections open does not lock out other clients."""
     monkeypatch.setattr(limits, "REST_CONNECTIONS_MAX", 3)
+    connect = request.getfixturevalue("connect")
     silent = [connect() for _ in range(3)]
     for each in silent:
         each.sendall(b"GET /a HTTP/1.1\r\nHost: localhost\r\n\r\n")
