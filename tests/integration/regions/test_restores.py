@@ -11,13 +11,14 @@ import pytest
 from hsm_pool.client import backups, locations
 from hsm_pool.cloud.messages import Request
 from hsm_pool.errors import BackupRefused, LimitExceeded
+from mhsm.keys.v1 import keys_pb2
 from tests.in_process.regions import InProcessRegions
-from tests.integration.regions.test_replication import AES
 from tests.support.endpoint_site import SignedIn
 from tests.support.states import ignore
 
 pytestmark = pytest.mark.slow
 
+AES = {"key_type": keys_pb2.KEY_TYPE_OCT, "size_bits": 256}
 AUTHORIZATION = f"/subscriptions/{uuid.UUID(int=1)}/providers/Microsoft.Authorization"
 READER = f"{AUTHORIZATION}/roleDefinitions/acdd72a7-3385-48ef-bd42-f606fba81ae7"
 UNREPLICATED = {

@@ -11,7 +11,7 @@ from hsm_pool.partition.core.commands import RestoreObject
 from hsm_pool.partition.core.model import POOL, PoolRecord
 from hsm_pool.partition.core.objects import pool_limits
 from hsm_pool.partition.core.state import State
-from tests.unit.partition.core.cluster.test_restore_and_epochs import key
+from tests.unit.partition.core.regions.pair import new_pair, synchronize
 
 HIGHEST = State(
     [(POOL, PoolRecord(keys_max=limits.KEYS_MAX, versions_per_key_max=limits.VERSIONS_PER_KEY_MAX))]
@@ -26,7 +26,11 @@ def test_only_a_lowered_key_limit_rejects_the_backup():
 
 
 def test_only_a_lowered_version_limit_rejects_the_key():
-    command = RestoreObject(*key("merged", 102))
+    primary, extension = new_pair()
+    version_ids = [region.create("merged") for region in (primary, extension) for _ in range(51)]
+    synchronize(primary, extension)
+    versions = tuple(primary.version("merged", version_id) for version_id in version_ids)
+    command = RestoreObject(primary.key("merged"), versions)
     assert len(dispatch.apply(command, HIGHEST).changes) == 103
     with pytest.raises(LimitExceeded):
         dispatch.apply(command, LOWERED)
