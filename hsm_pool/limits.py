@@ -610,8 +610,10 @@ AUDIT_LOGS_MAX: Final = 16
 replaced.
 """
 
-CLIENT_CONNECTIONS_MAX: Final = 8_192
-"""Maximum number of connections to each of a partition's gRPC listeners for clients."""
+CLIENT_CONNECTIONS_MAX: Final = 2_560
+"""Maximum number of connections to each of a partition's gRPC listeners for clients. The pings and
+health checks of many more would delay the calls to etcd, which use the same threads of gRPC.
+"""
 
 INTERNAL_CONNECTIONS_MAX: Final = 256
 """Maximum number of connections to each of a partition's other gRPC listeners."""
