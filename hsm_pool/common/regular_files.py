@@ -49,6 +49,20 @@ def read_own_file(path: Path, bytes_max: int) -> bytes:
     return content
 
 
+def set_file_owner(file: Path, mode: int, user: int, group: int) -> None:
+    """Set the mode and owner of a file in another user's directory, without following links.
+
+    Raises:
+        OSError: The path is not a regular file, or it has other hard links.
+    """
+    descriptor = open_own_file(file, os.O_RDONLY)
+    try:
+        os.fchmod(descriptor, mode)  # only the owner sets it
+        os.fchown(descriptor, user, group)
+    finally:
+        os.close(descriptor)
+
+
 def set_directory_owner(path: Path, mode: int, *owners: tuple[int, int]) -> None:
     """Set a directory's owner and permissions. A symbolic link is rejected; parent directories are trusted.
 

@@ -55,7 +55,7 @@ def commands(page: Path) -> list[str]:
 
 def unknown(line: str) -> list[str]:
     """Return the unknown options of a documented command; none if the line is not a command."""
-    found = _COMMAND.match(line)
+    found = _COMMAND.match(line.replace("mhsm fabric ", "mhsm-fabric "))
     if not found or found[2] == "...":
         return []
     words = shlex.split(found[2].replace("`", ""), comments=True)

@@ -15,10 +15,9 @@ from typing import Final
 from hsm_pool.client.data_directory import ADMISSION_POLICY, NODE_SETTINGS, DirectoryRefused
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.regular_files import read_own_file, set_file_owner
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
-from hsm_pool.node.supervision.ownership import set_file_owner
 from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.firmware.measurement import PACKAGES, measure
 from hsm_pool.partition.firmware.running import running

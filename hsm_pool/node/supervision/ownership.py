@@ -11,7 +11,7 @@ import os
 from dataclasses import dataclass
 from pathlib import Path
 
-from hsm_pool.common.regular_files import open_own_file, set_directory_owner
+from hsm_pool.common.regular_files import set_directory_owner, set_file_owner
 from hsm_pool.node.supervision.processes import RunAs
 
 CAPABILITIES = ("chown", "kill", "setgid", "setuid")
@@ -79,20 +79,6 @@ def assign_store_directory(directory: Path, users: NodeUsers) -> None:
     member.mkdir(exist_ok=True)  # if etcd created it, the agent could not enter it
     _assign_directory(member, users.store_member, users)
     _assign_directory(directory, users.store_member, users)
-
-
-def set_file_owner(file: Path, mode: int, user: int, group: int) -> None:
-    """Set the mode and owner of a file in another user's directory, without following links.
-
-    Raises:
-        OSError: The path is not a regular file, or it has other hard links.
-    """
-    descriptor = open_own_file(file, os.O_RDONLY)
-    try:
-        os.fchmod(descriptor, mode)  # only the owner sets it
-        os.fchown(descriptor, user, group)
-    finally:
-        os.close(descriptor)
 
 
 def create_if_missing(directory: Path, mode: int, user: int | None) -> bool:

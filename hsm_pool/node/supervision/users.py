@@ -20,7 +20,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from hsm_pool.common.regular_files import set_directory_owner
+from hsm_pool.common.regular_files import set_directory_owner, set_file_owner
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.node.supervision import ownership
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, expose_paths
@@ -179,14 +179,14 @@ def _assign_node(node: Path, users: Users) -> None:
     os.chown(node, users.node_agent, users.node_agent)
     node.chmod(_SEARCHABLE)
     # The agent reads its children's ports and paths from this file, which contains no secret.
-    ownership.set_file_owner(node / "partition.json", 0o640, users.partition, users.node_agent)
+    set_file_owner(node / "partition.json", 0o640, users.partition, users.node_agent)
     ownership.assign_partition_directory(node / "partition", users.node)
     if (node / "firmware").is_dir():
         # The agent records each image's start count in this directory.
         set_directory_owner(node / "firmware", 0o2770, (users.partition, users.node_agent))
         for state in (node / "firmware/active.json", node / "firmware/floor"):
             if state.is_file():  # both users read these, and a copy may have lost its mode
-                ownership.set_file_owner(state, 0o640, users.partition, users.node_agent)
+                set_file_owner(state, 0o640, users.partition, users.node_agent)
 
 
 def _owner_of(name: str, users: Users) -> int:
