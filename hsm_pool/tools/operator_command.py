@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -79,24 +79,3 @@ def down(data: Path) -> None:
     if data.exists():
         with defer_signals():
             mhsm("down", "--data-dir", str(data))
-
-
-def download_security_domain(
-    data: Path, officers: Sequence[Mapping[str, str]], domain_file: Path, attempt_file: Path
-) -> None:
-    """Start a pool's activation by downloading its security domain. The domain's quorum is set to two.
-
-    ``officers`` is the list of certificate and key files that ``mhsm officers create`` prints.
-    """
-    certificates = [part for officer in officers for part in ("--officer", officer["certificate_file"])]
-    files = ("--output", str(domain_file), "--attempt-output", str(attempt_file))
-    mhsm("security-domain", "download", "--required", "2", *files, *certificates, "--data-dir", str(data))
-
-
-def submit_share(
-    data: Path, officer: Mapping[str, str], domain_file: Path, attempt_file: Path
-) -> dict[str, Any]:
-    """Submit an officer's share of the security domain with ``mhsm``, and return the ceremony's progress."""
-    files = ("--attempt", str(attempt_file), "--security-domain", str(domain_file))
-    key = ("--officer-key", officer["key_file"])
-    return mhsm("security-domain", "submit-share", "--yes", *files, *key, "--data-dir", str(data))

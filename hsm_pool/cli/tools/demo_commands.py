@@ -30,13 +30,13 @@ _keep = click.option(
     default=8.0,
     show_default=True,
     metavar="SECONDS",
-    help="Total time under load.",
+    help="Time under load around the kill of a partition.",
 )
 @_seed
 @_keep
 @_json
 def demo(seconds: float, seed: int | None, keep: Path | None, as_json: bool) -> None:
-    """Run a demonstration on a temporary pool: create it, inject failures and unlock it."""
+    """Run a demonstration on a temporary pool: activate it, patch it, kill it, lose it and recover it."""
     prerequisites.check_temporary_pool("openssl")
     _exec_module(
         "hsm_pool.tools.demo", {"--seconds": seconds, "--seed": seed, "--keep": keep}, as_json=as_json

@@ -6,7 +6,6 @@ import argparse
 import json
 import os
 import random
-import signal
 import sys
 import tempfile
 import time
@@ -14,28 +13,25 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError, PoolLocked
-from hsm_pool.node.supervision.processes import is_running
-from hsm_pool.tools.demo import files
-from hsm_pool.tools.demo.workload import Workload
+from hsm_pool.tools.attended_pool import AttendedPool, Domain, wait_for
+from hsm_pool.tools.demo import files, maintenance
+from hsm_pool.tools.demo.workload import Ledger, Workload
 from hsm_pool.tools.interruption import interruptible
-from hsm_pool.tools.operator_command import down, download_security_domain, mhsm, submit_share
-from mhsm.enclave.v1 import enclave_pb2
+from hsm_pool.tools.operator_command import mhsm
 from mhsm.keys.v1 import keys_pb2
 
 INTERRUPTED = 130
-_WAIT_SECONDS = 120.0
-_POLL_SECONDS = 0.02
-_SERVING = enclave_pb2.PARTITION_STATE_SERVING
-_LOCKED = enclave_pb2.PARTITION_STATE_LOCKED
+_MAINTENANCE_PAUSE_SECONDS = 0.05
+"""Limits the load during the patch, which leaves processor time for the partitions' restarts."""
 
 
 class Demo:
     def __init__(self, directory: Path, seed: int, seconds: float, *, quiet: bool) -> None:
         self._directory = directory
-        self._data = directory / "pool"
+        self._pool = AttendedPool(directory / "pool", self.say)
+        self._firmware_keys = directory / "firmware-keys"
         self._seed = seed
         self._seconds = max(0.0, seconds)
         self._quiet = quiet
@@ -46,24 +42,59 @@ class Demo:
             print(f"[{time.monotonic() - self._started:6.1f} s] {text}", flush=True)
 
     def run(self) -> dict[str, Any]:
-        """Start the pool, run the scenario, stop the pool and return the summary."""
-        process_ids: list[int] = []
+        """Run the scenario, stop its pool and return the summary."""
         try:
-            mhsm("up", "--ignore-env", "--attended", "--data-dir", str(self._data))
-            self.say("started an attended pool: three partitions, three store members, the fabric controller")
-            process_ids = self._process_ids()
             return self._run_scenario()
         finally:
-            process_ids += self._process_ids()
-            down(self._data)
-            left = [process_id for process_id in set(process_ids) if is_running(process_id)]
-            if left:
-                raise RuntimeError(f"the pool was stopped, but these processes are still running: {left}")
+            self._pool.stop()
             self.say("the pool is stopped; no process is left")
 
     def _run_scenario(self) -> dict[str, Any]:
-        officers, domain_file = self._activate()
-        with Pool.connect(self._data) as pool:
+        domain = self._start()
+        check_files = self._use_keys()
+        version = maintenance.release(self._pool, self._firmware_keys)
+        self.say(f"built, signed and published firmware version {version}")
+        workload = Workload(self._pool.data, "keys/signing-ec", self._seed)
+        workload.pause_seconds = _MAINTENANCE_PAUSE_SECONDS
+        workload.start()
+        try:
+            patch_figures = self._maintain(workload, version)
+            workload.pause_seconds = 0.0
+            kill_figures = self._kill_one(workload)
+        finally:
+            workload.stop()
+        self._report_load(workload)
+        unlock_ms = self._lock_and_unlock(domain)
+        lost = self._compare(workload.ledger, check_files)
+        recovery_ms = self._lose_and_recover(domain)
+        lost |= self._compare(workload.ledger, check_files)
+        return {
+            "ok": not lost,
+            "operations_acknowledged": workload.crypto.acknowledged + workload.writes.acknowledged,
+            "operations_refused": workload.crypto.refused + workload.writes.refused,
+            "operations_unknown": workload.crypto.unknown + workload.writes.unknown,
+            "acknowledged_writes_lost": len(lost),
+            **kill_figures,
+            "unlock_ms": unlock_ms,
+            **patch_figures,
+            "recovery_ms": recovery_ms,
+            "seed": self._seed,
+        }
+
+    def _start(self) -> Domain:
+        repository = str(self._directory / "firmware")
+        mhsm("firmware", "new-repository", "--output", repository, "--keys-output", str(self._firmware_keys))
+        # A testing pool confirms a new image sooner.
+        self._pool.start("--testing", "--firmware-repository", repository)
+        self.say("started an attended pool: three partitions, three store members, the fabric controller")
+        domain = Domain.with_new_officers(self._directory)
+        self._pool.activate(domain)
+        self.say("three officers hold shares of the security domain, any two open it; the pool is active")
+        return domain
+
+    def _use_keys(self) -> Callable[[Pool], None]:
+        """Sign one file and encrypt another. Return a check that a pool still verifies and decrypts them."""
+        with Pool.connect(self._pool.data) as pool:
             rsa = pool.create_key("signing-rsa", key_type=keys_pb2.KEY_TYPE_RSA, size_bits=3072)
             pool.create_key("signing-ec", key_type=keys_pb2.KEY_TYPE_EC, curve=keys_pb2.CURVE_P256)
             pool.create_key("wrapping-aes", key_type=keys_pb2.KEY_TYPE_OCT, size_bits=256)
@@ -81,70 +112,49 @@ class Demo:
             del data_key
             self._check_file(pool, wrapped, plain, sealed)
             self.say("envelope-encrypted a 10 MiB file with a wrapped data key and decrypted it")
-        workload = Workload(self._data, "keys/signing-ec", self._seed)
-        workload.start()
-        try:
-            figures = self._kill_one(workload)
-        finally:
-            workload.stop()
-        self._report_load(workload)
-        unlock_ms = self._lose_all(officers, domain_file)
-        with Pool.connect(self._data) as pool:
-            lost = workload.ledger.lost(pool)
-            pool.verify(rsa.name, "RS256", digest, signature)
-            self._check_file(pool, wrapped, plain, sealed)
-        if lost:
-            self.say(f"LOST: {', '.join(lost)}")
-        self.say(
-            f"{len(workload.ledger.known())} workload keys compared: {len(lost)} acknowledged writes lost; "
-            "the old signature verifies, the file decrypts"
-        )
-        return {
-            "ok": not lost,
-            "operations_acknowledged": workload.crypto.acknowledged + workload.writes.acknowledged,
-            "operations_refused": workload.crypto.refused + workload.writes.refused,
-            "operations_unknown": workload.crypto.unknown + workload.writes.unknown,
-            "acknowledged_writes_lost": len(lost),
-            **figures,
-            "unlock_ms": unlock_ms,
-            "seed": self._seed,
-        }
 
-    def _activate(self) -> tuple[list[dict[str, str]], Path]:
-        created = mhsm(
-            "officers", "create", "--count", "3", "--output-dir", str(self._directory / "officers")
-        )
-        officers: list[dict[str, str]] = created["officers"]
-        domain_file = self._directory / "security-domain.json"
-        attempt = self._directory / "activation.json"
-        download_security_domain(self._data, officers, domain_file, attempt)
-        for officer in officers:
-            progress = submit_share(self._data, officer, domain_file, attempt)
-            self.say(f"an officer verified a share: {progress['accepted']} of {progress['required']}")
-        self._await(lambda: self._all_in(_SERVING), "three serving partitions")
-        self.say("three officers hold shares of the security domain, any two open it; the pool is active")
-        return officers, domain_file
+        def check_files(later: Pool) -> None:
+            later.verify(rsa.name, "RS256", digest, signature)
+            self._check_file(later, wrapped, plain, sealed)
+
+        return check_files
 
     def _check_file(self, pool: Pool, wrapped: bytes, plain: Path, sealed: Path) -> None:
         data_key = pool.unwrap_key("keys/wrapping-aes", "A256KW", wrapped)
         if files.decrypt_file(sealed, data_key) != plain.read_bytes():
             raise RuntimeError("the decrypted file differs from the original")
 
+    def _maintain(self, workload: Workload, version: int) -> dict[str, int]:
+        """Fail over and patch through the controller, and measure the longest outage."""
+        old, new = maintenance.fail_over(self._pool)
+        self._await_load(workload, "the failover")
+        self.say(
+            f"the controller failed over housekeeping from partition {old} to partition {new}, under load"
+        )
+        self.say("the controller drains, patches and confirms one partition at a time, under load")
+        began = time.monotonic()
+        maintenance.patch(self._pool, version)
+        patch_ms = _ms_since(began)
+        self._await_load(workload, "the patch")
+        gap_ms = max(workload.crypto.gap_ms(), workload.writes.gap_ms())
+        self.say(f"all three partitions run firmware version {version}; longest gap {gap_ms} ms")
+        return {"patch_ms": patch_ms, "maintenance_gap_ms": gap_ms}
+
     def _kill_one(self, workload: Workload) -> dict[str, int]:
         """Kill a partition and its etcd member under load, and measure the outage and the recovery time."""
         time.sleep(self._seconds / 2)
         victim = random.Random(self._seed).randrange(3)  # noqa: S311 - not used for secrets
-        before = self._await(lambda: self._status(victim), f"the status of partition {victim}").incarnation
-        self._await(lambda: workload.writes_in_flight > 0, "a write in flight")
+        before = wait_for(lambda: self._pool.status(victim), f"the status of partition {victim}").incarnation
+        wait_for(lambda: workload.writes_in_flight > 0, "a write in flight")
         workload.crypto.mark()
         workload.writes.mark()
         killed_at = time.monotonic()
-        self._kill(victim, "store_member")
-        self._kill(victim, "partition")
+        self._pool.kill(victim, "store_member")
+        self._pool.kill(victim, "partition")
         self.say(f"kill -9 of partition {victim} and its store member, under load")
-        self._await(lambda: self._has_recovered(victim, before), "the partition to recover")
-        heal_ms = round((time.monotonic() - killed_at) * 1000)
-        self._await_load(workload)
+        wait_for(lambda: self._has_recovered(victim, before), "the partition to recover")
+        heal_ms = _ms_since(killed_at)
+        self._await_load(workload, "the kill")
         time.sleep(self._seconds / 2)
         figures = {
             "crypto_gap_ms": workload.crypto.gap_ms(),
@@ -157,12 +167,12 @@ class Demo:
         )
         return figures
 
-    def _await_load(self, workload: Workload) -> None:
+    def _await_load(self, workload: Workload, event: str) -> None:
         """Wait until the pool has acknowledged another signature and another write."""
         signatures = workload.crypto.acknowledged
         writes = workload.writes.acknowledged
-        self._await(lambda: workload.crypto.acknowledged > signatures, "a signature after the kill")
-        self._await(lambda: workload.writes.acknowledged > writes, "a write after the kill")
+        wait_for(lambda: workload.crypto.acknowledged > signatures, f"a signature after {event}")
+        wait_for(lambda: workload.writes.acknowledged > writes, f"a write after {event}")
 
     def _report_load(self, workload: Workload) -> None:
         for name, tally in (("signatures", workload.crypto), ("writes", workload.writes)):
@@ -172,73 +182,54 @@ class Demo:
                 f"{tally.unknown} unknown{detail}"
             )
 
-    def _lose_all(self, officers: list[dict[str, str]], domain_file: Path) -> int:
-        """Kill all partitions, check that the pool is locked, and unlock it with two officers' key shares.
-
-        Return how long unlocking took, in milliseconds.
-        """
-        for index in range(3):
-            self._kill(index, "partition")
-        self._await(lambda: self._all_in(_LOCKED), "a locked pool")
+    def _lock_and_unlock(self, domain: Domain) -> int:
+        """Kill all partitions, and check that the pool is locked. Return the milliseconds to unlock it."""
+        self._pool.lock()
         try:
-            with Pool.connect(self._data) as pool:
+            with Pool.connect(self._pool.data) as pool:
                 pool.get_key("keys/signing-ec")
         except PoolLocked as error:
             self.say(f"kill -9 of all three partitions; a client is told: {error.message}")
         else:
             raise RuntimeError("the pool served a request although it was locked")
         began = time.monotonic()
-        attempt = self._directory / "recovery.json"
-        mhsm("security-domain", "init-recovery", "--output", str(attempt), "--data-dir", str(self._data))
-        for officer in (officers[0], officers[2]):
-            progress = submit_share(self._data, officer, domain_file, attempt)
-            self.say(f"an officer submitted a share: {progress['accepted']} of {progress['required']}")
-        self._await(lambda: self._all_in(_SERVING), "three serving partitions")
-        return round((time.monotonic() - began) * 1000)
+        self._pool.unlock(domain)
+        return _ms_since(began)
 
-    # -- processes -----------------------------------------------------------------------
+    def _lose_and_recover(self, domain: Domain) -> int:
+        """Back up and destroy the pool. Return the milliseconds to recover it in a new one at its path."""
+        backup = self._directory / "backup"
+        self._pool.back_up(backup)
+        self._pool.destroy()
+        self.say("took a backup, then lost the pool: its processes are stopped and its disks are deleted")
+        began = time.monotonic()
+        self._pool.start()
+        self.say("started a new, empty pool")
+        self._pool.upload(domain)
+        self._pool.restore(backup)
+        self.say("uploaded the security domain and restored the backup")
+        return _ms_since(began)
 
-    def _process_ids(self) -> list[int]:
-        try:
-            connection = load_connection(self._data)
-        except NoConnection:
-            return []
-        ids = [connection.supervisor_process_id, connection.fabric_controller["process_id"]]
-        for entry in connection.partitions:
-            ids.extend(entry.process_ids.values())
-        return [process_id for process_id in ids if process_id]
-
-    def _kill(self, index: int, what: str) -> None:
-        process_id = load_connection(self._data).partitions[index].process_ids[what]
-        if not process_id:
-            raise RuntimeError(f"cannot kill the {what} process of node {index}: it is not running")
-        os.kill(process_id, signal.SIGKILL)
-
-    def _status(self, index: int) -> Any:
-        try:
-            with Pool.connect(self._data, "administrator", partition=index, timeout_seconds=1.0) as pool:
-                return pool.partition_status(index)
-        except MHSMError:
-            return None
+    def _compare(self, ledger: Ledger, check_files: Callable[[Pool], None]) -> set[str]:
+        """Return the ids of the keys that lack an acknowledged write."""
+        with Pool.connect(self._pool.data) as pool:
+            lost = ledger.lost(pool)
+            check_files(pool)
+        if lost:
+            self.say(f"LOST: {', '.join(lost)}")
+        self.say(
+            f"{len(ledger.known())} workload keys compared: {len(lost)} acknowledged writes lost; "
+            "the old signature verifies, the file decrypts"
+        )
+        return set(lost)
 
     def _has_recovered(self, index: int, incarnation: int) -> bool:
-        status = self._status(index)
+        status = self._pool.status(index)
         return bool(status and status.incarnation > incarnation and status.fresh)
 
-    def _all_in(self, state: int) -> bool:
-        statuses = [self._status(index) for index in range(3)]
-        return all(
-            status and status.state == state and (status.fresh or state != _SERVING) for status in statuses
-        )
 
-    def _await(self, condition: Callable[[], Any], what: str) -> Any:
-        """Return the first true value of ``condition``."""
-        deadline = time.monotonic() + _WAIT_SECONDS
-        while not (value := condition()):
-            if time.monotonic() > deadline:
-                raise RuntimeError(f"timed out after {_WAIT_SECONDS:.0f} s waiting for {what}")
-            time.sleep(_POLL_SECONDS)
-        return value
+def _ms_since(start: float) -> int:
+    return round((time.monotonic() - start) * 1000)
 
 
 def main() -> int:

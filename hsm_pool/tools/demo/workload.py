@@ -124,6 +124,8 @@ class Workload:
         self.crypto = Tally()
         self.writes = Tally()
         self.ledger = Ledger()
+        self.pause_seconds = 0.0
+        """How long each thread waits between operations. It may be changed while they run."""
         self._data_directory = data_directory
         self._signing_key = signing_key
         self._stop = threading.Event()
@@ -165,7 +167,7 @@ class Workload:
     def _sign(self, seed: int) -> None:
         generator = random.Random(seed)  # noqa: S311 - not used for secrets
         with Pool.connect(self._data_directory) as pool:
-            while not self._stop.is_set():
+            while not self._stop.wait(self.pause_seconds):
                 digest = hashlib.sha256(generator.randbytes(16)).digest()
                 self._attempt(self.crypto, partial(pool.sign, self._signing_key, "ES256", digest))
 
@@ -174,7 +176,7 @@ class Workload:
         alive: list[str] = []
         created = 0
         with Pool.connect(self._data_directory) as pool:
-            while not self._stop.is_set():
+            while not self._stop.wait(self.pause_seconds):
                 with self._in_flight_lock:
                     self._in_flight += 1
                 try:

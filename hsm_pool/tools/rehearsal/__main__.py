@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import random
-import shutil
-import signal
 import sys
 import tempfile
 import time
@@ -16,18 +13,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.client.connection import load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import KEYS_MAX
+from hsm_pool.tools.attended_pool import AttendedPool, Domain
 from hsm_pool.tools.interruption import interruptible
-from hsm_pool.tools.operator_command import down, download_security_domain, mhsm, submit_share
 from hsm_pool.tools.rehearsal import keys, roles
-from mhsm.enclave.v1 import enclave_pb2
 
 INTERRUPTED = 130
-_STATE_SECONDS = 60.0
-_POLL_SECONDS = 0.05
 _REPORT_SECONDS = 2.0
 
 
@@ -66,11 +59,16 @@ class Rehearsal:
 
     def run(self) -> dict[str, Any]:
         """Fill a pool, back it up, destroy it, restore it into a new pool, and return the summary."""
-        lost, recovered = self._directory / "pool-a", self._directory / "pool-b"
-        backup_path = str(self._directory / "backup")
+        lost = AttendedPool(self._directory / "pool-a")
+        recovered = AttendedPool(self._directory / "pool-b")
+        backup = self._directory / "backup"
         try:
-            officers, domain_file = self._activate(lost)
-            with Pool.connect(lost) as pool:
+            with self.step("first_pool", "pool A runs (attended)"):
+                lost.start()
+            domain = Domain.with_new_officers(self._directory)
+            with self.step("download", "three officers verified their shares (quorum two); A is active"):
+                lost.activate(domain)
+            with Pool.connect(lost.data) as pool:
                 with self.step(
                     "fill", f"created {self._count} keys of each type, with versions and deletions"
                 ):
@@ -80,27 +78,32 @@ class Rehearsal:
                 ):
                     before = keys.record(pool, self.progress_callback("recorded"), use=True)
             what = "created custom roles and role assignments at pool and key scope"
-            with self.step("roles", what), Pool.connect(lost, "administrator") as administrator:
+            with self.step("roles", what), Pool.connect(lost.data, "administrator") as administrator:
                 roles.create(administrator)
                 roles_before = roles.record(administrator)
-            self._lock_and_unlock(lost, officers, domain_file)
+            lost.lock()
+            with self.step("unlock", "kill -9 of all three partitions; two officers unlocked the pool"):
+                lost.unlock(domain)
             with self.step("backup", "created a backup that the caller cannot decrypt"):
-                mhsm("backup", "create", "--output", backup_path, "--data-dir", str(lost))
+                lost.back_up(backup)
+            lost.destroy()
         finally:
-            down(lost)
-        shutil.rmtree(lost)
+            lost.stop()
         self.say("pool A is lost: its processes are stopped and its data directories are deleted")
         try:
-            self._recover(recovered, officers, domain_file)
+            with self.step("new_pool", "pool B runs: new, empty, with keys of its own"):
+                recovered.start()
+            with self.step("recover_domain", "two officers brought A's security domain into B"):
+                recovered.upload(domain)
             with self.step("restore", "restored the backup in pool B"):
-                mhsm("backup", "restore", "--yes", "--from", backup_path, "--data-dir", str(recovered))
+                recovered.restore(backup)
             what = "compared every key, version, attribute, signature, ciphertext and role"
-            with self.step("compare", what), Pool.connect(recovered) as pool:
+            with self.step("compare", what), Pool.connect(recovered.data) as pool:
                 wrong = keys.mismatches(before, pool, self.progress_callback("compared"))
-                with Pool.connect(recovered, "administrator") as administrator:
+                with Pool.connect(recovered.data, "administrator") as administrator:
                     wrong += roles.mismatches(roles_before, administrator)
         finally:
-            down(recovered)
+            recovered.stop()
         parts = ("new_pool", "recover_domain", "restore")
         self.seconds["recovery_total"] = round(sum(self.seconds[part] for part in parts), 3)
         return self.summarize(len(before), len(roles_before), wrong)
@@ -120,69 +123,6 @@ class Rehearsal:
             "mismatches": len(wrong),
             "seconds": self.seconds,
         }
-
-    def _activate(self, data: Path) -> tuple[list[dict[str, str]], Path]:
-        at = ("--data-dir", str(data))
-        with self.step("first_pool", "pool A runs (attended)"):
-            mhsm("up", "--ignore-env", "--attended", *at)
-        created = mhsm("officers", "create", "--output-dir", str(self._directory / "officers"))
-        officers: list[dict[str, str]] = created["officers"]
-        domain_file, attempt = self._directory / "security-domain.json", self._directory / "activation.json"
-        with self.step("download", "three officers verified their shares (quorum two); A is active"):
-            download_security_domain(data, officers, domain_file, attempt)
-            for officer in officers:
-                submit_share(data, officer, domain_file, attempt)
-            self._await(data, enclave_pb2.PARTITION_STATE_SERVING)
-        return officers, domain_file
-
-    def _lock_and_unlock(self, data: Path, officers: list[dict[str, str]], domain_file: Path) -> None:
-        """Kill all partitions, then unlock the pool with officers' shares. No backup is needed for this."""
-        at, attempt = ("--data-dir", str(data)), self._directory / "unlock.json"
-        # Kill all at once, since a survivor would restore the others.
-        for entry in load_connection(data).partitions:
-            process_id = entry.process_ids["partition"]
-            if process_id:
-                os.kill(process_id, signal.SIGKILL)
-        self._await(data, enclave_pb2.PARTITION_STATE_LOCKED)
-        with self.step("unlock", "kill -9 of all three partitions; two officers unlocked the pool"):
-            mhsm("security-domain", "init-recovery", "--output", str(attempt), *at)
-            for officer in officers[1:]:
-                submit_share(data, officer, domain_file, attempt)
-            self._await(data, enclave_pb2.PARTITION_STATE_SERVING)
-
-    def _recover(self, data: Path, officers: list[dict[str, str]], domain_file: Path) -> None:
-        at = ("--data-dir", str(data))
-        with self.step("new_pool", "pool B runs: new, empty, with keys of its own"):
-            mhsm("up", "--ignore-env", "--attended", *at)
-        attempt = self._directory / "recovery.json"
-        with self.step("recover_domain", "two officers brought A's security domain into B"):
-            mhsm(
-                "security-domain", "init-recovery", "--security-domain", str(domain_file),
-                "--output", str(attempt), *at,
-            )  # fmt: skip
-            for officer in (officers[0], officers[2]):
-                submit_share(data, officer, domain_file, attempt)
-            self._await(data, enclave_pb2.PARTITION_STATE_SERVING)
-
-    def _await(self, data: Path, state: enclave_pb2.PartitionState.ValueType) -> None:
-        deadline = time.monotonic() + _STATE_SECONDS
-        while not all(self._is(data, index, state) for index in range(3)):
-            if time.monotonic() > deadline:
-                raise RuntimeError(
-                    f"the partitions did not reach {enclave_pb2.PartitionState.Name(state)} within "
-                    f"{_STATE_SECONDS:.0f} s"
-                )
-            time.sleep(_POLL_SECONDS)
-
-    @staticmethod
-    def _is(data: Path, index: int, state: enclave_pb2.PartitionState.ValueType) -> bool:
-        try:
-            with Pool.connect(data, "administrator", partition=index, timeout_seconds=2.0) as pool:
-                status = pool.partition_status(index)
-        except MHSMError:
-            return False
-        serving = enclave_pb2.PARTITION_STATE_SERVING
-        return status.state == state and (status.fresh or state != serving)
 
 
 def main() -> int:

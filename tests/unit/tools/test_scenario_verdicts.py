@@ -13,8 +13,9 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool.client.pool import Pool
+from hsm_pool.tools import attended_pool
 from hsm_pool.tools.demo import __main__ as demo
-from hsm_pool.tools.demo import files
+from hsm_pool.tools.demo import files, maintenance
 from hsm_pool.tools.demo.workload import KeyState, Ledger, Workload
 from hsm_pool.tools.rehearsal import __main__ as rehearsal
 from hsm_pool.tools.rehearsal import keys
@@ -33,7 +34,7 @@ def client(api_pool: InProcessPool) -> Iterator[Pool]:
 
 @pytest.fixture
 def scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> demo.Demo:
-    monkeypatch.setattr(demo, "_WAIT_SECONDS", 0.0)
+    monkeypatch.setattr(attended_pool, "_WAIT_SECONDS", 0.0)
     return demo.Demo(tmp_path, seed=1, seconds=0, quiet=True)
 
 
@@ -62,33 +63,41 @@ def test_the_demo_fails_if_the_load_does_not_continue(scenario: demo.Demo, tmp_p
     stopped = Workload(tmp_path, "keys/signer", seed=1)
     stopped.crypto.success()
     with pytest.raises(RuntimeError, match="a signature after the kill"):
-        scenario._await_load(stopped)
+        scenario._await_load(stopped, "the kill")
 
 
 def test_the_demo_fails_if_it_has_no_process_to_kill(
     scenario: demo.Demo, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     connection = SimpleNamespace(partitions=[SimpleNamespace(process_ids={"partition": None})])
-    monkeypatch.setattr(demo, "load_connection", lambda _: connection)
+    monkeypatch.setattr(attended_pool, "load_connection", lambda _: connection)
     with pytest.raises(RuntimeError, match="it is not running"):
-        scenario._kill(0, "partition")
+        scenario._pool.kill(0, "partition")
 
 
 def test_the_demo_fails_if_a_locked_pool_serves(
     client: Pool, scenario: demo.Demo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.create_key("signing-ec", key_type="EC", curve="P-256")
-    monkeypatch.setattr(scenario, "_data", Path(client.connection.data_directory))
-    monkeypatch.setattr(scenario, "_kill", quiet)
-    monkeypatch.setattr(scenario, "_all_in", lambda _: True)
+    monkeypatch.setattr(scenario._pool, "data", Path(client.connection.data_directory))
+    monkeypatch.setattr(scenario._pool, "lock", quiet)
     with pytest.raises(RuntimeError, match="served a request although it was locked"):
-        scenario._lose_all([], tmp_path / "unused")
+        scenario._lock_and_unlock(attended_pool.Domain(tmp_path / "unused", []))
+
+
+def test_the_demo_fails_if_the_partitions_contradict_the_controller() -> None:
+    partitions = [{"firmware_version": min(index, 1), "housekeeper": index == 0} for index in range(3)]
+    results = {"patch": {}, "failover": {"from": 0, "to": 1}, "status": {"partitions": partitions}}
+    pool = SimpleNamespace(mhsm=lambda *command: results[command[1]])
+    with pytest.raises(RuntimeError, match=r"run versions \[0, 1, 1\]"):
+        maintenance.patch(pool, 1)
+    with pytest.raises(RuntimeError, match=r"the housekeepers are \[0\]"):
+        maintenance.fail_over(pool)
 
 
 def test_the_demo_fails_if_a_process_is_left(scenario: demo.Demo, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(demo, "mhsm", quiet)
     monkeypatch.setattr(scenario, "_run_scenario", dict)
-    monkeypatch.setattr(scenario, "_process_ids", lambda: [os.getpid()])
+    monkeypatch.setattr(scenario._pool, "_process_ids", lambda: [os.getpid()])
     with pytest.raises(RuntimeError, match="still running"):
         scenario.run()
 
@@ -152,7 +161,8 @@ def test_a_run_that_ends_early_exits_with_1(
     def fail(*_: str) -> None:
         raise RuntimeError("the pool did not start")
 
-    monkeypatch.setattr(module, "mhsm", fail)
+    monkeypatch.setattr(demo, "mhsm", fail)
+    monkeypatch.setattr(attended_pool, "mhsm", fail)
     monkeypatch.setattr("sys.argv", ["scenario", "--json"])
     assert module.main() == 1
     assert json.loads(capsys.readouterr().out).items() >= expected.items()

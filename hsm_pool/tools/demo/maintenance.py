@@ -1,0 +1,35 @@
+"""The demo's use of the fabric controller. Each step checks its result in the partitions' own status."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from hsm_pool.limits import PARTITIONS
+from hsm_pool.tools.attended_pool import AttendedPool, wait_for
+
+
+def release(pool: AttendedPool, signing_keys: Path) -> int:
+    """Build, sign and publish an image of the installed code, and return its version."""
+    return int(pool.mhsm("firmware", "release", "--keys", str(signing_keys))["version"])
+
+
+def patch(pool: AttendedPool, version: int) -> None:
+    """Install a firmware version. Raise RuntimeError unless all partitions then run it."""
+    pool.mhsm("fabric", "patch", str(version))
+    running = _reported(pool, "firmware_version")
+    if running != [version] * PARTITIONS:
+        raise RuntimeError(f"after the patch to version {version}, the partitions run versions {running}")
+
+
+def fail_over(pool: AttendedPool) -> tuple[int, int]:
+    """Move the housekeeping role, and return the indexes of its old and new partition."""
+    wait_for(lambda: any(_reported(pool, "housekeeper")), "a partition with the housekeeping role")
+    moved = pool.mhsm("fabric", "failover")
+    holders = [index for index, holds in enumerate(_reported(pool, "housekeeper")) if holds]
+    if holders != [moved["to"]]:
+        raise RuntimeError(f"after the failover to partition {moved['to']}, the housekeepers are {holders}")
+    return moved["from"], moved["to"]
+
+
+def _reported(pool: AttendedPool, field: str) -> list[object]:
+    return [partition[field] for partition in pool.mhsm("fabric", "status")["partitions"]]
