@@ -10,7 +10,6 @@ from typing import Final
 
 from hsm_pool import limits
 from hsm_pool.common import open_files
-from hsm_pool.partition.payment import limits as payment_limits
 
 _OWN_FILES_MAX: Final = 512
 _CONNECTIONS_MIN: Final = 16
@@ -34,6 +33,9 @@ def connection_budget(*, has_payment: bool = False) -> ConnectionBudget:
     handshakes = _clamp(files // 32, limits.HANDSHAKES_MAX)
     reserved = min(files // 6, _OWN_FILES_MAX) + 3 * internal + rest + 2 * handshakes
     if has_payment:
+        # Other pools must load no payment code.
+        from hsm_pool.partition.payment import limits as payment_limits
+
         reserved += payment_limits.CONNECTIONS_MAX + 2 * handshakes
     client = _clamp((files - reserved) // 2, limits.CLIENT_CONNECTIONS_MAX)
     return ConnectionBudget(client, internal, rest, handshakes)
