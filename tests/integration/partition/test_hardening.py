@@ -365,7 +365,7 @@ print(json.dumps({"readable": readable, "writable": writable, "signalled": signa
 """
 PUBLIC = ["pki/*.crt", "trusted-cas.crt", "policy/admission-policy.json", "gateway", "gateway/routes.json"]
 OF_PARTITION = [
-    *(f"nodes/?/{name}*" for name in ("partition", "platform", "owner", "audit")),
+    *(f"nodes/?/{name}*" for name in ("partition", "platform", "owner", "audit", "firmware")),
     *(f"nodes/?/pki/{name}*" for name in ("client", "cloud", "fabric", "node", "peer", "store-client")),
     "nodes/?/pki/rest-formats",
 ]
@@ -376,6 +376,7 @@ SEEN_BY = {
     "node_agent": [
         *(
             "nodes/?/admission.json",
+            "nodes/?/firmware",
             "nodes/?/partition.replaced-?/incarnation",
             "nodes/?/partition.replaced-?/lock",
         ),
