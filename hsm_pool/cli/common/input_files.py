@@ -70,12 +70,16 @@ def read_token(path: Path, bytes_max: int) -> str:
         return saved_text.decode_line(read_bounded(path, bytes_max))
 
 
+def read_undecoded_text(path: Path, length_max: int) -> bytes:
+    """Read a file, or standard input for ``-``, of up to ``length_max`` characters in any encoding."""
+    if str(path) == "-":
+        return sys.stdin.buffer.read(_ENCODING_OVERHEAD * length_max + 1)
+    return read_bounded(path, _ENCODING_OVERHEAD * length_max)
+
+
 def read_text(path: Path, length_max: int) -> str:
     """Read a file, or standard input for ``-``. A single line loses its trailing newline."""
-    if str(path) == "-":
-        content = sys.stdin.buffer.read(_ENCODING_OVERHEAD * length_max + 1)
-    else:
-        content = read_bounded(path, _ENCODING_OVERHEAD * length_max)
+    content = read_undecoded_text(path, length_max)
     with errors_for_file(path):
         text = saved_text.decode(content)
     line = text.removesuffix("\n").removesuffix("\r")

@@ -11,13 +11,13 @@ from typing import Any
 import click
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from hsm_pool.cli.common.exit_codes import USAGE, fail
-from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_text
+from hsm_pool.cli.common.exit_codes import USAGE, Failure, fail
+from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_undecoded_text
 from hsm_pool.cli.common.prompts import has_terminal
 from hsm_pool.cli.common.terminal import escape
 from hsm_pool.errors import InvalidField
 from hsm_pool.limits import CERTIFICATE_PASSWORD_LENGTH_MAX
-from security_domain import officers, pem
+from security_domain import officers, pem, saved_text
 from security_domain.errors import UnreadableFile
 
 TOKENS_UNSUPPORTED = (
@@ -50,17 +50,21 @@ class PasswordFiles:
         """The password file of each key file. The entry None is for all other keys."""
         self._cache: dict[Path, bytes] = {}
 
-    def passphrase(self, key_file: Path) -> bytes | None:
-        """Return the first line of the key's password file, as OpenSSL does, or None if it has no file."""
+    def passphrases(self, key_file: Path) -> list[bytes]:
+        """Return the readings of the first line of the key's password file, or none if it has no file.
+
+        OpenSSL takes a byte order mark and a carriage return as part of the passphrase; other tools do not.
+        """
         file = self.files.get(key_file.resolve()) or self.files.get(None)
         if file is None:
-            return None
+            return []
         if file not in self._cache:  # a pipe can be read only once
-            text = read_text(file, CERTIFICATE_PASSWORD_LENGTH_MAX)
-            self._cache[file] = next(iter(text.encode().splitlines()), b"")
-        if not self._cache[file]:
+            self._cache[file] = read_undecoded_text(file, CERTIFICATE_PASSWORD_LENGTH_MAX)
+        with errors_for_file(file):
+            lines = saved_text.decode(self._cache[file]).encode().splitlines()
+        if not lines or not lines[0]:
             fail(f"{key_file} is encrypted, but the first line of {file} is empty")
-        return self._cache[file]
+        return list(dict.fromkeys([lines[0], self._cache[file].partition(b"\n")[0]]))
 
 
 def _parse_password_files(
@@ -119,12 +123,18 @@ class OfficerKey:
 
     def load(self, prompt: str = "passphrase") -> rsa.RSAPrivateKey:
         """Return the key, decrypting it if necessary."""
-        return self.unencrypted or self._parse(lambda: self._passphrase(prompt))
+        if self.unencrypted:
+            return self.unencrypted
+        first, *others = self._passwords.passphrases(self.path) or [self._prompt(prompt)]
+        try:
+            return self._parse(lambda: first)
+        except Failure:
+            if others:
+                with suppress(Failure, UnicodeDecodeError):
+                    return self._parse(lambda: others[0])
+            raise
 
-    def _passphrase(self, prompt: str) -> bytes:
-        passphrase = self._passwords.passphrase(self.path)
-        if passphrase is not None:
-            return passphrase
+    def _prompt(self, prompt: str) -> bytes:
         if not has_terminal():
             fail(
                 f"{self.path} is encrypted, and there is no terminal to ask for its passphrase",

@@ -189,6 +189,15 @@ def test_the_passphrase_is_the_first_line_of_the_password_file(workspace: Worksp
     assert ended.exit_code == 0, ended.stderr
 
 
+@pytest.mark.parametrize("saved", [b"secret\r\n", "secret\r\n".encode("utf-8-sig")])
+def test_the_file_with_which_openssl_encrypted_a_key_opens_it(workspace: Workspace, saved: bytes) -> None:
+    Path("saved").write_bytes(saved)
+    command = "openssl pkey -in 1.key -aes256 -passout file:saved -out own.key"
+    subprocess.run(command.split(), check=True)
+    ended = _submit(workspace, "own.key", saved)
+    assert ended.exit_code == 0, ended.stderr
+
+
 @pytest.mark.parametrize(("options", "password"), [("", " p\u00e4ss "), ("-legacy", "secret"), ("", "")])
 def test_an_officer_key_may_be_pkcs12(workspace: Workspace, options: str, password: str) -> None:
     _export(options, 1, password)
