@@ -53,7 +53,8 @@ _AUDIT = [
     Step("mhsm audit verify", 5, f"log of {_NAMED} was not read"),
     Step("mhsm audit verify export --json", 5, '"ok": false'),
     Step("mhsm attest", 5, f"{_NAMED} was not attested", when_drained=0),
-    Step("mhsm attest --partition {last}"),
+    Step(f"mhsm attest --partition {{last}} --output evidence --nonce {'0' * 32}"),
+    Step(f"mhsm attest --verify evidence --nonce {'0' * 32}", 0, "no evidence of partition {down}"),
 ]
 _PROOF = [
     Step("mhsm security-domain verify --output never --partition {down}", 5, _NAMED),

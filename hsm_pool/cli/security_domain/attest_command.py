@@ -20,6 +20,7 @@ from hsm_pool.cli.common.options import (
     partition_option,
 )
 from hsm_pool.cli.common.suggestions import quote
+from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.security_domain.evidence_files import AnchorOptions, Anchors, anchor_options, decode, encode
 from hsm_pool.client.outages import Outages
 from hsm_pool.limits import PARTITIONS
@@ -61,6 +62,8 @@ def attest(
     outages = Outages(index for index in range(PARTITIONS) if partition in {None, index})
     if evidence_file:
         by_partition = _read(evidence_file)
+        for index in sorted(set(range(PARTITIONS)) - set(by_partition)):
+            echo(f"warning: {evidence_file} has no evidence of partition {index}", err=True)
     else:
         by_partition = {}
         # Connect before loading the roots, so that a missing pool is the error that gets reported.
@@ -80,7 +83,11 @@ def attest(
     common.report(
         {
             "verified": not outages.errors,
-            "missing_partitions": list(outages.errors),
+            "missing_partitions": [
+                index
+                for index in range(PARTITIONS)
+                if partition in {None, index} and index not in by_partition
+            ],
             "nonce": nonce.hex(),
             "root_words": anchors.words,
             "partitions": [
