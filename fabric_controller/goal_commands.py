@@ -281,7 +281,10 @@ def _incarnations(snapshot: PoolSnapshot, partitions: tuple[int, ...]) -> dict[i
     for partition in partitions:
         status = snapshot.view(partition).status
         if status is None:
-            remedy = f"start partition {partition}, or replace it if its disk is lost\nmhsm-fabric status"
+            remedy = (
+                f"start partition {partition}; if its disk is lost or it keeps crashing, replace it\n"
+                f"mhsm-fabric status\nmhsm-fabric replace {partition}"
+            )
             fail(f"partition {partition} does not respond", remedy, EXIT_UNREACHABLE)
         incarnations[partition] = status.incarnation
     return incarnations

@@ -52,7 +52,7 @@ _FAILURES: Final = {
     "BELOW_FLOOR": "its security version is below the pool's minimum",
     "OLDER": "it is older than the running version, and the other two partitions do not both run it",
     "SELF_TEST": "the image failed its self-test; {node}/firmware/self-test.txt lists the algorithms",
-    "CRASHED": "the image crashed or hung three times; see {node}/logs/partition.1.log",
+    "CRASHED": "the image crashed or hung; see {node}/logs/partition.1.log",
 }
 
 INCARNATIONS_PER_ADMISSION: Final = 2**20

@@ -31,6 +31,7 @@ fast_imports.finish_imports()
 
 _FAILED = 70
 """Exit code after a failed self-test, or an unexpected exception in a thread (EX_SOFTWARE)."""
+_SELF_TEST_SECONDS = 30
 _NO_PORT = 69
 """Exit code when a configured port is in use (EX_UNAVAILABLE)."""
 
@@ -59,8 +60,15 @@ def _passes_self_test(settings: PartitionSettings) -> bool:
         return True
     from hsm_pool.partition.self_test import checks, key_algorithms, payment_algorithms  # rarely needed
 
+    def time_out(*_: object) -> None:
+        raise checks.TimedOut
+
     tests = key_algorithms.tests() | payment_algorithms.tests()
-    if failures := checks.run(tests):
+    signal.signal(signal.SIGALRM, time_out)
+    signal.alarm(_SELF_TEST_SECONDS)
+    failures = checks.run(tests)
+    signal.alarm(0)
+    if failures:
         structlog.get_logger().critical("self-test failed", version=running().version, reason=failures[0])
         slots.fail_self_test("\n".join(failures) + "\n")
         return False

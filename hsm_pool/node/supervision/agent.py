@@ -177,6 +177,8 @@ def _kill_if_hung(settings: NodeSettings, partition: Child, version: int) -> Non
             "firmware start timed out", name=partition.name, firmware_version=version, seconds=START_SECONDS
         )
         partition.kill()
+        # Two more such starts would keep the partition out of service for longer than the controller waits.
+        Slots(node_directory(settings)).give_up()
 
 
 def _log_exit(child: Child, version: int | None) -> None:

@@ -6,7 +6,7 @@ rolls back to the previous image, unless that image is below the pool's minimum 
 
 A new image may also hang at startup. To tell a hang from a legitimate wait, a starting partition records when
 it is waiting for officers, the controller or etcd. If it neither serves nor records such a wait, the agent
-terminates it.
+terminates it and rolls back.
 """
 
 from __future__ import annotations
@@ -131,6 +131,10 @@ class Slots:
     def fail_self_test(self, report: str) -> None:
         """Save the report of a failed self-test, and make the next start roll back."""
         self._replace(self._self_test_report, report.encode())
+        self.give_up()
+
+    def give_up(self) -> None:
+        """Make the next start roll back an unconfirmed image."""
         self._write(replace(self.active(), starts=STARTS_MAX))
 
     def failure(self) -> Failure:

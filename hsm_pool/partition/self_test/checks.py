@@ -17,6 +17,10 @@ class WrongResult(Exception):
     """An algorithm returned a result that it must not return."""
 
 
+class TimedOut(BaseException):
+    """Raised by a signal handler. It is not an Exception, so that the code under test does not catch it."""
+
+
 def require(condition: bool, problem: str) -> None:
     if not condition:
         raise WrongResult(problem)
@@ -34,6 +38,8 @@ def run(tests: Mapping[str, SelfTest]) -> list[str]:
             result = test()
             if result is not None:
                 require(fingerprint(result) == KNOWN_ANSWERS[name], "the result is not the known answer")
+        except TimedOut:
+            return [*failures, f"{name}: the test did not finish in time"]
         except WrongResult as error:
             failures.append(f"{name}: {error}")
         except Exception as error:  # noqa: BLE001 - faulty code can raise anything

@@ -40,6 +40,9 @@ _HASHES: Final = {"256": hashes.SHA256(), "384": hashes.SHA384(), "512": hashes.
 _CURVES: Final = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1", "ES256K": "secp256k1"}
 _KEM_OTHER_INFO: Final = bytes.fromhex("3010 300b 0609 60864801650304012d 020120")
 """RFC 9629, section 5. It is repeated here so that a change to the original is detected."""
+_PRIME_OFFSETS: Final = {2048: (1037, 309), 3072: (1837, 3069), 4096: (439, 263)}
+_SIZES_BITS: Final = {KeyType.RSA: algorithms.RSA_SIZES_BITS, KeyType.OCT: algorithms.OCT_SIZES_BITS}
+_SIGNATURES_MAX: Final = 10_000
 _UNUSED: Final[Any] = None
 """Stands for the caller and the stored key, which only the replaced ``Crypto._run`` reads."""
 
@@ -50,6 +53,7 @@ class _Service(Crypto):
     def __init__(self, algorithm: Algorithm, key: KeyMaterial) -> None:
         self._use = Use(_UNUSED, algorithm.name)
         self._key = key
+        self._loaded = loaded_keys.load(key.key_type, key.material)
 
     def request(self, method: Callable[[Call, Use, Batch[Item]], BatchResult[Result]], item: Item) -> Result:
         (result,) = method(_UNUSED, self._use, [item]).results
@@ -72,30 +76,37 @@ class _Service(Crypto):
     ) -> BatchResult[Result]:
         key = self._key
         algorithm = algorithms.find(use.algorithm, key.key_type, key.curve, key.size_bits, operation)
-        loaded = loaded_keys.load(key.key_type, key.material)
-        return BatchResult(_UNUSED, [operate(loaded, algorithm, item) for item in items])
+        return BatchResult(_UNUSED, [operate(self._loaded, algorithm, item) for item in items])
 
 
 def tests() -> dict[str, SelfTest]:
     """Return the tests by the name of their algorithm."""
     found: dict[str, SelfTest] = {}
     for algorithm in ALGORITHMS:
-        found[algorithm.name] = partial(_BY_SCHEME[algorithm.scheme], algorithm)
+        found[algorithm.name] = partial(_with_each_key_size, algorithm)
     for name in key_transport.ENCRYPTION_ALGORITHMS:
         found[name] = partial(_key_transport, name)
     found["key generation"] = _key_generation
     return found
 
 
+def _with_each_key_size(algorithm: Algorithm) -> bytes | None:
+    test = _BY_SCHEME[algorithm.scheme]
+    if algorithm.size_bits or algorithm.curve:
+        return test(algorithm)
+    results = [test(replace(algorithm, size_bits=bits)) for bits in _SIZES_BITS[algorithm.key_type]]
+    return b"".join(filter(None, results)) or None
+
+
 @cache
-def _fixed_rsa_key() -> KeyMaterial:
+def _fixed_rsa_key(bits: int) -> KeyMaterial:
     """Return a key that is no secret: its factors are the first primes after two round numbers."""
-    p = 3 * 2**1022 + 1037
-    q = 7 * 2**1021 + 309
+    p = 3 * 2 ** (bits // 2 - 2) + _PRIME_OFFSETS[bits][0]
+    q = 7 * 2 ** (bits // 2 - 3) + _PRIME_OFFSETS[bits][1]
     public = rsa.RSAPublicNumbers(65_537, p * q)
     d = pow(public.e, -1, (p - 1) * (q - 1))
-    key = rsa.RSAPrivateNumbers(p, q, d, d % (p - 1), d % (q - 1), pow(q, -1, p), public).private_key()
-    der = key.private_bytes(
+    numbers = rsa.RSAPrivateNumbers(p, q, d, d % (p - 1), d % (q - 1), pow(q, -1, p), public)
+    der = numbers.private_key(unsafe_skip_rsa_key_validation=True).private_bytes(
         serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )
     return key_generation.import_pkcs8(SecretBytes(der))
@@ -108,8 +119,8 @@ def _generated_rsa_key() -> KeyMaterial:
 
 def _fixed_key(algorithm: Algorithm) -> KeyMaterial:
     if algorithm.key_type is KeyType.RSA:
-        return _fixed_rsa_key()
-    return key_generation.import_symmetric(SecretBytes(bytes(range((algorithm.size_bits or 256) // 8))))
+        return _fixed_rsa_key(algorithm.size_bits)
+    return key_generation.import_symmetric(SecretBytes(bytes(range(algorithm.size_bits // 8))))
 
 
 def _generated_key(algorithm: Algorithm) -> KeyMaterial:
@@ -155,7 +166,7 @@ def _deterministic_signature(algorithm: Algorithm) -> bytes:
 
 
 def _pss(algorithm: Algorithm) -> None:
-    key = _generated_rsa_key()
+    key = _fixed_key(algorithm)
     kind = _HASHES[algorithm.name[2:]]
     pss = padding.PSS(padding.MGF1(kind), kind.digest_size)
     _require_valid(_public(key).verify, _sign(algorithm, key), _digest(algorithm), pss, utils.Prehashed(kind))
@@ -165,11 +176,23 @@ def _ecdsa(algorithm: Algorithm) -> None:
     key = _generated_key(algorithm)
     public = _public(key)
     require(public.curve.name == _CURVES[algorithm.name], "the key is on the wrong curve")
-    signature = _sign(algorithm, key)
+    _sign(algorithm, key)
+    service = _Service(algorithm, key)
+    digest = _digest(algorithm)
     width = (public.key_size + 7) // 8
-    der = utils.encode_dss_signature(int.from_bytes(signature[:width]), int.from_bytes(signature[width:]))
     ecdsa = ec.ECDSA(utils.Prehashed(_HASHES[algorithm.name[2:5]]))
-    _require_valid(public.verify, der, _digest(algorithm), ecdsa)
+    # One number in 256 starts with a zero byte, which encoders often drop. Sign until r and s both had one.
+    untested = {0, width}
+    for _ in range(_SIGNATURES_MAX):
+        signature = service.request(service.sign, digest)
+        require(len(signature) == 2 * width, "the signature has the wrong length")
+        der = utils.encode_dss_signature(int.from_bytes(signature[:width]), int.from_bytes(signature[width:]))
+        _require_valid(public.verify, der, digest, ecdsa)
+        if zeros := {start for start in untested if signature[start] == 0}:
+            require(service.request(service.verify, (digest, signature)), "its own signature does not verify")
+            untested -= zeros
+        if not untested:
+            return
 
 
 def _ml_dsa(algorithm: Algorithm) -> None:
@@ -192,7 +215,7 @@ def _oaep(name: str) -> padding.OAEP:
 
 
 def _rsa_encryption(algorithm: Algorithm) -> None:
-    key = _generated_rsa_key()
+    key = _fixed_key(algorithm)
     service = _Service(algorithm, key)
     encrypted = service.request(service.encrypt, Plaintext(_DATA))
     require(service.request(service.decrypt, Ciphertext(encrypted)) == _DATA, "decryption returns other data")

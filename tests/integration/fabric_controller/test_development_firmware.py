@@ -28,6 +28,7 @@ DIGEST = bytes(range(32, 64))
 OPERATIONS = "hsm_pool/partition/crypto/operations.py"
 WRONG_RESULT = (OPERATIONS, "code.update(message)", "code.update(message[::-1])")
 EXCEPTION = (OPERATIONS, "key.private.sign(digest, ecdsa)", "key.private.sign(digest, misspelt)")
+HANG = (OPERATIONS, "code.update(message)", "__import__('time').sleep(600)")
 LATE_CRASH = (
     "hsm_pool/partition/__main__.py",
     "    received = signal.sigwait(",
@@ -75,6 +76,9 @@ def stock_client_under_load(pool):
         pytest.param(WRONG_RESULT, "failed its self-test", "HS256: the result is not", id="wrong-result"),
         pytest.param(
             EXCEPTION, "failed its self-test", "ES256: NameError", id="exception", marks=pytest.mark.full
+        ),
+        pytest.param(
+            HANG, "failed its self-test", "HS256: the test did not", id="hang", marks=pytest.mark.full
         ),
         pytest.param(LATE_CRASH, "crashed or hung", None, id="late-crash", marks=pytest.mark.full),
     ],

@@ -64,7 +64,7 @@ def image(node: Path, version: int, program: str) -> None:
 
 @pytest.mark.parametrize(("program", "exit_code"), [(ENDS, 3), (HANGS, -9)], ids=["ends", "hangs"])
 def test_an_image_that_does_not_serve_is_rolled_back(node: Path, program: str, exit_code: int) -> None:
-    """After three attempts the previous image starts instead; each exit is in the agent's log."""
+    """After one hang or three exits the previous image starts instead; each exit is in the agent's log."""
     image(node, 7, program)
     slots = Slots(node / "firmware")
     slots.activate(7, bytes(48))
@@ -85,11 +85,11 @@ def test_an_image_that_does_not_serve_is_rolled_back(node: Path, program: str, e
             os.close(reader)
             process.wait()
     exits = [event for event in seen if event["event"] == "exited" and event["name"] == "partition"]
-    assert [(event["exit_code"], event["firmware_version"]) for event in exits] == [
-        (exit_code, 7)
-    ] * STARTS_MAX
+    assert [(event["exit_code"], event["firmware_version"]) for event in exits] == [(exit_code, 7)] * (
+        1 if program is HANGS else STARTS_MAX
+    )
     timeouts = [event for event in seen if event["event"] == "firmware start timed out"]
-    assert len(timeouts) == STARTS_MAX * (program is HANGS)
+    assert len(timeouts) == (program is HANGS)
     last = seen[-1]
     assert (last["version"], last["starts"], last["back_to"]) == (7, STARTS_MAX, INSTALLED)
     assert (slots.active().version, slots.active().failed) == (INSTALLED, 7)

@@ -94,13 +94,28 @@ def test_a_wrong_result_of_any_algorithm_and_operation_is_detected(name, operati
 )
 def test_a_fault_that_a_round_trip_hides_is_detected(module, name, fault, expected, monkeypatch):
     monkeypatch.setattr(module, name, fault)
-    assert failing() == expected
+    assert failing({name: TESTS[name] for name in [*expected, "RS256"]}) == expected
+
+
+@pytest.mark.parametrize(
+    ("name", "fault"),
+    [
+        ("ES256", lambda signature: signature.lstrip(b"\0")),
+        ("ES256", lambda signature: signature[:32] + signature[32:].lstrip(b"\0").ljust(32, b"\0")),
+        ("PS256", lambda signature: signature[:384]),
+    ],
+    ids=["short r", "misaligned s", "largest key"],
+)
+def test_a_fault_in_only_some_signatures_is_detected(name, fault, monkeypatch):
+    sign = operations.sign
+    monkeypatch.setattr(operations, "sign", lambda *arguments: fault(sign(*arguments)))
+    assert failing({name: TESTS[name]}) == {name}
 
 
 def test_a_wrong_row_of_the_table_is_detected(monkeypatch):
     row = replace(algorithms.named("RSA-OAEP-256"), hash=hashes.SHA384())
     monkeypatch.setitem(algorithms._BY_NAME, row.name, row)
-    assert failing() == {row.name}
+    assert failing({row.name: TESTS[row.name]}) == {row.name}
 
 
 def test_an_exception_in_the_service_is_reported_with_its_place(monkeypatch):

@@ -95,7 +95,7 @@ class _FirmwareFailureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Firmw
     FIRMWARE_FAILURE_SELF_TEST: _FirmwareFailure.ValueType  # 7
     """The image failed its self-test, and was rolled back."""
     FIRMWARE_FAILURE_CRASHED: _FirmwareFailure.ValueType  # 8
-    """The image exited or hung three times before it was confirmed, and was rolled back."""
+    """The image hung, or exited three times, before it was confirmed, and was rolled back."""
 
 class FirmwareFailure(_FirmwareFailure, metaclass=_FirmwareFailureEnumTypeWrapper):
     """Why a partition rejected or rolled back a firmware version."""
@@ -117,7 +117,7 @@ FIRMWARE_FAILURE_OLDER: FirmwareFailure.ValueType  # 6
 FIRMWARE_FAILURE_SELF_TEST: FirmwareFailure.ValueType  # 7
 """The image failed its self-test, and was rolled back."""
 FIRMWARE_FAILURE_CRASHED: FirmwareFailure.ValueType  # 8
-"""The image exited or hung three times before it was confirmed, and was rolled back."""
+"""The image hung, or exited three times, before it was confirmed, and was rolled back."""
 Global___FirmwareFailure: _TypeAlias = FirmwareFailure  # noqa: Y015
 
 @_typing.final
