@@ -271,7 +271,7 @@ def test_an_idle_stream_is_cancelled(pool: InProcessPool) -> None:
     context = Mock(peer=lambda: "ipv4:127.0.0.1:1", cancel=cancelled.set)
     caller = Caller("spiffe://pool/client/application", Kind.CLIENT, principals=("client/application",))
     with closing(CallWatch(0.05)) as watch:
-        serve = call_streams(pool).handler(lambda _: caller, watch).stream_stream
+        serve = call_streams(pool).handler(lambda _: caller, watch, Mock()).stream_stream
         with closing(serve(iter([b""]), context)) as responses:
             next(responses)
             cancelled.clear()

@@ -52,7 +52,7 @@ def test_a_taken_port_or_name_is_rejected(directory):
 
 def test_damaged_settings_are_named(directory):
     (directory / settings.FILE).write_text('{"name": "../x"}')
-    with pytest.raises(DirectoryRefused, match=r"cloud\.json is damaged: the name must have"):
+    with pytest.raises(DirectoryRefused, match=r"cloud\.json is invalid: the name must have"):
         settings.load(directory)
 
 
