@@ -274,7 +274,20 @@ def test_a_patch_reaches_every_partition(tab, pool):
     tab.act("Patch", "Patch", version="1")
     expect(page.locator("#controller")).to_contain_text("RESUME(2)")
     expect(page.locator(".boundary dd:last-child")).to_have_text(["1"] * 3)
+    expect(page.locator("#controller .banner")).to_be_hidden()  # the last image is confirmed
     pool.await_states(["SERVING"] * 3)
+
+
+def test_a_rejected_patch_shows_its_reason_and_a_readable_command(tab):
+    page = tab.page
+    page.set_viewport_size({"width": 1366, "height": 768})
+    tab.open("/")
+    tab.act("Patch", "Patch", version="7")
+    expect(page.locator("#controller")).to_contain_text("halted: partition 0 refuses to STAGE version 7")
+    expect(page.locator("#controller")).to_contain_text("version 7 is not published")
+    command = page.locator(".sent li", has_text="PERMISSION_DENIED").locator("code").bounding_box()
+    assert command["width"] > 3 * command["height"], "it fits on one line"
+    tab.act("Abandon", "Abandon")
 
 
 def test_the_activation_form_never_takes_a_private_key(tab, pool, tmp_path):
