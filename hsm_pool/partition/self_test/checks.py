@@ -32,7 +32,7 @@ def fingerprint(result: bytes) -> str:
 
 def run(tests: Mapping[str, SelfTest]) -> list[str]:
     """Run every test, and return one line for each failure."""
-    failures = []
+    failures: list[str] = []
     for name, test in tests.items():
         try:
             result = test()
