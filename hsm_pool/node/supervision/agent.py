@@ -172,7 +172,8 @@ def run(
 
 
 def _kill_if_hung(settings: NodeSettings, partition: Child, version: int) -> None:
-    if hangs(settings, partition):
+    # Between an activation and the restart, the process still runs the previous image.
+    if hangs(settings, partition) and version == active_version(settings):
         _log.error(
             "firmware start timed out", name=partition.name, firmware_version=version, seconds=START_SECONDS
         )

@@ -117,3 +117,19 @@ def test_a_partition_hangs_only_if_it_neither_serves_nor_waits_in_time(node: Pat
         assert not agent.hangs(settings, child)
     finally:
         child.kill()
+
+
+def test_the_age_of_the_previous_process_does_not_count_against_a_new_image(node: Path) -> None:
+    settings = settings_module.load(NodeSettings, node / "node.json")
+    image(node, 7, HANGS)
+    slots = Slots(node / "firmware")
+    child = Child("partition", [sys.executable, "-c", HANGS], None, (0.05, 3.0))
+    child.start()
+    try:
+        child.started_at -= agent.START_SECONDS
+        slots.activate(7, bytes(48))
+        agent._kill_if_hung(settings, child, INSTALLED)
+        assert not child.reap()
+        assert slots.starting() == slots.path(7)
+    finally:
+        child.kill()
