@@ -6,6 +6,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.client.region_pair import LostChanges
 from hsm_pool.cloud.region_controls import Regions
 
 
@@ -28,6 +29,11 @@ class FixtureRegions(Regions):
             "proxies": {"https": self.proxy_url(name)},
             "connection_verify": self._cloud().gateway.ca_file,
         }
+
+    def remove(self) -> LostChanges | None:
+        """Deliver the extension's changes, and remove it. Its findings stay in the test's report."""
+        self._collect_findings()
+        return super().remove()
 
     def _prepare_outage(self, name: str) -> bool:
         self._collect_findings()
