@@ -23,7 +23,7 @@ from hsm_pool.tools.operator_command import mhsm
 from mhsm.keys.v1 import keys_pb2
 
 INTERRUPTED = 130
-_MAINTENANCE_PAUSE_SECONDS = 0.05
+_MAINTENANCE_PAUSE_SECONDS = 0.15
 """Limits the load during the patch, which leaves processor time for the partitions' restarts."""
 
 
