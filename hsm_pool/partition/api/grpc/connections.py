@@ -1,8 +1,8 @@
 """Keeps slots free on the gRPC listeners, at the expense of the principal with the most connections (G8).
 
-gRPC rejects connections beyond a listener's limit, whoever holds the others, and has no API to list or close
-them. This module therefore finds their sockets among the process's descriptors, and shuts them down. gRPC
-handles that like a disconnected client.
+gRPC rejects every connection beyond a listener's limit, and has no API to list or close the existing ones.
+This module therefore finds their sockets among the process's descriptors, and shuts them down. gRPC handles
+that like a disconnected client.
 """
 
 from __future__ import annotations
