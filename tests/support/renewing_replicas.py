@@ -41,11 +41,13 @@ class Store:
         """The wall-clock time in renewals. It is fixed, so that a slow test does not look like clock skew."""
         self.revision = 1
         self.counters = [0, 0, 0]
+        self.incarnations = [0, 0, 0]
         self.partitions = [self.started(index) for index in range(3)]
 
     def started(self, index: int) -> Replica:
         """Return a partition that has loaded the current table."""
-        replica = new_replica(self.keys, index, 1)
+        self.incarnations[index] += 1
+        replica = new_replica(self.keys, index, self.incarnations[index])
         replica.load(self.revision, self.table, (self.head.sequence, self.head.digest))
         return replica
 

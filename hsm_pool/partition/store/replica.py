@@ -158,6 +158,8 @@ class Replica:
         pool = loaded.state.pool()
         if known is None:
             self._check_first_start(values, pool)
+        if self.revision == 0:
+            self._check_boot_count(values, pool)
         with self._monitor:
             self._applied.load(revision, values, loaded)
             self.lease.surrender()
@@ -171,10 +173,27 @@ class Replica:
 
     def _observe_membership(self) -> None:
         pool = self.snapshot.state.pool()
-        admission = pool.admissions.get(self.index)
         # Peers ignore the renewals of a replaced process, so it stays drained when its successor resumes.
-        is_replaced = admission is not None and self._incarnation < admission.incarnation
-        self.lease.observe_drain(leaving=is_replaced or self.index in pool.drained)
+        self.lease.observe_drain(leaving=self._is_replaced(pool) or self.index in pool.drained)
+
+    def _is_replaced(self, pool: PoolRecord) -> bool:
+        admission = pool.admissions.get(self.index)
+        return admission is not None and self._incarnation < admission.incarnation
+
+    def _check_boot_count(self, values: Mapping[str, bytes], pool: PoolRecord) -> None:
+        """Check, before the first renewal, that no earlier process had this boot count or a higher one.
+
+        Otherwise the peers would ignore this process's renewals as late ones, and would acknowledge writes
+        without waiting for its lease (guarantee G2).
+        """
+        value = values.get(f"{chain.FRESH_PREFIX}{self.index}")
+        if value is None or self._is_replaced(pool):
+            return
+        if self.renewals.parse(value).incarnation >= self._incarnation:
+            raise Tampered(
+                f"the boot count went backwards, so nodes/{self.index}/partition/incarnation was lost or "
+                "restored from an old copy: run mhsm-fabric replace to let the partition rejoin the pool"
+            )
 
     def _check_first_start(self, values: Mapping[str, bytes], pool: PoolRecord) -> None:
         """Check that a partition without a local state file is either new or an approved replacement.

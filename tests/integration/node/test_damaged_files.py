@@ -101,6 +101,8 @@ def test_reissued_files(stopped):
 @pytest.mark.parametrize(
     ("index", "name", "way", "reported"),
     [
+        # The reason depends on whether another case has already replaced this partition.
+        (0, "partition/incarnation", "missing", "partition 0: "),
         (1, "partition/incarnation", "empty", "nodes/1/partition/incarnation is empty"),
         (2, "partition/head", "missing", "the state file of this partition is missing"),
         (0, "store/member/wal/*.wal", "empty", "the disk of its store member is lost"),

@@ -284,6 +284,17 @@ def test_replaced_process_gets_no_lease_when_its_successor_is_resumed(now):
     assert schedule.replicas[HOLDER].lease.remaining()
 
 
+@pytest.mark.parametrize("stored", [0, 1], ids=["lower", "reused"])
+def test_partition_whose_boot_count_went_backwards_does_not_serve(now, stored):
+    """Its peers would take each of its renewals for a late one, and would not wait for its lease."""
+    schedule = Schedule(now)
+    schedule.start(HOLDER)
+    schedule.renew(HOLDER)
+    schedule.incarnations[HOLDER] = stored
+    with pytest.raises(Tampered, match=r"nodes/0/partition/incarnation .* mhsm-fabric replace"):
+        schedule.start(HOLDER)
+
+
 def test_late_renewal_does_not_restore_the_record_level_of_replaced_firmware(now, monkeypatch):
     schedule = Schedule(now)
     late = earlier_incarnation(schedule)
