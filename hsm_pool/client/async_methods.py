@@ -38,7 +38,7 @@ from hsm_pool.client.fields import (
     UpdateKeyFields,
     UpdateVaultFields,
 )
-from hsm_pool.errors import MHSMError
+from hsm_pool.errors import MHSMError, VersionsDiffer
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.compat.v1 import compat_pb2
 from mhsm.crypto.v1 import crypto_pb2
@@ -784,7 +784,12 @@ class AsyncMethods:
 
         For the keyword arguments, see :func:`hsm_pool.client.testing_calls.add_fault`.
         """
-        return await self._run(testing_calls.add_fault(**fields))
+        fault = await self._run(testing_calls.add_fault(**fields))
+        if (fields.get("skip") or fields.get("name")) and not (fault.skip or fault.name):
+            # Older firmware dropped the fields, so the fault selects too many requests.
+            await self.clear_faults(fault.id)
+            raise VersionsDiffer("the pool does not support a fault's skip and name: upgrade it first")
+        return fault
 
     async def fail_over_vault(self, name: str, request_id: str | None = None) -> testing_pb2.Fault:
         """Make a vault of a testing pool read-only, as after a regional failover, and return that fault."""

@@ -39,6 +39,8 @@ class FaultFields(TypedDict, total=False):
     operations: str | Sequence[str]
     vault: str
     failover: bool
+    skip: int
+    name: str
     request_id: str | None
 
 
@@ -98,6 +100,8 @@ def add_fault(
     operations: str | Sequence[str] = (),
     vault: str = "",
     failover: bool = False,
+    skip: int = 0,
+    name: str = "",
     request_id: str | None = None,
 ) -> Call[testing_pb2.Fault]:
     """Build an AddFault call. The fields are those of ``mhsm.testing.v1.Fault``."""
@@ -115,6 +119,8 @@ def add_fault(
         operations=[operations] if isinstance(operations, str) else operations,
         vault=vault,
         failover=failover,
+        skip=skip,
+        name=name,
     )
     request = message(testing_pb2.AddFaultRequest, fault=fault, request_id=request_id_or_new(request_id))
     return _call("AddFault", request, "mutation", lambda response: response.fault)

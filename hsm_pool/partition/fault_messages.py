@@ -22,6 +22,8 @@ def encode_fault(fault: Fault) -> testing_pb2.Fault:
         matched=fault.matched,
         injected=fault.injected,
         failover=fault.failover,
+        skip=fault.skip,
+        name=fault.name,
     )
 
 
@@ -45,6 +47,8 @@ def decode_fault(message: testing_pb2.Fault) -> Fault:
         matched=message.matched,
         injected=message.injected,
         failover=message.failover,
+        skip=message.skip,
+        name=message.name,
     )
 
 

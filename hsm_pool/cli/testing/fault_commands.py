@@ -67,6 +67,16 @@ def fault_group() -> None:
     "keys, secrets and certificates.",
 )
 @click.option("--vault", metavar="NAME", default="", help="Affect only requests to this vault.")
+@click.option(
+    "--name", metavar="NAME", default="", help="Affect only requests for this key, secret or certificate."
+)
+@click.option(
+    "--skip",
+    type=click.IntRange(0),
+    default=0,
+    metavar="N",
+    help="Number of matching requests that run normally first.",
+)
 @request_id_option
 @as_administrator
 def add(
@@ -80,6 +90,8 @@ def add(
     operations: tuple[str, ...],
     request_id: str,
     vault: str,
+    name: str,
+    skip: int,
     common: CommonOptions,
 ) -> None:
     """Add a fault to inject into requests. If several faults select a request, only the oldest applies."""
@@ -96,6 +108,8 @@ def add(
             seed=seed,
             operations=operations,
             vault=vault,
+            name=name,
+            skip=skip,
             request_id=request_id,
         )
     if is_missing:
@@ -138,6 +152,8 @@ def describe_effect(fault: testing_pb2.Fault) -> str:
         fault.retry_after_seconds and f"Retry-After {fault.retry_after_seconds}",
         fault.connection_reset and f"connection reset {_RESETS[fault.connection_reset]} the commit",
         fault.failover and "failover (read-only)",
+        fault.name and f"only for {fault.name}",
+        fault.skip and f"after {format_count(fault.skip, 'request')}",
     )
     return ", ".join(str(part) for part in parts if part)
 
@@ -178,4 +194,6 @@ def _document(fault: testing_pb2.Fault) -> dict[str, Any]:
         "matched": fault.matched,
         "injected": fault.injected,
         "failover": fault.failover,
+        "skip": fault.skip,
+        "name": fault.name or None,
     }

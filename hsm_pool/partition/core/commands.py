@@ -433,6 +433,8 @@ class DrawFault:
     on_objects: bool
     """Whether it operates on keys, secrets or certificates."""
     vault: str
+    name: str = ""
+    """The name of the requested object, in lowercase."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -334,6 +334,8 @@ class Fault:
     matched: int = 0
     injected: int = 0
     failover: bool = False
+    skip: int = 0
+    name: str = ""
 
     @property
     def active(self) -> bool:
@@ -936,7 +938,7 @@ def estimated_bytes(record: Record) -> int:  # noqa: C901 - one case per record 
         case ExternalEndpointsRecord():
             return 300 + 400 * (len(record.endpoints) + len(record.changes))
         case FaultsRecord():
-            return 140 + sum(120 + _text_bytes(fault.operations) for fault in record.faults)
+            return 140 + sum(130 + _text_bytes((fault.name, *fault.operations)) for fault in record.faults)
         case EventPage():
             return 50 + 250 * len(record.events)
         case WatchRecord():

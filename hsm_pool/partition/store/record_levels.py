@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-CURRENT: Final = 10
+CURRENT: Final = 11
 """The record level that this release supports."""
 
 VAULTS_AND_EXTERNAL_KEYS: Final = 1
@@ -32,3 +32,5 @@ EKM_ADMINISTRATOR: Final = 8
 REGIONS: Final = 9
 CARRIED_RENEWALS: Final = 10
 """From this level on, a partition accepts a transaction and a renewal in one etcd revision."""
+FAULT_OCCURRENCES: Final = 11
+"""Below this level, a partition ignores an injected fault's ``skip`` and ``name``."""

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 from cryptography import x509
 
-from hsm_pool.client import audit_calls, calls, stubs
+from hsm_pool.client import audit_calls, calls, stubs, testing_calls
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.errors import (
@@ -581,3 +581,22 @@ def test_the_sdk_sees_a_lost_response_after_the_commit(administrator: Pool, keys
     administrator.add_fault(connection_reset="after", count=1)
     keys.import_key("twice", JsonWebKey(kty="oct-HSM", k=bytes(32), key_ops=["wrapKey"]))  # a PUT is retried
     assert len(list(keys.list_properties_of_key_versions("twice"))) == 2
+
+
+def test_occurrences_are_counted_across_rest_and_grpc(administrator, user, rest):
+    administrator.add_fault(status=403, operations="KeyGet", name="TARGET", skip=2, count=1)
+    user.get_key("keys/target")
+    names = ("missing", "Target", "target", "target")
+    assert [rest.call("GET", f"/keys/{name}").status for name in names] == [404, 200, 403, 200]
+
+
+@pytest.mark.parametrize("field", [{"skip": 1}, {"name": "target"}])
+def test_a_filter_that_older_firmware_would_ignore_is_rejected(administrator, monkeypatch, field):
+    monkeypatch.setattr(peers.Peers, "record_level", lambda _: 10)
+    with pytest.raises(VersionsDiffer, match="a partition runs"):
+        administrator.add_fault(status=500, **field)
+    as_older_firmware_reads_it = testing_calls.add_fault(status=500)
+    monkeypatch.setattr(testing_calls, "add_fault", lambda **_: as_older_firmware_reads_it)
+    with pytest.raises(VersionsDiffer, match="the pool does not support"):
+        administrator.add_fault(status=500, **field)
+    assert administrator.list_faults() == []

@@ -31,6 +31,8 @@ _FAULT_FIELDS: Final = (
     "operations",
     "vault",
     "failover",
+    "skip",
+    "name",
 )
 _FAULT_ID: Final = re.compile(r"[0-9]{1,18}")
 
@@ -110,6 +112,8 @@ class TestingRoutes:
             operations=tuple(fields.strings("operations") or ()),
             vault=fields.string("vault"),
             failover=bool(fields.flag("failover")),
+            skip=fields.number("skip"),
+            name=fields.string("name"),
         )
         mutation = request.mutation(lambda reply: _faults(reply)[0])
         return Response(self._services.faults.add(request.call, fault, mutation), 201)
@@ -165,4 +169,6 @@ def _fault(fault: Fault) -> dict[str, Any]:
         "matched": fault.matched,
         "injected": fault.injected,
         "failover": fault.failover,
+        "skip": fault.skip,
+        "name": fault.name or None,
     }

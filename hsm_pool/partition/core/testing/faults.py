@@ -24,9 +24,10 @@ def stored(view: View) -> FaultsRecord:
 
 
 def matches(fault: Fault, command: DrawFault) -> bool:
-    """Return whether an injected fault is active and its operation and vault filters match a request."""
+    """Return whether an injected fault is active and all its filters match a request."""
     selected = command.operation in fault.operations if fault.operations else command.on_objects
-    return fault.active and not fault.failover and selected and fault.vault in {"", command.vault}
+    is_target = fault.vault in {"", command.vault} and fault.name in {"", command.name}
+    return fault.active and not fault.failover and selected and is_target
 
 
 def apply(command: FaultCommand, view: View) -> tuple[FaultsReply, Changes]:
@@ -67,8 +68,8 @@ def _add(fault: Fault, record: FaultsRecord) -> tuple[FaultsReply, Changes]:
 def _draw(command: DrawFault, record: FaultsRecord) -> tuple[FaultsReply, Changes]:
     """Choose the fault to inject into a request: the oldest one that matches it.
 
-    A fault that has a ``rate`` applies to only that fraction of matching requests. For the other requests,
-    the next matching fault is tried.
+    A fault that has a ``skip`` or a ``rate`` applies to only some matching requests. For the others, the
+    next matching fault is tried.
     """
     faults, drawn = list(record.faults), []
     for index, fault in enumerate(faults):
@@ -84,9 +85,10 @@ def _draw(command: DrawFault, record: FaultsRecord) -> tuple[FaultsReply, Change
 def _is_hit(fault: Fault) -> bool:
     """Return whether the fault is injected into the next request that matches it.
 
-    The result is reproducible: it depends only on the fault's rate, its seed and the number of earlier
-    matches.
+    The result is reproducible: it depends only on the fault's fields and the number of earlier matches.
     """
+    if fault.matched < fault.skip:
+        return False
     if fault.rate is None:
         return True
     digest = hashlib.sha256(f"{fault.seed}/{fault.matched}".encode()).digest()

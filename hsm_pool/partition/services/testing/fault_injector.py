@@ -60,7 +60,7 @@ class FaultInjector:
         if not listed or serving is None or call.rule.method not in fault_targets.METHODS:
             return
         operation, (vault, collection, name) = call.rule.audit_name, _split(resource())
-        command = DrawFault(operation, operation in fault_targets.OBJECT_OPERATIONS, vault)
+        command = DrawFault(operation, operation in fault_targets.OBJECT_OPERATIONS, vault, name.lower())
         if not any(faults.matches(fault, command) for fault in listed):
             return
         began, replica = boot_time(), serving.replica

@@ -12,7 +12,7 @@ from hsm_pool.partition.core.commands import AddFault, ClearFaults
 from hsm_pool.partition.core.model import Fault
 from hsm_pool.partition.core.testing import faults
 from hsm_pool.partition.runtime.partition import Partition
-from hsm_pool.partition.services.pipeline import mutations
+from hsm_pool.partition.services.pipeline import mutations, values
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.testing import fault_targets
 from hsm_pool.partition.services.vaults.vaults import checked_name
@@ -37,12 +37,17 @@ class Faults:
             InvalidField: The fault is invalid.
             LimitExceeded: There are too many active faults.
             VaultNotFound: The vault to fail over does not exist.
-            VersionsDiffer: A partition runs a version that would ignore a failover.
+            VersionsDiffer: A partition runs a version that would ignore a field of the fault.
         """
         fault, serving = checked(fault), self._partition.serving()
         if fault.failover and serving.replica.peers.record_level() < record_levels.VAULT_FAILOVER:
             raise VersionsDiffer(
                 "a partition runs a version that does not support vault failover: upgrade it first"
+            )
+        is_narrowed = bool(fault.skip or fault.name)
+        if is_narrowed and serving.replica.peers.record_level() < record_levels.FAULT_OCCURRENCES:
+            raise VersionsDiffer(
+                "a partition runs a version that does not support a fault's skip and name: upgrade it first"
             )
         described = {
             "effect": fault.effect,
@@ -50,6 +55,8 @@ class Faults:
             "rate": fault.rate,
             "operations": ",".join(fault.operations),
             "vault": fault.vault,
+            "skip": fault.skip,
+            "name": fault.name,
         }
         call.record.details = {name: value for name, value in described.items() if value}
         return mutations.commit(serving, call, call.access(), AddFault(fault), request)
@@ -67,7 +74,7 @@ class Faults:
 
 
 def checked(fault: Fault) -> Fault:
-    """Validate a new fault, and return it with the canonical names of its operations and vault.
+    """Validate a new fault, and return it with the canonical names of its operations, vault and object.
 
     Raises:
         InvalidField: A field is out of range, or would have no effect.
@@ -76,6 +83,7 @@ def checked(fault: Fault) -> Fault:
         ("retry_after_seconds", fault.retry_after_seconds, 0, limits.FAULT_RETRY_AFTER_SECONDS_MAX),
         ("latency_ms", fault.latency_ms, 0, limits.FAULT_LATENCY_MS_MAX),
         ("count", fault.count, 1, limits.FAULT_COUNT_MAX),
+        ("skip", fault.skip, 0, limits.FAULT_COUNT_MAX),
         ("seed", fault.seed, 0, limits.FAULT_SEED_MAX),
     ):
         if value is not None and not lowest <= value <= highest:
@@ -111,13 +119,16 @@ def checked(fault: Fault) -> Fault:
         if violated:
             raise InvalidField(message, field=field)
     operations = tuple(dict.fromkeys(map(fault_targets.audit_name, fault.operations)))
+    for field, wanted in (("vault", fault.vault), ("name", fault.name)):
+        if wanted and not fault_targets.OBJECT_OPERATIONS.issuperset(operations):
+            raise InvalidField(
+                f"'{field}' can be set only if the fault applies to key, secret or certificate operations",
+                field=field,
+            )
+    if fault.name:
+        fault = replace(fault, name=values.object_name(fault.name, "name").lower())
     if not fault.vault:
         return replace(fault, operations=operations)
-    if not fault_targets.OBJECT_OPERATIONS.issuperset(operations):
-        raise InvalidField(
-            "'vault' can be set only if the fault applies to key, secret or certificate operations",
-            field="vault",
-        )
     try:
         return replace(fault, operations=operations, vault=checked_name(fault.vault))
     except InvalidField as error:

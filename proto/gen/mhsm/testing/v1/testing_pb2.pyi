@@ -231,6 +231,8 @@ class Fault(_message.Message):
     MATCHED_FIELD_NUMBER: _builtins.int
     INJECTED_FIELD_NUMBER: _builtins.int
     FAILOVER_FIELD_NUMBER: _builtins.int
+    SKIP_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """Output only. Identifies the fault in the audit log; from 1."""
     status: _builtins.int
@@ -257,6 +259,10 @@ class Fault(_message.Message):
     """Whether the vault is read-only, as after a regional failover, until this fault is cleared. The vault must
     exist, and no other field may be set. Rejected requests are not counted.
     """
+    skip: _builtins.int
+    """How many matching requests run normally first. With a count of 1, this selects one occurrence."""
+    name: _builtins.str
+    """If set, only requests for the key, secret or certificate with this name match. Case is ignored."""
     @_builtins.property
     def operations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Operations that match, by their names in the audit log or of their gRPC methods. If empty, all
@@ -279,10 +285,12 @@ class Fault(_message.Message):
         matched: _builtins.int = ...,
         injected: _builtins.int = ...,
         failover: _builtins.bool = ...,
+        skip: _builtins.int = ...,
+        name: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_count", b"_count", "_rate", b"_rate", "count", b"count", "rate", b"rate"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_count", b"_count", "_rate", b"_rate", "connection_reset", b"connection_reset", "count", b"count", "failover", b"failover", "id", b"id", "injected", b"injected", "latency_ms", b"latency_ms", "matched", b"matched", "operations", b"operations", "rate", b"rate", "retry_after_seconds", b"retry_after_seconds", "seed", b"seed", "status", b"status", "vault", b"vault"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_count", b"_count", "_rate", b"_rate", "connection_reset", b"connection_reset", "count", b"count", "failover", b"failover", "id", b"id", "injected", b"injected", "latency_ms", b"latency_ms", "matched", b"matched", "name", b"name", "operations", b"operations", "rate", b"rate", "retry_after_seconds", b"retry_after_seconds", "seed", b"seed", "skip", b"skip", "status", b"status", "vault", b"vault"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__count: _TypeAlias = _typing.Literal["count"]  # noqa: Y015
     _WhichOneofArgType__count: _TypeAlias = _typing.Literal["_count", b"_count"]  # noqa: Y015

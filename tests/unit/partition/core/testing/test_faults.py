@@ -44,6 +44,12 @@ def test_a_fault_selects_by_operation_and_vault() -> None:
     assert pool.apply(DrawFault("VaultGet", on_objects=False, vault="")) == []
 
 
+def test_a_fault_selects_one_occurrence_of_a_request_for_one_object() -> None:
+    pool = Pool(Fault(status=500, name="db", skip=1, count=1))
+    names = ("db", "other", "", "db", "db")
+    assert [pool.apply(replace(GET, name=name)) for name in names] == [[], [], [], [1], []]
+
+
 def test_a_rate_selects_its_share_of_requests_by_the_seed() -> None:
     def hits(seed: int) -> list[int]:
         pool = Pool(Fault(status=500, rate=0.1, seed=seed))
@@ -76,7 +82,7 @@ def test_ids_are_not_reused() -> None:
 
 def test_faults_are_stored_unchanged() -> None:
     full = Fault(7, 429, 2, 3, ConnectionReset.AFTER, 4, 0.1, 2**64 - 1, ("KeySign",), "v" * 24, 6, 5)
-    record = FaultsRecord((full, Fault(8, latency_ms=1)), 9, "r" * 36)
+    record = FaultsRecord((full, Fault(8, latency_ms=1, skip=10**6, name="n" * 127)), 9, "r" * 36)
     kind, body = codec.encode(record)
     assert codec.decode(kind, body) == record
     assert len(body) <= estimated_bytes(record)

@@ -33,6 +33,9 @@ from hsm_pool.partition.services.testing.faults import checked
         (Fault(status=500, operations=("StreamOperations",)), "operations"),
         (Fault(status=500, vault="not a name"), "vault"),
         (Fault(status=500, vault="kv1", operations=("VaultPut",)), "vault"),
+        (Fault(status=500, name="db", operations=("VaultPut",)), "name"),
+        (Fault(status=500, name="keys/db"), "name"),
+        (Fault(status=500, skip=-1), "skip"),
     ],
 )
 def test_an_invalid_fault_is_rejected(fault: Fault, field: str) -> None:
