@@ -20,6 +20,7 @@ import sys
 import threading
 import time
 import traceback
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -55,6 +56,8 @@ _READ_BYTES: Final = 1024 * 1024
 _PAUSE_SECONDS: Final = 0.1
 _FRAME: Final = struct.Struct(">III")
 _LENGTH: Final = struct.Struct(">I")
+_CREDENTIALS: Final = struct.Struct("i8x")
+"""The process id in Linux's struct ucred."""
 _log: Final = structlog.wrap_logger(structlog.PrintLogger(sys.stderr))
 """Logs to standard error, because standard output may carry the protocol."""
 
@@ -271,23 +274,19 @@ class Server:
             finally:
                 os.umask(before)
             self._socket.listen(128)
-        self._free = threading.BoundedSemaphore(APPLICATIONS_MAX)
+        self._lock = threading.Lock()
+        self._process_ids: dict[socket.socket, int] = {}
+        """The process of each connection, oldest first; 0 if it is in another PID namespace."""
+        self._warning = LimitWarning("PKCS #11")
         self._closed = False
 
     def serve(self) -> None:
         """Serve each application in its own thread until :meth:`close` is called."""
         open_files.raise_limit()
-        warning = LimitWarning("PKCS #11")
         while not self._closed:
-            # An idle connection holds its application's sessions, so a new one waits instead of replacing it.
-            if not self._free.acquire(blocking=False):
-                warning.log(APPLICATIONS_MAX)
-                self._free.acquire()
             try:
-                connected, _ = self._socket.accept()
-                threading.Thread(target=self._serve, args=(connected,), daemon=True).start()
+                self._accept()
             except (OSError, RuntimeError):  # out of descriptors or threads: keep serving the others
-                self._free.release()
                 time.sleep(_PAUSE_SECONDS)
 
     def close(self) -> None:
@@ -297,9 +296,45 @@ class Server:
         self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()
 
+    def _accept(self) -> None:
+        connected, _ = self._socket.accept()
+        with contextlib.ExitStack() as unless_served:
+            unless_served.callback(self._release, connected)
+            credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+            (process_id,) = _CREDENTIALS.unpack(credentials)
+            with self._lock:
+                has_room = len(self._process_ids) < APPLICATIONS_MAX or self._evict_for(process_id)
+                if has_room:
+                    self._process_ids[connected] = process_id
+            if not has_room:
+                # Let the application send its first byte, so that it gets an error instead of SIGPIPE.
+                Stream(connected.fileno(), connected.fileno()).has_more(_PAUSE_SECONDS)
+                return
+            threading.Thread(target=self._serve, args=(connected,), daemon=True).start()
+            unless_served.pop_all()
+
+    def _evict_for(self, process_id: int) -> bool:
+        """Disconnect the oldest connection of the process that has the most, and return whether it did.
+
+        An idle connection holds sessions, so that process must keep at least as many as ``process_id`` gets.
+        """
+        counts = Counter(filter(None, self._process_ids.values()))
+        largest = max(counts, key=lambda each: counts[each], default=0)
+        self._warning.log(APPLICATIONS_MAX, process_id=largest, connections=counts[largest])
+        if counts[largest] <= counts[process_id] + 1:
+            return False
+        oldest = next(each for each, owner in self._process_ids.items() if owner == largest)
+        del self._process_ids[oldest]
+        oldest.shutdown(socket.SHUT_RDWR)
+        return True
+
     def _serve(self, connected: socket.socket) -> None:
         try:
-            with connected:
-                Connection(Stream(connected.fileno(), connected.fileno()), self._tokens).serve()
+            Connection(Stream(connected.fileno(), connected.fileno()), self._tokens).serve()
         finally:
-            self._free.release()
+            self._release(connected)
+
+    def _release(self, connected: socket.socket) -> None:
+        with self._lock:
+            self._process_ids.pop(connected, None)
+        connected.close()

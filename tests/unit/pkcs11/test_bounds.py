@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import os
 import socket
 import struct
+import subprocess
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -19,6 +21,7 @@ from hsm_pool.pkcs11.constants import Attribute, Mechanism, ObjectClass, ReturnV
 from hsm_pool.pkcs11.encoding import EMPTY, RequestedMechanism
 from hsm_pool.pkcs11.server import Server
 from tests.support.pkcs11_caller import READS, SPACE, Caller, SocketCaller, returned
+from tests.support.running_pool import until
 from tests.unit.pkcs11.partition_token import PartitionTokens
 
 DATA = {Attribute.CLASS: ObjectClass.DATA, Attribute.VALUE: b"x"}
@@ -74,21 +77,34 @@ def test_a_stalled_call_is_disconnected_but_an_idle_client_is_not(
         assert resting("GetSlotList", 1, 10) == [0]
 
 
-def test_an_application_over_the_limit_waits_for_a_free_slot(
-    serve: Callable[[], Path], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def list_slots(socket_path: Path) -> subprocess.CompletedProcess[str]:
+    (module,) = Path("/usr/lib").glob("*/pkcs11/p11-kit-client.so")
+    environment = os.environ | {"P11_KIT_SERVER_ADDRESS": f"unix:path={socket_path}"}
+    command = ["pkcs11-tool", "--module", module, "--list-slots"]
+    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=30, check=False)
+
+
+@pytest.mark.needs("test")
+def test_an_application_over_the_limit_gets_an_error(serve, monkeypatch) -> None:
+    monkeypatch.setattr(server, "APPLICATIONS_MAX", 1)
+    socket_path = serve()
+    first = SocketCaller(socket_path)
+    with first.socket:
+        assert "CKR_DEVICE_ERROR" in list_slots(socket_path).stderr
+        assert first("GetSlotList", 1, 10) == [0]
+    until(lambda: list_slots(socket_path).returncode == 0, 30, "a free connection")
+
+
+@pytest.mark.needs("test")
+def test_a_process_that_leaks_connections_loses_its_oldest(serve, monkeypatch) -> None:
     monkeypatch.setattr(server, "APPLICATIONS_MAX", 2)
     socket_path = serve()
-    first, second = SocketCaller(socket_path), SocketCaller(socket_path)
-    with socket.socket(socket.AF_UNIX) as third, second.socket:
-        third.connect(str(socket_path))
-        third.sendall(b"\0")
-        third.settimeout(0.1)
-        with pytest.raises(TimeoutError):
-            third.recv(1)
-        first.socket.close()
-        third.settimeout(60)
-        assert third.recv(1) == b"\0"
+    leaked = SocketCaller(socket_path)
+    newest = SocketCaller(socket_path)
+    with leaked.socket, newest.socket:
+        assert "token label" in list_slots(socket_path).stdout
+        assert leaked.socket.recv(1) == b""
+        assert newest("GetSlotList", 1, 10) == [0]
 
 
 @pytest.mark.parametrize(
