@@ -143,6 +143,7 @@ _RENAMED: Final = {
     "cli.running": "cli.common.runner",
     "cli.up_cloud": "cli.pool.pool_settings",
     "client.course": "client.hedged_call",
+    "client.new_file": "common.atomic_write",
     "client.patience": "client.hedging",
     "cloud.certificates": "node.provisioning.cloud_certificates",
     "cloud.hosted_pool": "node.hosted_pool",

@@ -1,4 +1,4 @@
-"""A lasting file is written through common/atomic_write.py or client/new_file.py, which sync it (G1)."""
+"""A lasting file is written through common/atomic_write.py, which syncs it (G1)."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.client.new_file import write_new_file
+from hsm_pool.common.atomic_write import write_new_file
 from hsm_pool.tools.chaos.observations import GAP_KINDS
 from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Result, count_text, others_not_checked
 from hsm_pool.tools.chaos.timeline import timeline
