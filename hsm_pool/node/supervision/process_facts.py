@@ -63,7 +63,11 @@ def signal_own(process_id: int, number: signal.Signals, connection: Connection) 
 
     Return whether the signal was sent. The check is needed because the kernel reuses process ids.
     """
-    supervisor = supervisor_process_id(Path(connection.data_directory))
+    return signal_descendant(process_id, number, supervisor_process_id(Path(connection.data_directory)))
+
+
+def signal_descendant(process_id: int, number: signal.Signals, supervisor: int | None) -> bool:
+    """Like :func:`signal_own`, for a caller that has the supervisor's process id."""
     with suppress(ProcessLookupError):
         # Open the pidfd before the check, so that it cannot refer to a process that reuses the id.
         descriptor = pidfd.open_process(process_id)
