@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import time
+import threading
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from pathlib import Path
 from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import channels, outages, streamed_calls, stubs
+from hsm_pool.client import channels, outages, real_clock, streamed_calls, stubs
 from hsm_pool.client.async_call_stream import AsyncCallStream
 from hsm_pool.client.async_methods import AsyncMethods
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
@@ -111,11 +111,11 @@ class AsyncPool(AsyncMethods):
         total = self._timeout_seconds or CALL_SECONDS[call.kind]
         if self._pinned is not None:
             return await self._once(call, self._pinned, total)
-        hedged_call = HedgedCall(self._balancer, call, time.monotonic() + total)
+        hedged_call = HedgedCall(self._balancer, call, real_clock.monotonic() + total)
         pending: dict[asyncio.Future[T], int] = {}
         try:
             while True:
-                step = hedged_call.next(time.monotonic())
+                step = hedged_call.next(real_clock.monotonic())
                 if isinstance(step, HealthCheck):
                     self._check_health(step.index)
                     continue
@@ -133,34 +133,36 @@ class AsyncPool(AsyncMethods):
                         index = pending.pop(done)
                         result = done.result()
                 except MHSMError as error:
-                    hedged_call.record_failure(index, error, time.monotonic())
+                    hedged_call.record_failure(index, error, real_clock.monotonic())
                 else:
-                    hedged_call.record_response(index, time.monotonic())
+                    hedged_call.record_response(index, real_clock.monotonic())
                     return result
         finally:
             for other in pending:
                 other.cancel()
 
     async def _at(self, call: Call[T], index: int) -> T:
-        until = time.monotonic() + LEASE_SECONDS
+        until = real_clock.monotonic() + LEASE_SECONDS
         while True:
             try:
                 return await self._once(call, index, self._timeout_seconds or ATTEMPT_SECONDS[call.kind])
             except MHSMError as error:
-                if not isinstance(error, NotFresh) or time.monotonic() > until:
+                if not isinstance(error, NotFresh) or real_clock.monotonic() > until:
                     outages.name_partition(error, index)
                     raise
-            await asyncio.sleep(LEASE_PAUSE_SECONDS)
+            await _wait_for_first((), LEASE_PAUSE_SECONDS)
 
     async def _once(self, call: Call[T], index: int, seconds: float) -> T:
-        if self._closed or not (self._streaming and streamed_calls.is_streamable(call)):
+        may_stream = self._streaming and streamed_calls.is_streamable(call)
+        # A stream's timeouts are timers of the event loop.
+        if self._closed or not may_stream or real_clock.is_monotonic_replaced():
             return await self._unary(call, index, seconds)
-        stream, deadline = self._streams[index], time.monotonic() + seconds
+        stream, deadline = self._streams[index], real_clock.monotonic() + seconds
         response = await stream.send(call, deadline)
         if response is not None:
             self._balancer.stay(index)
             return call.parse(response)
-        result = await self._unary(call, index, deadline - time.monotonic())
+        result = await self._unary(call, index, deadline - real_clock.monotonic())
         if not self._closed:
             stream.record_unary_success(lambda: self._stub(call.stub, index).StreamCalls())
         return result
@@ -168,7 +170,7 @@ class AsyncPool(AsyncMethods):
     async def _unary(self, call: Call[T], index: int, seconds: float) -> T:
         method = getattr(self._stub(call.stub, index), call.method)
         try:
-            response = await method(call.request, timeout=seconds)
+            response = await method(call.request, timeout=real_clock.RpcTimeout(seconds))
         except grpc.RpcError as error:
             raise call.failed(error) from None
         except asyncio.CancelledError:
@@ -204,7 +206,9 @@ class AsyncPool(AsyncMethods):
 
         try:
             stub = self._stub(health_pb2_grpc.HealthStub, index)
-            result = await stub.Check(health_pb2.HealthCheckRequest(), timeout=HEALTH_SECONDS)
+            result = await stub.Check(
+                health_pb2.HealthCheckRequest(), timeout=real_clock.RpcTimeout(HEALTH_SECONDS)
+            )
         except (grpc.RpcError, PoolClosed):
             return
         if result.status == health_pb2.HealthCheckResponse.SERVING:
@@ -213,6 +217,14 @@ class AsyncPool(AsyncMethods):
 
 async def _wait_for_first(pending: Collection[asyncio.Future[T]], seconds: float) -> asyncio.Future[T] | None:
     """Return the first future in ``pending`` to complete, or None if none completes within ``seconds``."""
+    if real_clock.is_monotonic_replaced():  # the event loop's timers may never fire
+        ended = threading.Event()
+        timer: asyncio.Future[Any] = asyncio.get_running_loop().run_in_executor(None, ended.wait, seconds)
+        try:
+            await asyncio.wait([*pending, timer], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            ended.set()
+        return next((attempt for attempt in pending if attempt.done()), None)
     if not pending:
         await asyncio.sleep(seconds)
         return None

@@ -6,7 +6,6 @@ See :mod:`hsm_pool.client.streamed_calls` for how the stream is used.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -14,7 +13,7 @@ from typing import Any
 
 import grpc
 
-from hsm_pool.client import streamed_calls
+from hsm_pool.client import real_clock, streamed_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import NoResponse, from_rpc
 from hsm_pool.client.streamed_calls import OpeningPolicy, PendingCall, StreamState
@@ -53,7 +52,7 @@ class AsyncCallStream:
             return None
         self._changed.set()
         try:
-            async with asyncio.timeout(deadline - time.monotonic()):
+            async with asyncio.timeout(deadline - real_clock.monotonic()):
                 await ended.wait()
         except TimeoutError:
             raise streamed_calls.timed_out() from None
@@ -67,7 +66,7 @@ class AsyncCallStream:
         After several such calls in a short time, this method opens a stream for later calls. ``start`` is the
         function that starts the streaming RPC (StreamCalls).
         """
-        state = self._policy.record_unary_success(time.monotonic())
+        state = self._policy.record_unary_success(real_clock.monotonic())
         if state:
             self._state, self._task = state, asyncio.create_task(self._exchange(state, start))
 
@@ -87,7 +86,7 @@ class AsyncCallStream:
                 state.deliver(response)
                 if not await self._wait_for_calls(state) or rpc.done():
                     return
-                message = state.next_message(time.monotonic())
+                message = state.next_message(real_clock.monotonic())
         except grpc.RpcError as error:
             state.end(partial(from_rpc, error))
         finally:

@@ -11,12 +11,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.client import stubs
+from hsm_pool.client import real_clock, stubs
 from hsm_pool.client.calls import Call
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.outages import Outages
 from hsm_pool.client.pool import Pool
-from hsm_pool.common import timestamps
 from hsm_pool.common.atomic_write import publish, write_atomically
 from hsm_pool.common.audit_export import PEERS_AFTER
 from hsm_pool.errors import MHSMError
@@ -60,7 +59,7 @@ def export_records(
 
 def start_views_now(directory: Path) -> None:
     """Hide the records of a reused pool's earlier runs from queries that have no start time."""
-    write_atomically(directory / VIEW_START_FILE, timestamps.now().encode("ascii"))
+    write_atomically(directory / VIEW_START_FILE, real_clock.timestamp().encode("ascii"))
 
 
 def view_start(connection: Connection) -> str:

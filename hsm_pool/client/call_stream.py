@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -16,7 +15,7 @@ from typing import Any
 
 import grpc
 
-from hsm_pool.client import streamed_calls
+from hsm_pool.client import real_clock, streamed_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import PoolClosed, from_rpc
 from hsm_pool.client.streamed_calls import OpeningPolicy, PendingCall, StreamState
@@ -55,7 +54,7 @@ class CallStream:
         After several such calls in a short time, this calls ``start`` to open the StreamCalls RPC.
         """
         with _opening:
-            state = self._policy.record_unary_success(time.monotonic())
+            state = self._policy.record_unary_success(real_clock.monotonic())
             if state:
                 with suppress(PoolClosed):
                     self._exchange = _Exchange(state, start)
@@ -87,7 +86,7 @@ class _Exchange:
             if not self._state.offer(pending):
                 return None
             self._changed.notify()
-        if not ended.acquire(timeout=min(max(0.0, deadline - time.monotonic()), threading.TIMEOUT_MAX)):
+        if not ended.acquire(timeout=min(max(0.0, deadline - real_clock.monotonic()), threading.TIMEOUT_MAX)):
             with self._lock:
                 self._state.withdraw(pending)
             raise streamed_calls.timed_out()
@@ -126,7 +125,7 @@ class _Exchange:
                 if not state.waiting:
                     state.stop()
                     return
-                message = state.next_message(time.monotonic())
+                message = state.next_message(real_clock.monotonic())
 
     def _end(self, opener: threading.Thread, _: object) -> None:
         """Complete the pending calls. This is the callback that gRPC runs when the streaming RPC ends.

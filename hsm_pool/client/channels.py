@@ -13,6 +13,7 @@ import grpc
 from asn1crypto import parser
 
 from hsm_pool import limits
+from hsm_pool.client import real_clock
 from hsm_pool.client.connection import ClientIdentity, Connection, NoClient, NotAClientDirectory
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.common.inner_channels import DIRECT
@@ -96,7 +97,7 @@ def credentials(connection: Connection, client: str) -> grpc.ChannelCredentials:
             raise NoClient(f"the pool has no client {client}")
     certificate = Path(identity.certificate_file).read_bytes()
     expiry = _expiry(certificate)
-    if expiry and expiry < datetime.now(UTC):
+    if expiry and expiry.timestamp() < real_clock.time():
         # The TLS handshake would fail without giving the reason.
         raise PoolUnreachable(
             f"the certificate of client/{client} expired on {expiry:%Y-%m-%d}; "

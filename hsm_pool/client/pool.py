@@ -11,7 +11,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import channels, outages, streamed_calls, stubs
+from hsm_pool.client import channels, outages, real_clock, streamed_calls, stubs
 from hsm_pool.client.call_stream import CallStream
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
@@ -123,12 +123,12 @@ class Pool(Methods):
         total = self._timeout_seconds or CALL_SECONDS[call.kind]
         if self._pinned is not None:
             return self._once(call, self._pinned, total)
-        hedged_call = HedgedCall(self._balancer, call, time.monotonic() + total)
+        hedged_call = HedgedCall(self._balancer, call, real_clock.monotonic() + total)
         pending: dict[int, Any] = {}
         completed: queue.SimpleQueue[int] = queue.SimpleQueue()
         try:
             while True:
-                step = hedged_call.next(time.monotonic())
+                step = hedged_call.next(real_clock.monotonic())
                 if isinstance(step, HealthCheck):
                     self._check_health(step.index)
                     continue
@@ -145,21 +145,21 @@ class Pool(Methods):
                 except queue.Empty:
                     continue
                 except MHSMError as error:
-                    hedged_call.record_failure(index, error, time.monotonic())
+                    hedged_call.record_failure(index, error, real_clock.monotonic())
                 else:
-                    hedged_call.record_response(index, time.monotonic())
+                    hedged_call.record_response(index, real_clock.monotonic())
                     return result
         finally:
             for other in pending.values():
                 other.cancel()
 
     def _at(self, call: Call[T], index: int) -> T:
-        until = time.monotonic() + LEASE_SECONDS
+        until = real_clock.monotonic() + LEASE_SECONDS
         while True:
             try:
                 return self._once(call, index, self._timeout_seconds or ATTEMPT_SECONDS[call.kind])
             except MHSMError as error:
-                if not isinstance(error, NotFresh) or time.monotonic() > until:
+                if not isinstance(error, NotFresh) or real_clock.monotonic() > until:
                     outages.name_partition(error, index)
                     raise
             time.sleep(LEASE_PAUSE_SECONDS)
@@ -167,12 +167,12 @@ class Pool(Methods):
     def _once(self, call: Call[T], index: int, seconds: float) -> T:
         if self._closed or not (self._streaming and streamed_calls.is_streamable(call)):
             return self._unary(call, index, seconds)
-        stream, deadline = self._streams[index], time.monotonic() + seconds
+        stream, deadline = self._streams[index], real_clock.monotonic() + seconds
         response = stream.send(call, deadline)
         if response is not None:
             self._balancer.stay(index)
             return call.parse(response)
-        result = self._unary(call, index, deadline - time.monotonic())
+        result = self._unary(call, index, deadline - real_clock.monotonic())
         stream.record_unary_success(
             lambda requests: self._start(self._stub(call.stub, index).StreamCalls, requests)
         )
@@ -180,7 +180,9 @@ class Pool(Methods):
 
     def _unary(self, call: Call[T], index: int, seconds: float) -> T:
         method = getattr(self._stub(call.stub, index), call.method)
-        return self._receive(call, lambda: self._start(method, call.request, timeout=seconds))
+        return self._receive(
+            call, lambda: self._start(method, call.request, timeout=real_clock.RpcTimeout(seconds))
+        )
 
     def _begin(self, call: Call[Any], step: Send, end: Callable[[int], None]) -> Any:
         """Start an RPC without blocking, and call ``end`` with the partition's index when it completes.
@@ -188,7 +190,7 @@ class Pool(Methods):
         This takes twice the CPU time of a blocking RPC (:meth:`_unary`).
         """
         method = getattr(self._stub(call.stub, step.index), call.method)
-        pending = self._start(method.future, call.request, timeout=step.seconds)
+        pending = self._start(method.future, call.request, timeout=real_clock.RpcTimeout(step.seconds))
         pending.add_done_callback(lambda _: end(step.index))
         return pending
 
@@ -229,7 +231,7 @@ class Pool(Methods):
         request = health_pb2.HealthCheckRequest()
         try:
             stub = self._stub(health_pb2_grpc.HealthStub, index)
-            check = self._start(stub.Check.future, request, timeout=HEALTH_SECONDS)
+            check = self._start(stub.Check.future, request, timeout=real_clock.RpcTimeout(HEALTH_SECONDS))
         except PoolClosed:
             return  # the call itself will raise PoolClosed
         check.add_done_callback(end)

@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
+from hsm_pool.client import real_clock
 from hsm_pool.common.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.errors import MHSMError
@@ -151,7 +152,7 @@ class RegionFiles:
         self._require_extension()
         if condition(pool) == "running":
             self.count_file.touch()
-            now = time.time()
+            now = real_clock.time()
             with suppress(ControlFailed):  # let the link count the changes that were made before this call
                 _wait(lambda: self._sides(pool)[0].observed_at > now, "", _COUNT_SECONDS)
             self.count_file.unlink(missing_ok=True)
@@ -218,7 +219,7 @@ class RegionFiles:
             cause=cause,
             changes=changes,
             observed_at=gone.observed_at,
-            at=time.time(),
+            at=real_clock.time(),
             pending=pending,
         )
         write_atomically(self.loss_file, json.dumps(asdict(loss)).encode())
@@ -283,8 +284,8 @@ def _read(file: Path) -> Any:
 
 
 def _wait(is_done: Callable[[], bool], failure: str, seconds: float = _WAIT_SECONDS) -> None:
-    deadline = time.monotonic() + seconds
+    deadline = real_clock.monotonic() + seconds
     while not is_done():
-        if time.monotonic() > deadline:
+        if real_clock.monotonic() > deadline:
             raise ControlFailed(f"{failure} within {seconds:.0f} s; check that the pool is running")
         time.sleep(_POLL_SECONDS)

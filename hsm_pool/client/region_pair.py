@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 
 import grpc
 
-from hsm_pool.client import channels, region_files, stubs, testing_calls
+from hsm_pool.client import channels, real_clock, region_files, stubs, testing_calls
 from hsm_pool.client.calls import ATTEMPT_SECONDS, Call, partition_status
 from hsm_pool.client.connection import Connection, NoConnection, load_running
 from hsm_pool.client.data_directory import is_pool
@@ -134,7 +134,7 @@ class RegionPair:
         states, statuses = zip(*map(_observe, directories.values()), strict=True)
         for side, status in enumerate(statuses):
             if status:
-                seen[side] = observation(status, time.time())
+                seen[side] = observation(status, real_clock.time())
         regions = []
         for side, (name, directory) in enumerate(directories.items()):
             pending = self._files.pending(directory, seen[side], seen[1 - side])
@@ -331,9 +331,9 @@ class RegionPair:
         return self._await_report(lambda report: side(report) >= latest)
 
     def _await_report(self, is_current: Callable[[region_files.LinkReport], bool]) -> bool:
-        deadline = time.monotonic() + _REPORT_SECONDS
+        deadline = real_clock.monotonic() + _REPORT_SECONDS
         while not is_current(self._files.report()):
-            if time.monotonic() > deadline:
+            if real_clock.monotonic() > deadline:
                 return False
             time.sleep(_POLL_SECONDS)
         return True
@@ -349,13 +349,13 @@ class RegionPair:
 
     def _wait(self, obstacle: Callable[[], str]) -> None:
         """Poll until ``obstacle`` returns "" instead of what is still missing."""
-        deadline = time.monotonic() + self._timeout_seconds
-        report_at = time.monotonic() + _PROGRESS_SECONDS
+        deadline = real_clock.monotonic() + self._timeout_seconds
+        report_at = real_clock.monotonic() + _PROGRESS_SECONDS
         while reason := obstacle():
-            if time.monotonic() > deadline:
+            if real_clock.monotonic() > deadline:
                 raise CallIndefinite(f"timed out after {self._timeout_seconds:g} s: {reason}")
-            if time.monotonic() > report_at:
-                report_at = time.monotonic() + _PROGRESS_SECONDS
+            if real_clock.monotonic() > report_at:
+                report_at = real_clock.monotonic() + _PROGRESS_SECONDS
                 self._on_progress(reason)
             time.sleep(_POLL_SECONDS)
 
@@ -464,7 +464,9 @@ def _send(directory: Path, call: Call[T], partition: int | None = None) -> T:
         for channel in opened:
             try:
                 method = getattr(call.stub(channel), call.method)
-                return call.parse(method(call.request, timeout=ATTEMPT_SECONDS[call.kind]))
+                return call.parse(
+                    method(call.request, timeout=real_clock.RpcTimeout(ATTEMPT_SECONDS[call.kind]))
+                )
             except grpc.RpcError as error:
                 failure = call.failed(error)
             if not isinstance(failure, AvailabilityError | ClientError | PoolLocked):

@@ -67,7 +67,7 @@ def is_streamable(call: Call[Any]) -> bool:
 class PendingCall:
     call: Call[Any]
     deadline: float
-    """The attempt's deadline, as a value of ``time.monotonic()``."""
+    """The attempt's deadline, as a value of ``real_clock.monotonic()``."""
     wake: Callable[[], object]
     """Called once, when the attempt has ended."""
     outcome: crypto_pb2.StreamedResult | MHSMError | None = field(default=None, repr=False)

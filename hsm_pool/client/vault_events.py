@@ -12,7 +12,7 @@ from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from hsm_pool import limits
-from hsm_pool.client import tokens
+from hsm_pool.client import real_clock, tokens
 from hsm_pool.client.connection import Connection
 from hsm_pool.common import event_feed, issuer_server
 
@@ -78,7 +78,7 @@ class EventReader:
 
     def _request(self, method: str, target: str, wait_seconds: int = 0) -> dict[str, Any]:
         """Send an idempotent request, and repeat it at other partitions while it fails temporarily."""
-        give_up_at = time.monotonic() + _RETRYING_SECONDS_MAX + wait_seconds
+        give_up_at = real_clock.monotonic() + _RETRYING_SECONDS_MAX + wait_seconds
         while True:
             try:
                 headers = {"Authorization": f"Bearer {self._token or self._administrator_token()}"}
@@ -94,13 +94,13 @@ class EventReader:
                 problem = str(error)
             except (OSError, ValueError, http.client.HTTPException):
                 problem = "no partition responded"
-            if time.monotonic() >= give_up_at:
+            if real_clock.monotonic() >= give_up_at:
                 raise EventsUnavailable(problem)
             self._endpoints.append(self._endpoints.pop(0))
             time.sleep(_RETRY_SECONDS)
 
     def _administrator_token(self) -> str:
-        if self._issued.get("exp", 0) < time.time() + _TOKEN_MARGIN_SECONDS:
+        if self._issued.get("exp", 0) < real_clock.time() + _TOKEN_MARGIN_SECONDS:
             self._issued = tokens.development_token(self._connection, "administrator")
         return str(self._issued["access_token"])
 

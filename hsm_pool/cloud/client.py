@@ -13,7 +13,7 @@ from typing import Any, Final
 from urllib.parse import urlencode, urlsplit
 
 from hsm_pool import limits
-from hsm_pool.client import tokens
+from hsm_pool.client import real_clock, tokens
 from hsm_pool.client.connection import Connection, GatewayConnection
 from hsm_pool.common import azure_hosts
 
@@ -146,11 +146,11 @@ def sign_in(
 
 def _credentials(connection: Connection, name: str) -> Mapping[str, str]:
     """Wait for the cloud process, which may still be starting when ``mhsm up`` returns."""
-    deadline = time.monotonic() + limits.GATEWAY_CONNECT_SECONDS
+    deadline = real_clock.monotonic() + limits.GATEWAY_CONNECT_SECONDS
     while True:
         try:
             return tokens.principal_credentials(connection, name)
         except tokens.NoIssuer as error:
-            if time.monotonic() > deadline:
+            if real_clock.monotonic() > deadline:
                 raise CloudError(str(error)) from None
         time.sleep(_RETRY_SECONDS)

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
+from hsm_pool.client import real_clock
 from hsm_pool.cloud.client import CloudClient, CloudError, Document, OutcomeUnknown
 from hsm_pool.cloud.resource_manager.deployments.diagnostics import ROUTINE_CODES
 from hsm_pool.cloud.template_files import TemplateFile
@@ -130,10 +131,10 @@ def _wait(
     progress: Callable[[str, str], None] | None,
     timeout_seconds: float,
 ) -> Document:
-    began = reported_at = time.monotonic()
+    began = reported_at = real_clock.monotonic()
     reported: set[str] = set()
     while True:
-        is_final, now = state["properties"]["provisioningState"] in _FINAL_STATES, time.monotonic()
+        is_final, now = state["properties"]["provisioningState"] in _FINAL_STATES, real_clock.monotonic()
         if progress and (is_final or now - reported_at >= _PROGRESS_SECONDS):
             reported_at = now
             for resource_id, result in _finished_operations(client, path):

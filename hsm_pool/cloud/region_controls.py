@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from typing import Any, Final
 from urllib.parse import quote
 
-from hsm_pool.client import development_client
+from hsm_pool.client import development_client, real_clock
 from hsm_pool.client.connection import load_running
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import ControlFailed
@@ -60,7 +59,7 @@ class Regions(RegionPair):
         current = self._route()
         if current is None:
             return None
-        began = time.time()
+        began = real_clock.time()
         self._patch([])
 
         def obstacle() -> str:

@@ -6,7 +6,6 @@ import base64
 import os
 import re
 import stat
-import time
 from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar
 from dataclasses import replace
@@ -17,7 +16,7 @@ from typing import Any, Final
 from cryptography.hazmat.primitives.serialization import load_der_private_key
 
 from hsm_pool import limits
-from hsm_pool.client import jwk, key_material
+from hsm_pool.client import jwk, key_material, real_clock
 from hsm_pool.common import algorithms
 from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.common.request_schema import Field
@@ -319,7 +318,10 @@ def _imported_certificate(
     with fields["file"].checking(fields.get("password")):
         content = "\n".join(map(saved_text.decode, parts)).encode() if len(parts) > 1 else parts[0]
         found = certificate_files.parse_import(
-            base64.b64encode(content).decode(), password, keep_order=False, now_ms=int(time.time() * 1000)
+            base64.b64encode(content).decode(),
+            password,
+            keep_order=False,
+            now_ms=int(real_clock.time() * 1000),
         )
     with fields.get("policy", fields["file"]).checking():
         policy = certificate_files.derived_policy(found, given)

@@ -10,12 +10,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.client import audit_calls
+from hsm_pool.client import audit_calls, real_clock
 from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
 from hsm_pool.client.region_pair import region_directories
-from hsm_pool.common import timestamps
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.common.audited_operations import TRAITS
 from hsm_pool.common.region import LINK_CLIENT
@@ -66,7 +65,7 @@ class Calls:
 
     def clear(self) -> None:
         """Exclude all calls made so far from later results, for example those that prepared the test."""
-        self._since = timestamps.now()
+        self._since = real_clock.timestamp()
         for partition in self._starts:
             # If the partition is down, the time alone selects its records.
             with suppress(AvailabilityError, PoolUnreachable):
@@ -117,12 +116,12 @@ class Calls:
         request = audit_pb2.QueryRecordsRequest(
             start_index=start, from_time=self._since, page_size=_PAGE_RECORDS
         )
-        deadline = time.monotonic() + _RESTART_SECONDS
+        deadline = real_clock.monotonic() + _RESTART_SECONDS
         while True:
             try:
                 page = pool.call(audit_calls.query_records(request), partition)
             except AvailabilityError:
-                if time.monotonic() > deadline:
+                if real_clock.monotonic() > deadline:
                     raise
                 time.sleep(_POLL_SECONDS)
                 continue

@@ -22,6 +22,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from hsm_pool.client import real_clock
 from hsm_pool.cloud.java import TRUST_STORE, java_variables
 from hsm_pool.common import azure_hosts
 from hsm_pool.seed import SeedWarning, template_schema
@@ -94,9 +95,9 @@ class MhsmContainer(DockerContainer):
             RuntimeError: The container exited, or was not ready in time. The message ends with its log.
         """
         super().start()
-        deadline = time.monotonic() + self._startup_seconds
+        deadline = real_clock.monotonic() + self._startup_seconds
         while not self._is_ready():
-            if time.monotonic() > deadline:
+            if real_clock.monotonic() > deadline:
                 raise self._failure(f"the pool is not ready after {self._startup_seconds:.0f} s")
             time.sleep(_POLL_SECONDS)
         for line in self.get_logs()[1].decode(errors="replace").splitlines():

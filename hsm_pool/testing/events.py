@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import secrets
-import time
 
+from hsm_pool.client import real_clock
 from hsm_pool.client.connection import Connection
 from hsm_pool.client.vault_events import Event, EventReader
 
@@ -36,7 +36,7 @@ class Events:
         Raises:
             TimeoutError: No such event occurred. The message lists the latest other events.
         """
-        give_up_at = time.monotonic() + timeout_seconds
+        give_up_at = real_clock.monotonic() + timeout_seconds
         self.all()
         while True:
             for event in self._seen:
@@ -44,7 +44,7 @@ class Events:
                 if is_wanted and subject in {None, event["subject"]} and event["id"] not in self._returned:
                     self._returned.add(event["id"])
                     return event
-            if (remaining := give_up_at - time.monotonic()) <= 0:
+            if (remaining := give_up_at - real_clock.monotonic()) <= 0:
                 seen = ", ".join(f"{_short_type(event)} {event['subject']}" for event in self._seen[-10:])
                 wanted = event_type + (f" for {subject}" if subject else "")
                 raise TimeoutError(

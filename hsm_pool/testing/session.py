@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import seed
+from hsm_pool.client import real_clock
 from hsm_pool.cloud.environment import DIRECT_HOSTS, OTHER_SIGN_IN
 from hsm_pool.cloud.rejections import report_rejections
 from hsm_pool.errors import MHSMError
@@ -84,7 +84,7 @@ class Session:
             except (PoolNotStarted, seed.InvalidSeed, MHSMError, OSError) as error:
                 raise RuntimeError(str(error)) from None
             self._connection = self._pool.connection
-            self._began_ms = time.time_ns() // 1_000_000
+            self._began_ms = int(real_clock.time() * 1000)
             if settings.proxy:
                 stack.enter_context(
                     report_rejections(self._pool.environment["HTTPS_PROXY"], _print_rejection)

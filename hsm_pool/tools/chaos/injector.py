@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import random
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Final
 
+from hsm_pool.client import real_clock
 from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS, ActiveFault, Fault
 from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
@@ -31,7 +31,7 @@ class FaultInjector:
         seed: int,
         stop: threading.Event,
         healing: threading.Event | None = None,
-        now: Callable[[], float] = time.monotonic,
+        now: Callable[[], float] = real_clock.monotonic,
     ) -> None:
         self._pool, self._faults, self._stop, self._now = pool, faults, stop, now
         self._healing = healing or threading.Event()

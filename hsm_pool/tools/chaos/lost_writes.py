@@ -11,7 +11,6 @@ from __future__ import annotations
 import itertools
 import random
 import threading
-import time
 import uuid
 import warnings
 from collections.abc import Iterator
@@ -21,7 +20,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Self
 
-from hsm_pool.client import audit_calls
+from hsm_pool.client import audit_calls, real_clock
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.errors import (
@@ -150,7 +149,7 @@ class LostWrites:
             with self._gate.admit(), suppress(MHSMError):
                 self._writers[number].write(self._pinned[index % len(PARTITIONS)])
             # The writers start together, so that their transactions conflict.
-            if self._stop.wait(_PERIOD_SECONDS - time.monotonic() % _PERIOD_SECONDS):
+            if self._stop.wait(_PERIOD_SECONDS - real_clock.monotonic() % _PERIOD_SECONDS):
                 return
 
     def _remove_assignments(self) -> None:

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 
 import grpc
 
-from hsm_pool.client import channels
+from hsm_pool.client import channels, real_clock
 from hsm_pool.client.connection import Connection, NoConnection, load_connection
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
@@ -58,7 +58,7 @@ class PoolUnderTest:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.replacement_limit_resets: dict[int, float] = {}
-        """When each partition's replacement rate limit will have fully reset (time.monotonic)."""
+        """When each partition's replacement rate limit will have fully reset (real_clock.monotonic)."""
         self.power_cuts: list[float] = []
         """The monotonic times of simulated power cuts, at which the pool's disk lost unsynced writes."""
 
@@ -144,7 +144,7 @@ class PoolUnderTest:
             with grpc.secure_channel(entry.store_endpoint, credentials, options) as channel:
                 try:
                     status = rpc_pb2_grpc.MaintenanceStub(channel).Status(
-                        rpc_pb2.StatusRequest(), timeout=_STATUS_SECONDS
+                        rpc_pb2.StatusRequest(), timeout=real_clock.RpcTimeout(_STATUS_SECONDS)
                     )
                 except grpc.RpcError:
                     return None
@@ -155,9 +155,9 @@ class PoolUnderTest:
 
     def wait_for_leader(self) -> int:
         """Wait until the etcd cluster has a leader, and return the index of that member's partition."""
-        deadline = time.monotonic() + RECOVERY_SECONDS
+        deadline = real_clock.monotonic() + RECOVERY_SECONDS
         while (leader := self.store_leader()) is None:
-            if time.monotonic() > deadline:
+            if real_clock.monotonic() > deadline:
                 raise _timeout(RECOVERY_SECONDS, "the store has no leader")
             time.sleep(_POLL_SECONDS)
         return leader
@@ -193,13 +193,13 @@ class PoolUnderTest:
 
     def wait_until_healthy(self, seconds: float = RECOVERY_SECONDS) -> None:
         """Wait for all processes, an etcd leader and three serving partitions, or raise RecoveryTimeout."""
-        deadline = time.monotonic() + seconds
+        deadline = real_clock.monotonic() + seconds
         while not (
             self.all_processes_run()
             and all(serves(status) for status in self.statuses())
             and self.store_leader() is not None
         ):
-            if time.monotonic() > deadline:
+            if real_clock.monotonic() > deadline:
                 raise _timeout(seconds, self._describe_state())
             time.sleep(_POLL_SECONDS)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -13,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import limits
+from hsm_pool.client import real_clock
 from hsm_pool.common.file_locks import try_lock
 from hsm_pool.seed import Seed
 from hsm_pool.tools.reuse import fingerprint, reaper
@@ -81,7 +81,7 @@ def retire_excess(current: Slot, began: float) -> None:
 
 @contextmanager
 def _in_use(slot: Slot) -> Iterator[None]:
-    began = time.time()
+    began = real_clock.time()
     slot.mark_used()
     try:
         yield

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.client import real_clock
 from hsm_pool.common.file_locks import try_lock
 from hsm_pool.node.supervision.process_facts import stop_pool, supervisor_process_id
 from hsm_pool.tools.reuse.slots import Slot
@@ -47,7 +48,7 @@ def remove_if_due(slot: Slot) -> bool:
 
 
 def _is_due(slot: Slot) -> bool:
-    is_idle = abs(time.time() - slot.last_used()) > limits.REUSE_IDLE_SECONDS
+    is_idle = abs(real_clock.time() - slot.last_used()) > limits.REUSE_IDLE_SECONDS
     return is_idle or supervisor_process_id(slot.pool) is None
 
 

@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.client import real_clock
 from hsm_pool.partition.core.cluster.membership import ADMISSION_MS, ADMISSIONS_AT_ONCE
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.own_disk import own_disk_of
@@ -110,7 +111,7 @@ def _replaceable(pool: PoolUnderTest) -> list[int]:
 
     The limit allows a small burst of replacements, then one per hour.
     """
-    latest = time.monotonic() + (ADMISSIONS_AT_ONCE - 1) * _ADMISSION_SECONDS
+    latest = real_clock.monotonic() + (ADMISSIONS_AT_ONCE - 1) * _ADMISSION_SECONDS
     return [index for index in PARTITIONS if pool.replacement_limit_resets.get(index, 0.0) <= latest]
 
 
@@ -133,7 +134,7 @@ def _replace(pool: PoolUnderTest, index: int) -> None:
     The partition is first drained (taken out of service), because it may still be serving requests through
     the other etcd members even though its own member is down.
     """
-    resets_at = max(pool.replacement_limit_resets.get(index, 0.0), time.monotonic())
+    resets_at = max(pool.replacement_limit_resets.get(index, 0.0), real_clock.monotonic())
     pool.replacement_limit_resets[index] = resets_at + _ADMISSION_SECONDS
     for left in reversed(range(_REPLACE_TRIES)):
         pool.fabric("drain", str(index))
@@ -165,7 +166,7 @@ def _power_cut(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     assert disk
     connection = pool.connection  # nothing can be read afterwards
     disk.lose_power()
-    pool.power_cuts.append(time.monotonic())
+    pool.power_cuts.append(real_clock.monotonic())
     pool.kill_supervisor(connection)
 
     def end() -> None:
