@@ -50,6 +50,9 @@ LAST_VERSION = "last-version"
 
 It is a separate file so that a program can read it even if it does not support the format of pool.json.
 """
+INVENTORY = "inventory.json"
+INVENTORY_FORMAT = 1
+_INVENTORY_BYTES_MAX = 4 * 1024 * 1024
 _VERSION = re.compile(r"[0-9][0-9A-Za-z.+!-]*")
 _VERSION_BYTES_MAX = 100
 
@@ -119,5 +122,14 @@ def local_nodes(pool: dict[str, Any]) -> list[int]:
     return [] if pool["machine"] is None else [pool["machine"]]
 
 
-NODE_SETTINGS = ("node.json", "partition.json")
-"""Files that each node's directory must contain for the pool to start."""
+def node_directory(directory: Path, index: int) -> Path:
+    return directory / "nodes" / str(index)
+
+
+def inventory_entries(directory: Path) -> dict[str, object]:
+    """Return the entries of :mod:`hsm_pool.node.files.inventory`, or none if it is missing or damaged."""
+    with suppress(OSError, ValueError, LookupError, TypeError, RecursionError):
+        stored = json.loads(read_own_file(directory / INVENTORY, _INVENTORY_BYTES_MAX))
+        if stored["format"] == INVENTORY_FORMAT:
+            return {**stored["files"]}
+    return {}

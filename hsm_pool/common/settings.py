@@ -477,10 +477,15 @@ def load(kind: type[T], path: Path) -> T:
         ValueError: The file is not JSON, or a key is unknown, missing, of the wrong type or out of range.
         OSError: The file cannot be read.
     """
+    return parse(kind, path.read_bytes(), path)
+
+
+def parse(kind: type[T], content: bytes, path: Path) -> T:
+    """Like :func:`load`, for the ``content`` of ``path``."""
     try:
-        decoded: T = _decode(kind, relocate(json.loads(path.read_text(encoding="utf-8")), path), path.name)
+        decoded: T = _decode(kind, relocate(json.loads(content.decode()), path), path.name)
     except (ValueError, RecursionError) as error:
-        raise ValueError(f"{path} is invalid: {error}") from None
+        raise ValueError(f"{path} is invalid: {error}") from error
     return decoded
 
 

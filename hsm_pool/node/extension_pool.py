@@ -14,13 +14,12 @@ from dataclasses import fields, replace
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import data_directory
+from hsm_pool.client import data_directory, node_settings
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.regular_files import read_own_file
-from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning import cloud_certificates, layout, pool_firmware, stored_rest_formats
 from hsm_pool.node.supervision import region_state
@@ -39,7 +38,7 @@ def prepare(files: RegionFiles, region: str, primary_region: str) -> None:
     primary = files.primary
     directory = files.extension
     pool = data_directory.pool_settings(primary)
-    node = settings_module.load(NodeSettings, primary / "nodes/0/node.json")
+    node = node_settings.agent(primary, 0)
     if node.store_member is None:
         raise data_directory.DirectoryRefused("a pool with an external store cannot be extended")
     if not data_directory.is_pool(directory):
@@ -65,7 +64,7 @@ def prepare(files: RegionFiles, region: str, primary_region: str) -> None:
         pool_firmware.pin_root(directory, read_own_file(Path(node.firmware.root_file), _ROOT_BYTES_MAX))
     write_atomically(directory / "pool.json", (primary / "pool.json").read_bytes())
     for index in range(PARTITIONS):
-        _inherit(primary / "nodes" / str(index), directory / "nodes" / str(index))
+        _inherit(primary, directory, index)
     cloud_settings.store(directory, cloud_settings.CloudSettings(name=files.hsm_name, hosted=True))
     cloud_certificates.issue_for_hosted_pool(
         files.first_pool, directory, files.hsm_name, region, any_name=primary == files.first_pool
@@ -75,9 +74,10 @@ def prepare(files: RegionFiles, region: str, primary_region: str) -> None:
     region_state.pin(directory, region, primary, primary_region, is_primary=False)
 
 
-def _inherit(source: Path, node: Path) -> None:
-    theirs = settings_module.load(PartitionSettings, source / "partition.json")
-    own = settings_module.load(PartitionSettings, node / "partition.json")
+def _inherit(primary: Path, extension: Path, index: int) -> None:
+    node = data_directory.node_directory(extension, index)
+    theirs = node_settings.partition(primary, index)
+    own = node_settings.partition(extension, index)
     assert own.tokens and own.rest and theirs.tokens and theirs.rest
     inherited = {
         field.name: getattr(theirs, field.name)
@@ -91,13 +91,15 @@ def _inherit(source: Path, node: Path) -> None:
         inherited["firmware"] = replace(
             theirs.firmware, root_file=str(firmware / "root.json"), directory=str(firmware)
         )
-    write_atomically(node / "partition.json", settings_module.dump(replace(own, **inherited)).encode())
-    agent = settings_module.load(NodeSettings, node / "node.json")
-    their_member = settings_module.load(NodeSettings, source / "node.json").store_member
+    write_atomically(
+        node / node_settings.PARTITION_FILE, settings_module.dump(replace(own, **inherited)).encode()
+    )
+    agent = node_settings.agent(extension, index)
+    their_member = node_settings.agent(primary, index).store_member
     assert agent.store_member and their_member
     member = replace(agent.store_member, binary=their_member.binary)
     agent = replace(agent, store_member=member, firmware=inherited["firmware"])
-    write_atomically(node / "node.json", settings_module.dump(agent).encode())
+    write_atomically(node / node_settings.AGENT_FILE, settings_module.dump(agent).encode())
 
 
 def main() -> None:

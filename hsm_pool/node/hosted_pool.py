@@ -14,11 +14,9 @@ import sys
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.client import data_directory, development_client
+from hsm_pool.client import data_directory, development_client, node_settings
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.common import settings as settings_module
-from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import etcd_binary
 from hsm_pool.node.provisioning import cloud_certificates, layout, stored_rest_formats
 from hsm_pool.node.supervision import firewall_files, policy_copies
@@ -35,10 +33,10 @@ def provision(first_pool: Path, directory: Path, hsm: state.ManagedHsm) -> None:
     for interrupted in directory.parent.glob(f".{directory.name}.new-*"):
         shutil.rmtree(interrupted)
     pool = data_directory.pool_settings(first_pool)
-    member = settings_module.load(NodeSettings, first_pool / "nodes/0/node.json").store_member
+    member = node_settings.agent(first_pool, 0).store_member
     administrators = tuple(dict.fromkeys(object_id.lower() for object_id in hsm.administrators))
     development = development_client.object_id(pool["pool_id"], development_client.NAME)
-    partition = settings_module.load(PartitionSettings, first_pool / "nodes/0/partition.json")
+    partition = node_settings.partition(first_pool, 0)
     new = layout.NewPool(
         attended=False,
         recoverable_days=hsm.retention_days,

@@ -25,23 +25,22 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from hsm_pool import limits
-from hsm_pool.client import development_client, region_files
+from hsm_pool.client import development_client, node_settings, region_files
 from hsm_pool.client.connection import CONNECTION_FORMAT, SUPERVISOR_LOCK
 from hsm_pool.client.data_directory import (
     POOL_FORMAT,
     DirectoryRefused,
     local_nodes,
+    node_directory,
     pool_settings,
     record_version,
 )
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import logs
-from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.settings import (
     ISSUER_TENANT,
     PAYMENT_HOST,
-    NodeSettings,
     PartitionSettings,
     RestSettings,
     TokenSettings,
@@ -148,8 +147,7 @@ class Supervisor:
                 "which is for managing a pool that runs on other machines"
             )
         # Read once: the disk of a node may be lost while the other two serve.
-        files = (self._node(index) / "partition.json" for index in self._indexes)
-        self._partitions = [settings_module.load(PartitionSettings, file) for file in files]
+        self._partitions = node_settings.partitions(directory)
         for path in (self._node(index) / name for index in self._indexes for name in _RECREATED_DIRECTORIES):
             ownership.create_if_missing(path, 0o700, None)
         cloud_file = directory / "token-issuer" / "token-issuer.json"
@@ -216,14 +214,15 @@ class Supervisor:
         self._selector = selectors.DefaultSelector()
 
     def _agent_command(self, index: int) -> list[str]:
-        command = [sys.executable, "-m", "hsm_pool.node", "--settings", str(self._node(index) / "node.json")]
+        file = node_settings.agent_file(self._directory, index)
+        command = [sys.executable, "-m", "hsm_pool.node", "--settings", str(file)]
         if users := self._users:
             command += ["--partition-user", str(users.partition), "--store-user", str(users.store_member)]
         return command
 
     def _separate(self) -> tuple[Users | None, str]:
         """Set up separate Unix users. Return (users, ""), or (None, reason) if that is not possible."""
-        member = settings_module.load(NodeSettings, self._node(self._indexes[0]) / "node.json").store_member
+        member = node_settings.agent(self._directory, self._indexes[0]).store_member
         first = self._pool.get("first_user_id", limits.FIRST_USER_ID)
         binary = etcd_binary.configured_or_fallback(member.binary) if member else ""
         try:
@@ -262,7 +261,7 @@ class Supervisor:
         return Child("key-fetcher", command, cache.directory, _BACKOFF_SECONDS, run_as=run_as)
 
     def _node(self, index: int) -> Path:
-        return self._directory / "nodes" / str(index)
+        return node_directory(self._directory, index)
 
     def start(self) -> None:
         """Start all child processes, except the fabric controller and node agents that must wait.

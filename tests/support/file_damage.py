@@ -7,8 +7,7 @@ from pathlib import Path
 from unittest import mock
 
 from hsm_pool.cli.pool import damaged_files
-from hsm_pool.client import development_client
-from hsm_pool.common import settings
+from hsm_pool.client import development_client, node_settings
 from hsm_pool.node.files import inventory, repair
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision import local_cloud
@@ -32,7 +31,7 @@ def start_without_processes(directory: Path, *accepted: str) -> local_cloud.Loca
     development_client.client_secret(directory / "token-issuer")
     pins.development_pin(directory)
     ports.reserve_stored(directory)
-    partition = settings.load(settings.PartitionSettings, directory / "nodes/0/partition.json")
+    partition = node_settings.partition(directory, 0)
     with mock.patch.object(local_cloud, "_listen"):
         cloud = local_cloud.LocalCloud(directory, partition)
     inventory.record(directory)

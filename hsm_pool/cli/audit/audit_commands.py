@@ -40,7 +40,7 @@ from hsm_pool.cli.common.options import (
 )
 from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import audit_calls
+from hsm_pool.client import audit_calls, node_settings
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
 from hsm_pool.client.outages import Outages
 from hsm_pool.client.pool import Pool
@@ -372,8 +372,7 @@ def _pool_id(document: dict[str, Any]) -> str:
 
 
 def _audit_directory(directory: Path, index: int) -> Path:
-    settings = parse_json(read_bounded(directory / "nodes" / str(index) / "partition.json", FILE_BYTES_MAX))
-    return Path(settings["audit_directory"])
+    return Path(node_settings.partition(directory, index).audit_directory)
 
 
 def _report(

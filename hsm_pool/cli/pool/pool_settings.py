@@ -15,7 +15,7 @@ from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import rest_format_options, start_failures, strict_options
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
 from hsm_pool.cli.pool.up_options import PaymentOptions, PoolOptions
-from hsm_pool.client import data_directory
+from hsm_pool.client import data_directory, node_settings
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import settings as cloud_settings
@@ -112,17 +112,18 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
     require_stopped(directory)
     if options.firmware_repository and pool_firmware.repository_of(directory) is None:
         pool_firmware.pin_root(directory, pool_firmware.first_root(options.firmware_repository))
-    stored_options.store(files)
+    node_settings.write(files)
     if rest_port:
         inventory.forget(directory, ports.REST_PORT_FILE)
         ports.set_rest_port(directory, rest_port)
 
 
 def _check_settings(directory: Path, nodes: list[int]) -> None:
-    """Exit if a file is invalid. Users edit them, for example to raise the store's quota."""
+    """Exit if the supervisor could not read a file. Users edit them, for example to raise the quota."""
     try:
         for index in nodes:
-            settings.load(settings.PartitionSettings, directory / f"nodes/{index}/partition.json")
+            node_settings.partition(directory, index)
+            node_settings.agent(directory, index)
         if (issuer := directory / "token-issuer/token-issuer.json").is_file():
             settings.load(settings.TokenIssuerSettings, issuer)
     except ValueError as error:

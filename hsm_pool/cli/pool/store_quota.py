@@ -2,18 +2,15 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import data_directory
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.client import data_directory, node_settings
 from hsm_pool.limits import PARTITIONS, STORE_QUOTA_BYTES_NEEDED
 
-_FILE_BYTES_MAX = 64 * 1024
-_SECTIONS = {"node.json": "store_member", "partition.json": "store"}
+_SECTIONS = {node_settings.AGENT_FILE: "store_member", node_settings.PARTITION_FILE: "store"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,22 +42,22 @@ def _read(directory: Path) -> list[_SettingsFile]:
     files = []
     for index in range(PARTITIONS):
         for name, section in _SECTIONS.items():
-            path = directory / "nodes" / str(index) / name
+            path = data_directory.node_directory(directory, index) / name
             try:
-                content = json.loads(read_own_file(path, _FILE_BYTES_MAX))
-                if content[section] is None:  # an external store
-                    return []
-                files.append(_SettingsFile(path, content, int(content[section]["quota_bytes"])))
-            except (OSError, ValueError, LookupError, TypeError, OverflowError):
-                return []  # the start reports a damaged file
+                if node_settings.error_in(path):
+                    return []  # the start reports a damaged file
+            except OSError:
+                return []
+            content = node_settings.read(path)
+            if content[section] is None:  # an external store
+                return []
+            files.append(_SettingsFile(path, content, content[section]["quota_bytes"]))
     return files
 
 
 def _raise_quota(files: list[_SettingsFile]) -> None:
-    from hsm_pool.node.provisioning import stored_options  # slow: it imports the X.509 library
-
     for file in files:
         file.content[_SECTIONS[file.path.name]]["quota_bytes"] = STORE_QUOTA_BYTES_NEEDED
-    stored_options.store({file.path: file.content for file in files})
+    node_settings.write({file.path: file.content for file in files})
     size = f"{STORE_QUOTA_BYTES_NEEDED >> 30} GiB"
     echo(f"warning: raised the store's quota to {size}, because a smaller store can stay full", err=True)

@@ -9,7 +9,10 @@ import json
 import os
 import struct
 from collections.abc import Callable
+from pathlib import Path
 from typing import BinaryIO, Final
+
+from hsm_pool.client import node_settings
 
 Check = Callable[[BinaryIO], bool]
 
@@ -52,6 +55,11 @@ def der(file: BinaryIO) -> bool:
 
 def json_object(file: BinaryIO) -> bool:
     return _is_object(_read(file))
+
+
+def settings_of_node(file: BinaryIO) -> bool:
+    """Validate the content too, because users edit these files."""
+    return not node_settings.error_in(Path(file.name))
 
 
 def json_header(file: BinaryIO) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 from collections.abc import Iterable, Iterator
@@ -10,18 +9,16 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from hsm_pool.client import node_settings
 from hsm_pool.client.data_directory import (
-    NODE_SETTINGS,
     POOL_FORMAT,
     DirectoryRefused,
     local_nodes,
     pool_settings,
 )
-from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.node.files import checks, inventory, table
 from hsm_pool.node.files.table import Kind, Recovery
 
-_SETTINGS_BYTES_MAX: Final = 128 * 1024
 _NAMES_SHOWN: Final = 3
 
 
@@ -33,6 +30,9 @@ class Damage(NamedTuple):
     kind: Kind
     recovery: Recovery
     """REQUIRED instead of the kind's if this directory lacks what is needed to reissue the file."""
+    error: str = ""
+    """Why a node's settings are invalid."""
+    stops_other_nodes: bool = False
 
     @property
     def path(self) -> Path:
@@ -46,7 +46,15 @@ class Damage(NamedTuple):
     def stops(self) -> str:
         if self.is_reissued:
             return ""
+        if self.stops_other_nodes:
+            return "pool"
         return self.kind.stops
+
+    @property
+    def description(self) -> str:
+        if self.error:
+            return f"{self.path} is invalid: {self.error}"
+        return f"{self.path} is {self.problem}"
 
     @property
     def remedy(self) -> str:
@@ -56,6 +64,8 @@ class Damage(NamedTuple):
         if self.recovery is Recovery.REBUILT:
             return f"mhsm-fabric replace {table.node_of(self.name)}"
         restore = "restore the file from a copy, with its owner and mode (cp -a)"
+        if self.error:
+            return f"correct the error, or {restore}"
         if self.kind.loss:
             command = f"mhsm up --accept-loss {shlex.quote(str(self.path))}"
             return f"{restore}\nwithout a copy, this command {self.kind.loss}:\n{command}"
@@ -65,7 +75,7 @@ class Damage(NamedTuple):
 
 
 def describe(found: list[Damage]) -> str:
-    parts = [f"{each.path} is {each.problem}" for each in found[:_NAMES_SHOWN]]
+    parts = [each.description for each in found[:_NAMES_SHOWN]]
     if len(found) > _NAMES_SHOWN:
         parts.append(f"and {len(found) - _NAMES_SHOWN} more")
     return ", ".join(parts)
@@ -83,7 +93,7 @@ def find(directory: Path, pool: dict[str, Any], prefix: str = "") -> list[Damage
     if not local_nodes(pool):
         return []
     entries = inventory.read(directory)
-    expected = {*entries, *_expected(directory, pool, entries)}
+    expected = {*entries, *_expected(directory, pool)}
     patterns = [pattern for kind in table.KINDS if kind.check for pattern in kind.patterns]
     is_extension = table.is_extension(directory)
     found = []
@@ -98,6 +108,16 @@ def find(directory: Path, pool: dict[str, Any], prefix: str = "") -> list[Damage
             found.append(
                 Damage(directory, name, problem, kind, _recovery(directory, pool, name, kind, entry))
             )
+    invalid = [each for each in found if each.kind.check is checks.settings_of_node and not each.is_reissued]
+    is_majority = 2 * len({table.node_of(each.name) for each in invalid}) > len(local_nodes(pool))
+    for each in invalid:
+        error = ""
+        if each.problem == "damaged":
+            with suppress(OSError):
+                error = node_settings.error_in(each.path)
+        # Without a copy, the supervisor does not know that node's ports.
+        is_fatal = is_majority or each.name not in entries
+        found[found.index(each)] = each._replace(error=error, stops_other_nodes=is_fatal)
     return found
 
 
@@ -144,12 +164,12 @@ def has_client_ca(directory: Path) -> bool:
         return False
 
 
-def _expected(directory: Path, pool: dict[str, Any], entries: inventory.Entries) -> Iterator[str]:
+def _expected(directory: Path, pool: dict[str, Any]) -> Iterator[str]:
     """Yield the files that this pool must have, whichever release created it."""
     nodes = local_nodes(pool)
-    for name in (f"nodes/{index}/{file}" for index in nodes for file in NODE_SETTINGS):
+    for name in (f"nodes/{index}/{file}" for index in nodes for file in node_settings.FILES):
         yield name
-        yield from _identity_files(directory, name, entries.get(name))
+        yield from _identity_files(directory, name)
     identities = []
     if pool["format"] == POOL_FORMAT:
         identities.append("clients/administrator")
@@ -171,15 +191,11 @@ def _expected(directory: Path, pool: dict[str, Any], entries: inventory.Entries)
             yield from kind.patterns
 
 
-def _identity_files(directory: Path, settings_name: str, copy: str | int | None) -> Iterator[str]:
+def _identity_files(directory: Path, settings_name: str) -> Iterator[str]:
     """Yield the node's keys and certificates that one of its settings files refers to."""
-    file = directory / settings_name
     node = settings_name.rpartition("/")[0]
-    with suppress(OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
-        if isinstance(copy, str) and inventory.can_restore(file, copy):
-            settings = json.loads(copy)
-        else:
-            settings = json.loads(read_own_file(file, _SETTINGS_BYTES_MAX))
+    with suppress(OSError, ValueError):
+        settings = node_settings.read(directory / settings_name)
         # The directory may have been moved since these paths were written.
         home = settings["data_directory"].removesuffix("/partition")
         for value in _strings(settings):

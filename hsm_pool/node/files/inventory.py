@@ -10,8 +10,9 @@ import json
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeGuard
 
+from hsm_pool.client import data_directory
 from hsm_pool.common.atomic_write import create_directories, write_atomically
 from hsm_pool.common.regular_files import open_regular_file, read_own_file
 from hsm_pool.node.files import table
@@ -20,24 +21,17 @@ from hsm_pool.node.files.table import Kind, Recovery
 Entries = dict[str, str | int]
 """By path: a copy of the file, or else its minimum size in bytes."""
 
-_FORMAT: Final = 1
-_BYTES_MAX: Final = 4 * 1024 * 1024
 _COPY_BYTES_MAX: Final = 128 * 1024
 _CLOUD_STATE: Final = (table.RESOURCES, table.DOCUMENTS, table.DOCUMENTS_KEY, *table.DELIVERY_DATABASES)
 
 
 def read(directory: Path) -> Entries:
     """Return no entries if the inventory is damaged, or if only an older release has run the pool."""
-    try:
-        stored = json.loads(read_own_file(directory / table.INVENTORY, _BYTES_MAX))
-        if stored["format"] != _FORMAT:
-            return {}
-        return {name: entry for name, entry in stored["files"].items() if _is_entry(name, entry)}
-    except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
-        return {}
+    stored = data_directory.inventory_entries(directory)
+    return {name: entry for name, entry in stored.items() if _is_entry(name, entry)}
 
 
-def _is_entry(name: str, entry: object) -> bool:
+def _is_entry(name: str, entry: object) -> TypeGuard[str | int]:
     kind = table.kind_of(name)
     if kind is None or not kind.is_inventoried or ".." in name:
         return False
@@ -89,8 +83,10 @@ def forget(directory: Path, name: str) -> None:
 
 
 def _write(directory: Path, entries: Entries) -> None:
-    content = json.dumps({"format": _FORMAT, "files": entries}, indent=1, sort_keys=True)
-    write_atomically(directory / table.INVENTORY, content.encode())
+    content = json.dumps(
+        {"format": data_directory.INVENTORY_FORMAT, "files": entries}, indent=1, sort_keys=True
+    )
+    write_atomically(directory / data_directory.INVENTORY, content.encode())
 
 
 def is_complete(path: Path, kind: Kind) -> bool:

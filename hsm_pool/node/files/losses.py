@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.client import node_settings
 from hsm_pool.client.data_directory import DirectoryRefused
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import routes
@@ -17,7 +18,7 @@ from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
-from hsm_pool.common import cloud_identity, firewall, settings
+from hsm_pool.common import cloud_identity, firewall
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.guids import GUID
 from hsm_pool.node.files import inventory, table
@@ -67,7 +68,7 @@ def _find_resources(directory: Path, resources: state.Resources) -> None:
     resources.first_pool_extension = _extension(directory, cloud_settings.load(directory).hsm_name)
     for name in table.existing(directory, ["hsms/*/pool.json"]):
         pool = (directory / name).parent
-        partition = settings.load(settings.PartitionSettings, pool / "nodes/0/partition.json")
+        partition = node_settings.partition(pool, 0)
         identity = _read(pool / "nodes/0/pki" / cloud_identity.SETTINGS_FILE)
         resources.hsms[pool.name] = state.ManagedHsm(
             name=identity.get("hsm_name", pool.name),

@@ -14,7 +14,8 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
-from hsm_pool.client.data_directory import ADMISSION_POLICY, OWNER_ROOT, PLATFORM_ROOT
+from hsm_pool.client import node_settings
+from hsm_pool.client.data_directory import ADMISSION_POLICY, INVENTORY, OWNER_ROOT, PLATFORM_ROOT
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.files import checks
 
@@ -27,7 +28,6 @@ DELIVERY_DATABASES: Final = ("token-issuer/deliveries.db", "token-issuer/diagnos
 ISSUER_KEYS: Final = ("token-issuer/signing-key.json", "token-issuer/attestation-key.json")
 RESOURCES: Final = "token-issuer/resources.json"
 FIRMWARE_ROOT: Final = "policy/firmware/metadata/1.root.json"
-INVENTORY: Final = "inventory.json"
 _NODE: Final = re.compile(r"^nodes/([0-2])/")
 
 
@@ -81,12 +81,8 @@ _NOT_EMPTY: Final = checks.at_least(1)
 
 KINDS: Final = (
     # Settings and public certificates. The first row that matches a path applies.
-    Kind(
-        Recovery.RESTORED,
-        ("pool.json", "nodes/N/node.json", "nodes/N/partition.json"),
-        checks.json_object,
-        stops="pool",
-    ),
+    Kind(Recovery.RESTORED, ("pool.json",), checks.json_object, stops="pool"),
+    Kind(Recovery.RESTORED, _in("nodes/N", *node_settings.FILES), checks.settings_of_node, stops="node"),
     Kind(
         Recovery.RESTORED,
         ("token-issuer/token-issuer.json",),

@@ -5,24 +5,23 @@ This module writes the Payment HSM's settings, chooses its ports and creates its
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
+from hsm_pool.client import node_settings
 from hsm_pool.client.data_directory import pool_settings
-from hsm_pool.common import settings
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.settings import PAYMENT_HOST, PartitionSettings, PaymentSettings
+from hsm_pool.common.settings import PAYMENT_HOST, PaymentSettings
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.provisioning import port_reservations, ports, stored_options
+from hsm_pool.node.provisioning import port_reservations, ports
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
 
 def stored(directory: Path) -> list[PaymentSettings | None]:
     """Return the stored Payment HSM settings of each partition; an entry is None if it is turned off."""
-    return [settings.load(PartitionSettings, file).payment for file in _files(directory)]
+    return [partition.payment for partition in node_settings.partitions(directory)]
 
 
 def wanted(directory: Path, changes: Mapping[str, Any]) -> list[PaymentSettings | None]:
@@ -49,13 +48,10 @@ def store(directory: Path, chosen: list[PaymentSettings | None]) -> None:
     if any(chosen):
         _create_host_certificate(directory)
     files = {}
-    for file, entry in zip(_files(directory), chosen, strict=True):
-        files[file] = json.loads(file.read_bytes()) | {"payment": asdict(entry) if entry else None}
-    stored_options.store(files)
-
-
-def _files(directory: Path) -> list[Path]:
-    return [directory / "nodes" / str(index) / "partition.json" for index in range(PARTITIONS)]
+    for index, entry in enumerate(chosen):
+        file = node_settings.partition_file(directory, index)
+        files[file] = node_settings.read(file) | {"payment": asdict(entry) if entry else None}
+    node_settings.write(files)
 
 
 def _create_host_certificate(directory: Path) -> None:

@@ -5,18 +5,14 @@ Only the pool's owner can write the files that name a repository and its root. T
 
 from __future__ import annotations
 
-import json
-import os
 from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client.data_directory import ADMISSION_POLICY, NODE_SETTINGS, DirectoryRefused
-from hsm_pool.common import settings as settings_module
+from hsm_pool.client import node_settings
+from hsm_pool.client.data_directory import ADMISSION_POLICY, DirectoryRefused
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file, set_file_owner
-from hsm_pool.common.settings import NodeSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware import locations
 from hsm_pool.partition.firmware.measurement import PACKAGES, measure
@@ -26,18 +22,17 @@ from hsm_pool.partition.firmware.slots import Slots
 DEVELOPMENT_REPOSITORY: Final = Path(ADMISSION_POLICY).with_name(locations.DIRECTORY)
 ROOT_FILE: Final = Path(locations.DIRECTORY, "root.json")
 """A node's copy of the root of any other repository."""
-_FILE_BYTES_MAX: Final = 1024 * 1024
 
 
 def _nodes(directory: Path) -> list[Path]:
-    return sorted(file.parent for file in directory.glob("nodes/[0-9]/node.json"))
+    return sorted(file.parent for file in directory.glob(f"nodes/[0-9]/{node_settings.AGENT_FILE}"))
 
 
 def repository_of(directory: Path) -> Path | None:
     """Return the repository that the pool's nodes on this machine use, or None if they have none."""
     for node in _nodes(directory):
         with suppress(OSError, ValueError):  # another node has the same setting
-            if firmware := settings_module.load(NodeSettings, node / "node.json").firmware:
+            if firmware := node_settings.agent(directory, int(node.name)).firmware:
                 return Path(firmware.repository)
     return None
 
@@ -75,18 +70,16 @@ def use_development_repository(directory: Path) -> None:
 
     Running partitions find the repository by themselves. Images of release 1.2 read only the settings.
     """
+    changed = {}
     for node in _nodes(directory):
-        files = {name: json.loads(read_own_file(node / name, _FILE_BYTES_MAX)) for name in NODE_SETTINGS}
+        files = {name: node_settings.read(node / name) for name in node_settings.FILES}
         # The stored paths, which stay those of the original directory if the pool was moved.
-        stored = files["partition.json"]
+        stored = files[node_settings.PARTITION_FILE]
         firmware = locations.development_settings(stored["admission_policy_file"], stored["data_directory"])
         for name, content in files.items():
             if content["firmware"] is None:
-                before = (node / name).lstat()
-                text = json.dumps(content | {"firmware": asdict(firmware)}, indent=2) + "\n"
-                write_atomically(node / name, text.encode())
-                if os.geteuid() == 0:
-                    set_file_owner(node / name, before.st_mode & 0o777, before.st_uid, before.st_gid)
+                changed[node / name] = content | {"firmware": asdict(firmware)}
+    node_settings.write(changed)
 
 
 def versions_unlike_installed(directory: Path) -> list[int]:

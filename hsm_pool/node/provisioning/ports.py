@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from hsm_pool.client import data_directory
+from hsm_pool.client import data_directory, node_settings
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.atomic_write import write_atomically
@@ -117,7 +117,7 @@ def has_shared_port(directory: Path) -> bool:
     """Return whether the partitions share one REST port, as they do on one machine with the REST API."""
     if data_directory.pool_settings(directory)["format"] != data_directory.POOL_FORMAT:
         return False
-    return bool(settings_module.load(PartitionSettings, directory / "nodes/0/partition.json").rest)
+    return bool(node_settings.partition(directory, 0).rest)
 
 
 def rest_port(directory: Path) -> int | None:
@@ -154,8 +154,7 @@ def own_ports(directory: Path) -> set[int]:
 
 def client_endpoints(directory: Path) -> list[str]:
     """Return where the partitions of a single-machine pool accept clients with a certificate."""
-    files = sorted(directory.glob("nodes/[0-9]/partition.json"))
-    return [settings_module.load(PartitionSettings, file).client_endpoint for file in files]
+    return [partition.client_endpoint for partition in node_settings.partitions(directory)]
 
 
 def endpoints_of(partitions: Iterable[PartitionSettings]) -> Iterator[str]:
@@ -176,11 +175,7 @@ def endpoints_of(partitions: Iterable[PartitionSettings]) -> Iterator[str]:
 
 def endpoints_in(directory: Path) -> list[str]:
     """Return each host:port on this machine that the pool in ``directory`` is configured to listen on."""
-    files = [
-        directory / "nodes" / str(index) / "partition.json"
-        for index in data_directory.local_nodes(data_directory.pool_settings(directory))
-    ]
-    found = list(endpoints_of(settings_module.load(PartitionSettings, file) for file in files))
+    found = list(endpoints_of(node_settings.partitions(directory)))
     issuer = directory / "token-issuer" / "token-issuer.json"
     if issuer.is_file():
         found.append(settings_module.load(TokenIssuerSettings, issuer).endpoint)

@@ -13,6 +13,7 @@ from typing import Final
 
 from cryptography import x509
 
+from hsm_pool.client.data_directory import node_directory
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 
@@ -35,7 +36,7 @@ def renew(directory: Path, pool_id: str, nodes: Iterable[int], address: str = ""
     if not key.is_file():
         return
     for index in nodes:
-        file = directory / "nodes" / str(index) / "pki" / "client.crt"
+        file = node_directory(directory, index) / "pki" / "client.crt"
         if not file.parent.is_dir() or _is_current(file, address):
             continue
         authority = authority or Authority.read(key.with_suffix(".crt"))

@@ -6,23 +6,19 @@ Settings files are read at each start, so a changed option takes effect at the n
 from __future__ import annotations
 
 import copy
-import json
 from collections.abc import Callable, Collection
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.client.data_directory import NODE_SETTINGS, local_nodes, pool_settings
-from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.client import node_settings
+from hsm_pool.client.data_directory import local_nodes, pool_settings
+from hsm_pool.client.node_settings import Content
 from hsm_pool.common.settings import FirmwareSettings
 from hsm_pool.identity.issuer_key_cache import POOL_FIELD
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool
 from hsm_pool.node.provisioning.pool_firmware import ROOT_FILE
 from hsm_pool.partition.firmware.locations import FIRST_ROOT
-
-_FILE_BYTES_MAX = 1024 * 1024
-Content = dict[str, Any]
 
 
 class ImmutableOption(Exception):
@@ -54,29 +50,17 @@ def changed_files(directory: Path, wanted: NewPool, explicit: Collection[str]) -
     return {path: content for path, content in stored.files.items() if content != before[path]}
 
 
-def store(files: dict[Path, Content]) -> None:
-    """Write each settings file in ``files`` atomically.
-
-    The pool must be stopped. It is safe to call this again after an interruption.
-    """
-    for path, content in files.items():
-        mode = path.stat().st_mode & 0o777
-        write_atomically(path, (json.dumps(content, indent=2) + "\n").encode(), mode)
-
-
 class _Stored:
     """The raw JSON content of a pool's settings files."""
 
     def __init__(self, directory: Path) -> None:
-        here = local_nodes(pool_settings(directory))
-        self.nodes = [directory / "nodes" / str(index) for index in here]
-        paths = [directory / "pool.json", *(node / name for node in self.nodes for name in NODE_SETTINGS)]
-        self.files: dict[Path, Content] = {
-            path: json.loads(read_own_file(path, _FILE_BYTES_MAX)) for path in paths
-        }
-        self.pool = self.files[directory / "pool.json"]
-        self.agents = [self.files[node / "node.json"] for node in self.nodes]
-        self.partitions = [self.files[node / "partition.json"] for node in self.nodes]
+        self.pool = pool_settings(directory)
+        agents = [node_settings.agent_file(directory, index) for index in local_nodes(self.pool)]
+        partitions = [node_settings.partition_file(directory, index) for index in local_nodes(self.pool)]
+        self.files = {directory / "pool.json": self.pool}
+        self.files |= {file: node_settings.read(file) for file in (*agents, *partitions)}
+        self.agents = [self.files[file] for file in agents]
+        self.partitions = [self.files[file] for file in partitions]
         self.has_own_issuer = (directory / "token-issuer" / "token-issuer.json").is_file()
 
 

@@ -10,12 +10,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import region_files
-from hsm_pool.client.data_directory import DirectoryRefused
+from hsm_pool.client import node_settings, region_files
+from hsm_pool.client.data_directory import DirectoryRefused, node_directory
 from hsm_pool.cloud import routes
-from hsm_pool.common import settings as settings_module
 from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
-from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision import partition_states
@@ -65,7 +63,7 @@ class Observer:
 def partition_ports(directory: Path) -> tuple[routes.PartitionPorts, ...]:
     found = []
     for index in range(PARTITIONS):
-        settings = settings_module.load(PartitionSettings, directory / f"nodes/{index}/partition.json")
+        settings = node_settings.partition(directory, index)
         if settings.rest and settings.tokens:
             endpoints = settings.rest.endpoint, settings.tokens.endpoint
             found.append(routes.PartitionPorts(*(int(endpoint.rpartition(":")[2]) for endpoint in endpoints)))
@@ -129,7 +127,7 @@ class HostedPool:
 
 def request_purge_protection(directory: Path) -> bool:
     """Tell each partition of a pool to enforce purge protection. Return False if it has no nodes yet."""
-    nodes = [node for index in range(PARTITIONS) if (node := directory / "nodes" / str(index)).is_dir()]
+    nodes = [node for index in range(PARTITIONS) if (node := node_directory(directory, index)).is_dir()]
     for node in nodes:
         with suppress(FileExistsError):  # O_EXCL follows no link, which the node's user could have created
             os.close(os.open(node / PURGE_PROTECTION_FILE, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o644))

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from hsm_pool.cli.pool.pool_settings import new_pool
 from hsm_pool.cli.pool.up_options import PoolOptions
+from hsm_pool.client import node_settings
 from hsm_pool.node.provisioning import layout, stored_options
 
 
@@ -16,7 +17,7 @@ def test_options_change_the_mode_of_a_stored_pool(tmp_path: Path) -> None:
 
     def up(**given: object) -> list[object]:
         wanted = new_pool(PoolOptions(**given), find_etcd=False)
-        stored_options.store(stored_options.changed_files(directory, wanted, set(given)))
+        node_settings.write(stored_options.changed_files(directory, wanted, set(given)))
         stored = json.loads((directory / "nodes/2/partition.json").read_text())
         return [stored["strict"], *stored["strict_except"]]
 

@@ -147,6 +147,20 @@ def test_a_file_that_one_node_requires(stopped):
 
 
 @pytest.mark.full
+def test_a_syntax_error_in_the_settings_of_one_node(stopped):
+    file = stopped.directory / "nodes/0/partition.json"
+    correct = file.read_text()
+    file.write_text(correct.replace('"index"', "index"))
+    up = run(stopped, "up", "--payment", check=False)
+    assert up.returncode == 5
+    assert f"does not stay up: {file} is invalid: Expecting property name" in up.stderr
+    assert "correct the error" in up.stderr
+    assert_serves_with_its_data_and_restrictions(stopped)
+    file.write_text(correct)
+    stopped.await_states(["SERVING"] * 3)
+
+
+@pytest.mark.full
 def test_an_attended_pool_is_unlocked_without_its_damaged_node(make_pool):
     pool = make_pool(attended=True, options=("--activate",))
     pool.down()

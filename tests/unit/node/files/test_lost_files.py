@@ -11,6 +11,7 @@ import pytest
 from cryptography import x509
 
 from hsm_pool.cli.common.exit_codes import Failure
+from hsm_pool.client import node_settings
 from hsm_pool.client.data_directory import ADMISSION_POLICY, DirectoryRefused
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud.documents import DocumentStore
@@ -18,7 +19,7 @@ from hsm_pool.cloud.resource_manager import state
 from hsm_pool.node import extension_pool, hosted_pool
 from hsm_pool.node.files import inventory, repair, table
 from hsm_pool.node.files.damage import find_in_all_pools
-from hsm_pool.node.provisioning import pki
+from hsm_pool.node.provisioning import pki, pool_firmware, stored_options
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision import region_state
 from tests.support.file_damage import WAYS, damage
@@ -132,13 +133,34 @@ def test_the_files_of_regions_are_reissued(directory, original, way):
     assert find_in_all_pools(directory) == []
 
 
-def test_an_edit_with_a_syntax_error_is_not_undone(directory):
-    file = directory / "nodes/1/partition.json"
-    edited = file.read_text().replace('"strict": false', '"strict": yes')
-    file.write_text(edited)
-    with pytest.raises(Failure, match=r"nodes/1/partition\.json is damaged"):
-        start(directory)
+def mistype(file, typo="index"):
+    file.write_text(file.read_text().replace('"index"', typo, 1))
+    return file.read_text()
+
+
+@pytest.mark.parametrize("name", node_settings.FILES)
+@pytest.mark.parametrize(("typo", "error"), [("index", "column 3"), ('"indx"', "unknown fields ['indx']")])
+def test_invalid_settings_stop_only_their_node(directory, original, name, typo, error):
+    file = directory / "nodes/0" / name
+    edited = mistype(file, typo)
+    for _ in range(2):
+        assert_intact(directory, original, start(directory))
+    extension_pool.prepare(RegionFiles(directory, "mhsm"), EXTENSION.name, "local")
+    (found,) = find_in_all_pools(directory)
+    assert (found.path, found.stops) == (file, "node")
+    assert error in found.description
+    assert stored_options.changed_files(directory, NEW, ["recoverable_days", "etcd_binary"]) == {}
+    with pytest.raises(DirectoryRefused, match=f"{name} is invalid"):
+        pool_firmware.use_development_repository(directory)
     assert file.read_text() == edited
+    assert pool_firmware.repository_of(directory) is None
+
+
+def test_invalid_settings_of_two_nodes_stop_the_start(directory):
+    mistype(directory / "nodes/0/node.json")
+    mistype(directory / "nodes/2/partition.json")
+    with pytest.raises(Failure, match=r"0/node\.json is invalid: .*2/partition\.json is invalid"):
+        start(directory)
 
 
 def test_a_lost_node_stops_only_that_node(directory):

@@ -15,11 +15,12 @@ from click.testing import CliRunner
 from hsm_pool import limits
 from hsm_pool.cli.pool import store_quota
 from hsm_pool.cli.pool.up_command import up
+from hsm_pool.client import node_settings
 from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.common import settings
 from hsm_pool.common.settings import AttestationAuthority, NodeSettings, PartitionSettings, TraceSettings
 from hsm_pool.node.provisioning.layout import ExternalIssuer, ExternalStore, NewPool, provision
-from hsm_pool.node.provisioning.stored_options import ImmutableOption, changed_files, store
+from hsm_pool.node.provisioning.stored_options import ImmutableOption, changed_files
 
 OWN = ExternalIssuer("https://issuer.example", "audience", "/keys.json")
 STORE = ExternalStore(("127.0.0.1:2379",), "/ca", "/certificate", "/key")
@@ -76,7 +77,7 @@ def test_options_read_at_startup_are_changed_persistently(
     files = changed_files(directory, wanted, choice)
     assert files
     modes = {path: path.stat().st_mode for path in files}
-    store(files)
+    node_settings.write(files)
     assert {path: path.stat().st_mode for path in files} == modes
     assert not changed_files(directory, wanted, choice), "a repeat finds it as it is wanted"
     (name,), (value,) = choice, choice.values()

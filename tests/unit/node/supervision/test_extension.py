@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from hsm_pool.client import region_files
+from hsm_pool.client import node_settings, region_files
 from hsm_pool.client.data_directory import ADMISSION_POLICY, PLATFORM_ROOT, DirectoryRefused
 from hsm_pool.client.region_files import LinkReport, Observation, RegionFiles
 from hsm_pool.cloud import routes
@@ -147,7 +147,7 @@ def test_the_extension_inherits_the_settings_but_has_its_own_identity(tmp_path: 
 def test_changed_options_and_a_moved_directory_reach_the_extension(site: Site, tmp_path: Path) -> None:
     site.add()
     wanted = replace(PLAIN, strict=True, etcd_binary="/newer-etcd")
-    stored_options.store(stored_options.changed_files(site.files.primary, wanted, ["strict", "etcd_binary"]))
+    node_settings.write(stored_options.changed_files(site.files.primary, wanted, ["strict", "etcd_binary"]))
     stored_rest_formats.store(site.files.primary, rest_formats.LEGACY)
     site.files = RegionFiles(site.files.first_pool.rename(tmp_path / "moved"), "mhsm")
     site.prepare()

@@ -1,0 +1,104 @@
+"""Reads and writes the settings files of a pool's nodes, for code that works on the whole pool.
+
+If a file is invalid, the readers return its copy in the inventory, because the other nodes must still start
+and reach that node's ports. A node's own processes use ``settings.load``, and so never run with the copy.
+Without a valid copy, the readers raise OSError or ValueError, which name the file.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from hsm_pool.client import data_directory
+from hsm_pool.client.data_directory import DirectoryRefused, node_directory
+from hsm_pool.common import settings
+from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import open_regular_file, set_file_owner
+from hsm_pool.common.settings import NodeSettings, PartitionSettings
+
+Content = dict[str, Any]
+AGENT_FILE: Final = "node.json"
+PARTITION_FILE: Final = "partition.json"
+FILES: Final[Mapping[str, type]] = {AGENT_FILE: NodeSettings, PARTITION_FILE: PartitionSettings}
+_FILE_BYTES_MAX: Final = 1024 * 1024
+
+
+def agent_file(directory: Path, index: int) -> Path:
+    return node_directory(directory, index) / AGENT_FILE
+
+
+def partition_file(directory: Path, index: int) -> Path:
+    return node_directory(directory, index) / PARTITION_FILE
+
+
+def agent(directory: Path, index: int) -> NodeSettings:
+    found: NodeSettings = _load(agent_file(directory, index))[1]
+    return found
+
+
+def partition(directory: Path, index: int) -> PartitionSettings:
+    found: PartitionSettings = _load(partition_file(directory, index))[1]
+    return found
+
+
+def partitions(directory: Path) -> list[PartitionSettings]:
+    """Return the settings of the partitions on this machine."""
+    indexes = data_directory.local_nodes(data_directory.pool_settings(directory))
+    return [partition(directory, index) for index in indexes]
+
+
+def read(file: Path) -> Content:
+    """Return the JSON as stored, for :func:`write`.
+
+    Typed settings would add fields that older firmware rejects, and change the paths of a moved pool.
+    """
+    return dict(json.loads(_load(file)[0]))
+
+
+def write(files: Mapping[Path, Content]) -> None:
+    """Replace settings files or pool.json, and keep their owners and modes. Idempotent.
+
+    Raises:
+        DirectoryRefused: A node's file is invalid. Nothing is written, so that its edit is not undone.
+    """
+    for file in files:
+        if file.name in FILES and (error := error_in(file)):
+            raise DirectoryRefused(f"{file} is invalid: {error}; correct it before you change a setting")
+    for file, content in files.items():
+        before = file.lstat()
+        mode = before.st_mode & 0o777
+        write_atomically(file, (json.dumps(content, indent=2) + "\n").encode(), mode)
+        if os.geteuid() == 0:
+            set_file_owner(file, mode, before.st_uid, before.st_gid)
+
+
+def error_in(file: Path) -> str:
+    """Return why a node's settings file is invalid, or "". Raise OSError if it cannot be read."""
+    try:
+        settings.parse(FILES[file.name], _read_bytes(file), file)
+    except ValueError as error:
+        return str(error.__cause__)
+    return ""
+
+
+def _read_bytes(file: Path) -> bytes:
+    with os.fdopen(open_regular_file(file, os.O_RDONLY), "rb") as stream:
+        return stream.read(_FILE_BYTES_MAX)
+
+
+def _load(file: Path) -> tuple[bytes, Any]:
+    try:
+        content = _read_bytes(Path(os.path.realpath(file)))  # only a write rejects a symbolic link
+        return content, settings.parse(FILES[file.name], content, file)
+    except (FileNotFoundError, ValueError):
+        directory = file.parents[2]
+        copy = data_directory.inventory_entries(directory).get(file.relative_to(directory).as_posix())
+        if isinstance(copy, str):
+            with suppress(ValueError):
+                return copy.encode(), settings.parse(FILES[file.name], copy.encode(), file)
+        raise
