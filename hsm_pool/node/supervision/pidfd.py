@@ -1,13 +1,16 @@
 """Process file descriptors (pidfd_open(2), Linux 5.3), which are not affected by reuse of process ids.
 
 The system calls are made directly: a Python built against older kernel headers, such as conda-forge's, has
-neither os.pidfd_open nor signal.pidfd_send_signal.
+neither os.pidfd_open nor signal.pidfd_send_signal. Older kernels, gVisor and seccomp profiles reject the
+calls with various errors, so callers need a fallback.
 """
 
 from __future__ import annotations
 
 import ctypes
 import os
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from typing import Final
 
 # The numbers are the same on all architectures except Alpha and MIPS.
@@ -23,6 +26,29 @@ def open_process(process_id: int) -> int:
 def send_signal(descriptor: int, number: int) -> None:
     """Raise ProcessLookupError if the process has exited and was reaped."""
     _system_call(_SEND_SIGNAL, descriptor, number, 0, 0)
+
+
+def signal_if(process_id: int, number: int, is_expected: Callable[[], bool]) -> bool:
+    """Send a signal if the process exists and ``is_expected()``, and return whether it was sent.
+
+    Without pidfd, this uses kill(2). Another process could then take the id between the check and the signal.
+    """
+    with ExitStack() as stack, suppress(ProcessLookupError):
+        try:
+            # Open the pidfd before the check, so that it cannot refer to a process that reuses the id.
+            descriptor = open_process(process_id)
+            stack.callback(os.close, descriptor)
+            if not is_expected():
+                return False
+            send_signal(descriptor, number)
+        except ProcessLookupError:
+            raise
+        except OSError:
+            if process_id <= 0 or not is_expected():  # kill(2) would signal a whole group
+                return False
+            os.kill(process_id, number)
+        return True
+    return False
 
 
 def _system_call(*arguments: int) -> int:

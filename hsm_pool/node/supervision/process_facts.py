@@ -68,17 +68,7 @@ def signal_own(process_id: int, number: signal.Signals, connection: Connection) 
 
 def signal_descendant(process_id: int, number: signal.Signals, supervisor: int | None) -> bool:
     """Like :func:`signal_own`, for a caller that has the supervisor's process id."""
-    with suppress(ProcessLookupError):
-        # Open the pidfd before the check, so that it cannot refer to a process that reuses the id.
-        descriptor = pidfd.open_process(process_id)
-        try:
-            if supervisor is None or supervisor not in _ancestors(process_id):
-                return False
-            pidfd.send_signal(descriptor, number)
-            return True
-        finally:
-            os.close(descriptor)
-    return False
+    return pidfd.signal_if(process_id, number, lambda: supervisor in _ancestors(process_id))
 
 
 def stop_pool(directory: Path) -> None:

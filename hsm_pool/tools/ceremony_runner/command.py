@@ -17,14 +17,13 @@ from typing import Any, Final, Self
 
 from rich.console import Console
 
-from hsm_pool.node.supervision import pidfd
-
 OUTPUT_TEXT_BYTES_MAX: Final = 64 * 1024
 """Maximum bytes of standard output recorded as text. The digest covers the whole output."""
 COMMAND_SECONDS_MAX: Final = 3600.0
 """How long a step's command may run. The limit allows officers time to fetch a key from a safe."""
 END_SECONDS: Final = 5.0
 """How long to wait for an interrupted command to exit before each signal: SIGTERM, then SIGKILL."""
+_POLL_SECONDS: Final = 0.02
 
 
 class CommandTimeout(Exception):
@@ -79,9 +78,8 @@ class _Relay:
         self._output = output
         self._display = console.file.fileno()
         self._ended = False
-        self._process = pidfd.open_process(child.pid)
+        self._child = child
         self._selector = selectors.DefaultSelector()
-        self._selector.register(self._process, selectors.EVENT_READ)
         for stream in (child.stdout, child.stderr):
             if stream is not None:
                 os.set_blocking(stream.fileno(), False)
@@ -92,18 +90,16 @@ class _Relay:
 
     def __exit__(self, *raised: object) -> None:
         self._selector.close()
-        os.close(self._process)
 
     def until(self, deadline: float) -> bool:
         """Relay output until the child exits. Return False if the monotonic deadline passes first."""
         while not self._ended:
-            ready = self._selector.select(max(0.0, deadline - time.monotonic()))
-            if not ready:
+            if time.monotonic() > deadline:
                 return False
-            self._ended = any(key.fd == self._process for key, _ in ready)
+            self._selector.select(_POLL_SECONDS)
+            self._ended = self._child.poll() is not None
             for key in list(self._selector.get_map().values()):
-                if key.fd != self._process:
-                    self._pass_on(key.fd, standard_output=bool(key.data))
+                self._pass_on(key.fd, standard_output=bool(key.data))
         return True
 
     def _pass_on(self, descriptor: int, *, standard_output: bool) -> None:

@@ -12,6 +12,8 @@ import sys
 import pytest
 
 from hsm_pool.node.supervision import pidfd
+from tests.support.kernel import needs_seccomp
+from tests.support.layouts import refusing
 from tests.support.running_pool import ROOT
 
 _MISSING_IN_CONDA_FORGE = re.compile(
@@ -55,3 +57,19 @@ def test_no_source_file_uses_what_conda_forge_lacks() -> None:
         for match in _MISSING_IN_CONDA_FORGE.finditer(file.read_text())
     ]
     assert not found
+
+
+@needs_seccomp
+@pytest.mark.parametrize(("error", "call"), [("ENOSYS", "pidfd_open"), ("EPERM", "pidfd_send_signal")])
+def test_only_the_expected_process_is_signalled_without_pidfd(error: str, call: str) -> None:
+    program = """
+import signal, subprocess
+from hsm_pool.node.supervision.pidfd import signal_if
+child = subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+assert not signal_if(child.pid, signal.SIGKILL, lambda: False)
+assert signal_if(child.pid, signal.SIGTERM, lambda: True)
+assert child.wait() == -signal.SIGTERM
+assert not signal_if(child.pid, 0, lambda: True)
+assert not signal_if(0, 0, lambda: True)
+"""
+    subprocess.run([*refusing(error, call), sys.executable, "-c", program], check=True, timeout=60)
