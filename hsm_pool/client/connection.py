@@ -170,6 +170,8 @@ class Connection:
     """The TLS server name of the endpoints for bearer tokens; "" to use each endpoint's host."""
     failures: dict[str, int] = field(default_factory=dict)
     """The number of consecutive failed starts of ``cloud_process`` and ``gateway``, if they run here."""
+    disabled_hardening: list[str] = field(default_factory=list)
+    """The measures that ``mhsm up --disable-hardening`` turned off."""
 
     @classmethod
     def to_grpc_port(cls, endpoint: str, ca_file: Path | str) -> Connection:
@@ -311,6 +313,7 @@ def load_connection(path: Path) -> Connection:
             supervisor_process_id=value["supervisor"]["process_id"],
             token_issuer=value.get("token_issuer"),
             users=value.get("users", {}),
+            disabled_hardening=value.get("disabled_hardening", []),
             rest=RestConnection(**{**rest, "ca_file": str(base / rest["ca_file"])}) if rest else None,
             grpc=value.get("grpc"),
             failures=value.get("failures", {}),

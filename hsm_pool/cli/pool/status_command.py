@@ -218,6 +218,7 @@ def _document(
 
     keys = issuer_key_cache.status(Path(connection.data_directory))
     problems = {
+        "disabled_hardening": connection.disabled_hardening,
         "cloud_failures": start_failures.cloud_failures(connection, _FAILURES_SHOWN),
         "damaged_files": damaged_files.to_documents(
             damage.find_in_all_pools(Path(connection.data_directory))
@@ -257,6 +258,8 @@ def _show(
         echo(line)
     directory = Path(connection.data_directory)
     damaged_files.show(directory, damage.find_in_all_pools(directory))
+    if connection.disabled_hardening:
+        echo(f"disabled hardening: {', '.join(connection.disabled_hardening)}")
     if reason := _why_no_landlock(connection, rows):
         echo(f"no landlock: {reason}")
     if verbose:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from hsm_pool.common import etcd_versions
 from hsm_pool.common.etcd_versions import Version
+from hsm_pool.node.etcd import etcd_wrapper
 
 _REPOSITORY_BINARY = Path(__file__).resolve().parents[3] / ".etcd" / "etcd"
 
@@ -87,7 +88,7 @@ def usable_version(binary: str, timeout_seconds: float = 10.0) -> Version:
     """
     try:
         output = subprocess.run(
-            [binary, "--version"],
+            [*etcd_wrapper.command(binary), "--version"],
             capture_output=True,
             text=True,
             errors="replace",

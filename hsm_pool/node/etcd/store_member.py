@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from hsm_pool import limits
 from hsm_pool.common.etcd_versions import Version
 from hsm_pool.common.settings import NodeSettings, StoreMemberSettings, listened_on
-from hsm_pool.node.etcd import etcd_binary
+from hsm_pool.node.etcd import etcd_binary, etcd_wrapper
 
 _CIPHERS = ",".join(
     (
@@ -163,7 +163,7 @@ def command_of(
     }
     flags = ["client-cert-auth", "peer-client-cert-auth", "pre-vote"]
     return [
-        settings.binary,
+        *etcd_wrapper.command(settings.binary),
         *(f"--{name}={value}" for name, value in options.items()),
         *(f"--{flag}" for flag in flags),
     ]
