@@ -98,8 +98,9 @@ def apply(
     region_changes = []
     if seed.extended_region:
         region_changes.append(_check_region(connection, seed.extended_region))
-    changes, seed = deployments.converge(seed)
     connect = partial(Pool, connection, timeout_seconds=timeout_seconds)
+    _check_versions(seed, connect)
+    changes, seed = deployments.converge(seed)
     with connect("administrator") as administrator, connect("application") as application:
         vaults = {vault.name: vault for state in (False, True) for vault in administrator.list_vaults(state)}
         _check_vaults(seed, vaults, connection)
@@ -154,6 +155,16 @@ def _located(where: str) -> Iterator[None]:
         error.message = f"{where}: {error.message}"
         error.args = (error.message,)
         raise
+
+
+def _check_versions(seed: Seed, connect: Callable[[str], Pool]) -> None:
+    """Reject version IDs before anything is written, unless the pool is a testing pool."""
+    where = next((item.entry.where for item in seed.objects if item.entry.version), None)
+    if where is None:
+        return
+    with connect("administrator") as pool:
+        if not pool.call(calls.partition_status()).testing:
+            raise InvalidSeed(f"{where}: 'version' requires a pool that was created with mhsm up --testing")
 
 
 def _check_region(connection: Connection, region: ExtendedRegion) -> Change:
@@ -385,7 +396,10 @@ def _role_assignment(pool: Pool, wanted: RoleAssignment) -> Action:
 def _set_baseline(pool: Pool, seed: Seed, deployed: BaselineNames, *, replace: bool) -> None:
     """Record what the seed and its templates declare as the state that ``mhsm reset`` restores."""
     vaults = list(dict.fromkeys([*(vault.name for vault in seed.vaults), *deployed.vaults]))
-    names = [*map(objects.resource_name, seed.objects), *deployed.objects]
+    names = [
+        *(objects.with_version(objects.resource_name(item), item.entry) for item in seed.objects),
+        *deployed.objects,
+    ]
     grants = deployed.grants + [
         (_id_of(item.principal, pool.connection), item.role_definition_id, item.scope)
         for item in seed.role_assignments

@@ -214,6 +214,11 @@ def _secrets_template(vault: ResourceId, wanted: Sequence[Secret]) -> Template:
     entries, values = [], {}
     for secret in wanted:
         entry = secret.entry
+        if entry.version:
+            raise InvalidSeed(
+                f"{entry.where}: cannot choose a version: the vault has a firewall, so its secrets are "
+                "written through Resource Manager"
+            )
         times = {"nbf": entry.not_before, "exp": entry.expires}
         attributes = {"enabled": entry.enabled} | {
             key: int(at.timestamp()) for key, at in times.items() if at

@@ -49,6 +49,8 @@ class Entry:
     not_before: datetime | None
     expires: datetime | None
     tags: Mapping[str, str]
+    version: str = ""
+    """The version ID in lowercase, or "" to let the pool generate it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,7 +39,8 @@ _ENCODING_OVERHEAD: Final = 4
 """Factor by which base64 and UTF-16 can make a file larger than its content."""
 
 _NAME: Final = re.compile(rf"[0-9a-zA-Z-]{{1,{limits.KEY_ID_LENGTH_MAX}}}")
-_ATTRIBUTES: Final = ("enabled", "not_before", "expires", "tags")
+_VERSION: Final = re.compile(r"[0-9a-f]{32}")
+_ATTRIBUTES: Final = ("enabled", "not_before", "expires", "tags", "version")
 _CURVES: Final = {curve.azure_name: curve for curve in Curve if curve}
 _KEY_TYPES: Final[Mapping[str, tuple[KeyType, Curve, int]]] = {
     "RSA": (KeyType.RSA, Curve.NONE, 2048),
@@ -186,7 +187,7 @@ def key(node: Node, vault: str, name: str, files: Files) -> Key:
 def certificate(node: Node, vault: str, name: str, files: Files) -> Certificate:
     """Validate a certificate's entry, which describes a self-signed certificate or names a file to import."""
     _check_name(node, name)
-    fields = node.fields((*_ISSUED, *_IMPORTED, "policy", "enabled", "tags"))
+    fields = node.fields((*_ISSUED, *_IMPORTED, "policy", "enabled", "tags", "version"))
     is_imported = "file" in fields
     for other in _ISSUED if is_imported else _IMPORTED:
         if other in fields:
@@ -239,7 +240,12 @@ def _entry(node: Node, vault: str, name: str, fields: Mapping[str, Node], kind: 
             )
     enabled = fields["enabled"].flag() if "enabled" in fields else True
     texts = {tag: value.text() for tag, value in tags.items()}
-    return Entry(node.where, vault, name, enabled, not_before, expires, texts)
+    version = ""
+    if "version" in fields:
+        version = fields["version"].text().lower()
+        if not _VERSION.fullmatch(version):
+            raise fields["version"].error("must be 32 hexadecimal digits: the last part of the object's URL")
+    return Entry(node.where, vault, name, enabled, not_before, expires, texts, version)
 
 
 def _time(node: Node) -> datetime:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hmac
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -12,21 +12,24 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 
-from hsm_pool.client import calls, secret_calls
+from hsm_pool.client import calls, certificate_calls, secret_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.fields import KeyFields
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.key_kinds import KeyOperation, KeyType
 from hsm_pool.common.secret_properties import property_values
-from hsm_pool.errors import DecryptionFailed, StateError
-from hsm_pool.seed.model import Action, Certificate, Entry, Key, Object, Secret
+from hsm_pool.errors import DecryptionFailed, InvalidField, StateError
+from hsm_pool.seed.model import Action, Certificate, Entry, InvalidSeed, Key, Object, Secret
 from mhsm.certificates.v1 import certificates_pb2
 from mhsm.keys.v1 import keys_pb2
 from mhsm.secrets.v1 import secrets_pb2
 
 Stored = secrets_pb2.Secret | keys_pb2.Key | certificates_pb2.Certificate
-"""The newest version of an object, as a listing returns it."""
+"""A version of an object, as a listing returns it."""
 Send = Callable[[Call[Any]], object]
+_Steps = tuple[
+    Callable[[str], object], Callable[[str], Iterator[Stored]], Callable[[Send, Pool, str, Any, Any], bool]
+]
 
 
 def collection_of(item: Object) -> str:
@@ -40,8 +43,20 @@ def resource_name(item: Object) -> str:
     return f"{parent}{collection_of(item)}/{item.entry.name}"
 
 
+def with_version(name: str, entry: Entry) -> str:
+    """Append the entry's version ID, if it has one.
+
+    The ID is sent in the name because older firmware rejects such a name, but would ignore a new field.
+    """
+    if entry.version:
+        return f"{name}/versions/{entry.version}"
+    return name
+
+
 def is_batchable(item: Object) -> bool:
     """Return whether an object's new version is quick to create, and no other request must follow it."""
+    if item.entry.version:
+        return False
     if isinstance(item, Key):
         return item.key_type is not KeyType.RSA and item.rotation is None
     return isinstance(item, Secret)
@@ -54,18 +69,40 @@ def converge(pool: Pool, item: Object, stored: Stored | None, batch: Send, *, de
     first. The call that creates a version of a batchable object is not sent, but passed to ``batch``.
     """
     name, send = resource_name(item), batch if is_batchable(item) else pool.call
-    steps: dict[type, tuple[Callable[[str], object], Callable[[Pool, str, Any, Any], bool]]] = {
-        Secret: (pool.recover_deleted_secret, partial(_secret, send)),
-        Key: (pool.recover_deleted_key, partial(_key, send)),
-        Certificate: (pool.recover_deleted_certificate, _certificate),
+    steps: dict[type, _Steps] = {
+        Secret: (pool.recover_deleted_secret, pool.list_secret_versions, _secret),
+        Key: (pool.recover_deleted_key, pool.list_key_versions, _key),
+        Certificate: (pool.recover_deleted_certificate, pool.list_certificate_versions, _certificate),
     }
-    recover, write = steps[type(item)]
+    recover, list_versions, write = steps[type(item)]
     if deleted:
         recover(name)
-    written = write(pool, name, item, stored)
+    compared = stored
+    if version := item.entry.version:
+        if stored is not None:
+            compared = next((found for found in list_versions(name) if found.name.endswith(version)), None)
+        send = partial(_create_chosen_version, pool, item.entry, exists=compared is not None)
+    written = write(send, pool, with_version(name, item.entry), item, compared)
     if stored is None:
         return "created"
     return "updated" if written or deleted else "unchanged"
+
+
+def _create_chosen_version(pool: Pool, entry: Entry, call: Call[Any], *, exists: bool) -> None:
+    if exists:
+        raise InvalidSeed(
+            f"{entry.where}: version {entry.version} exists and differs from this entry: choose another "
+            "version, or delete and purge the object"
+        )
+    try:
+        pool.call(call)
+    except InvalidField as error:
+        # The name is valid, so an error about its form means that the partition does not expect a version.
+        if "name must" not in error.message:
+            raise
+        raise InvalidSeed(
+            f"{entry.where}: a partition runs firmware that does not support 'version': upgrade it first"
+        ) from None
 
 
 def _same_times(entry: Entry, attributes: Any, *, any_expiry: bool = False) -> bool:
@@ -80,6 +117,10 @@ def _same_state(entry: Entry, stored: Stored) -> bool:
 
 def _secret(send: Send, pool: Pool, name: str, wanted: Secret, stored: secrets_pb2.Secret | None) -> bool:
     entry = wanted.entry
+    updated = False
+    if entry.version and stored is not None and not _same_state(entry, stored):
+        stored = pool.update_secret(name, enabled=entry.enabled, tags=entry.tags)
+        updated = True
     if (
         stored is not None
         and _same_state(entry, stored)
@@ -88,7 +129,7 @@ def _secret(send: Send, pool: Pool, name: str, wanted: Secret, stored: secrets_p
         # The value of a disabled secret cannot be read.
         and (not entry.enabled or pool.get_secret(name).value == wanted.value.encode())
     ):
-        return False
+        return updated
     call = secret_calls.set_secret(
         name,
         wanted.value,
@@ -112,9 +153,10 @@ def _key(send: Send, pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key | 
     }
     written = True
     if stored is None or not _same_material(pool, name, wanted, stored):
+        key_id = with_version(entry.name, entry)
         if not wanted.material:
             call = calls.create_key(
-                entry.name,
+                key_id,
                 vault=entry.vault,
                 key_type=wanted.key_type,
                 curve=wanted.curve,
@@ -122,9 +164,9 @@ def _key(send: Send, pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key | 
                 **fields,
             )
         elif wanted.key_type is KeyType.OCT:
-            call = calls.import_key(entry.name, vault=entry.vault, key_bytes=wanted.material, **fields)
+            call = calls.import_key(key_id, vault=entry.vault, key_bytes=wanted.material, **fields)
         else:
-            call = calls.import_key(entry.name, vault=entry.vault, pkcs8_der=wanted.material, **fields)
+            call = calls.import_key(key_id, vault=entry.vault, pkcs8_der=wanted.material, **fields)
         send(call)
     elif (
         _same_state(entry, stored)
@@ -135,7 +177,7 @@ def _key(send: Send, pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key | 
         written = False
     else:
         pool.update_key(name, clear_not_before=not entry.not_before, **fields)
-    return _rotation_policy(pool, name, wanted) or written
+    return _rotation_policy(pool, resource_name(wanted), wanted) or written
 
 
 def _same_material(pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key) -> bool:
@@ -191,12 +233,12 @@ def _rotation_policy(pool: Pool, name: str, wanted: Key) -> bool:
 
 
 def _certificate(
-    pool: Pool, name: str, wanted: Certificate, listed: certificates_pb2.Certificate | None
+    send: Send, pool: Pool, name: str, wanted: Certificate, listed: certificates_pb2.Certificate | None
 ) -> bool:
     entry = wanted.entry
     if listed is not None:
         stored = pool.get_certificate(name)
-        policy = pool.get_certificate_policy(name)
+        policy = pool.get_certificate_policy(resource_name(wanted))
         same_policy = all(policy.get(part) == value for part, value in wanted.policy.items())
         if same_policy and stored.chain_der and wanted.leaf_der in {b"", stored.certificate_der}:
             if _same_state(entry, stored):
@@ -204,9 +246,12 @@ def _certificate(
             pool.update_certificate(name, enabled=entry.enabled, tags=entry.tags)
             return True
     if wanted.file:
-        pool.import_certificate(
+        call: Call[Any] = certificate_calls.import_certificate(
             name, wanted.file, policy=wanted.policy, enabled=entry.enabled, tags=entry.tags
         )
     else:
-        pool.create_certificate(name, wanted.policy, enabled=entry.enabled, tags=entry.tags)
+        call = certificate_calls.create_certificate(
+            name, wanted.policy, enabled=entry.enabled, tags=entry.tags
+        )
+    send(call)
     return True

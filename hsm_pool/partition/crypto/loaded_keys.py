@@ -87,7 +87,7 @@ class LoadedKeyCache:
 
     def __init__(self, capacity: int) -> None:
         self._capacity = capacity
-        self._keys: dict[Hashable, LoadedKey] = {}
+        self._keys: dict[Hashable, tuple[bytes, LoadedKey]] = {}
         self._lock = threading.Lock()
         self._invalidations = 0
         """The number of calls to :meth:`discard` and :meth:`clear`.
@@ -95,17 +95,23 @@ class LoadedKeyCache:
         If it changes while a key is being parsed, that key may be stale and is not cached.
         """
 
-    def get(self, token: Hashable, load_material: Callable[[], tuple[KeyType, SecretBytes]]) -> LoadedKey:
-        """Return the parsed key that is cached under ``token``, or load, parse and cache it."""
-        key = self._keys.get(token)
-        if key is not None:
-            return key
+    def get(
+        self, token: Hashable, load_material: Callable[[], tuple[KeyType, SecretBytes]], sealed: bytes = b""
+    ) -> LoadedKey:
+        """Return the parsed key that is cached under ``token``, or load, parse and cache it.
+
+        A cached key is used only if it came from the same ``sealed`` material, because a testing pool can
+        reuse a version id for another key.
+        """
+        cached = self._keys.get(token)
+        if cached is not None and cached[0] == sealed:
+            return cached[1]
         with self._lock:
             invalidations = self._invalidations
         key = load(*load_material())
         with self._lock:
             if self._invalidations == invalidations:
-                self._keys[token] = key
+                self._keys[token] = sealed, key
                 while len(self._keys) > self._capacity:
                     del self._keys[next(iter(self._keys))]
         return key

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
+import pytest
+
+from hsm_pool import seed
 from hsm_pool.cloud import deploying
 from hsm_pool.cloud.client import CloudClient
 from hsm_pool.cloud.template_files import TemplateFile
-from hsm_pool.seed.deployments import SeededDeployments
+from hsm_pool.common.resource_ids import ResourceId
+from hsm_pool.seed.deployments import SeededDeployments, _secrets_template
 from hsm_pool.seed.model import Template
 from hsm_pool.seed.policies import SeededPolicies
 
@@ -55,6 +59,12 @@ def test_an_access_policy_is_compared_through_its_vault(tmp_path, monkeypatch):
     assert [apply(), apply()] == ["updated", "unchanged"]
     client.policies = []
     assert apply() == "updated"
+
+
+def test_a_version_is_not_dropped_from_a_secret_behind_a_firewall():
+    loaded = seed.load({"vaults": {"kv1": {"secrets": {"a": {"value": "x", "version": "a" * 32}}}}})
+    with pytest.raises(seed.InvalidSeed, match="firewall"):
+        _secrets_template(ResourceId.parse(VAULT), loaded.objects)
 
 
 def test_progress_is_reported_in_the_order_of_completion():

@@ -75,7 +75,9 @@ class CertificateService:
 
         options = _options(request, keep_order=request.keep_order, policy_json=request.policy_json)
         mutation = convert.mutation(call, request, pb.CreateCertificateResponse, render)
-        return self._certificates.create(call, _unversioned(call, request.name), options, mutation)
+        return self._certificates.create(
+            call, convert.select_in_vault(call, request.name, _KIND), options, mutation
+        )
 
     def ImportCertificate(
         self, request: pb.ImportCertificateRequest, call: Call
@@ -83,7 +85,7 @@ class CertificateService:
         data = values.bounded_bytes(request.value, limits.CERTIFICATE_BYTES_MAX, "certificate", "value")
         return self._certificates.import_certificate(
             call,
-            _unversioned(call, request.name),
+            convert.select_in_vault(call, request.name, _KIND),
             base64.b64encode(data).decode(),
             request.password,
             _options(request, keep_order=request.keep_order, policy_json=request.policy_json),

@@ -193,8 +193,11 @@ class KeyService:
 
 def _new_version(call: Call, request: keys_pb2.CreateKeyRequest | keys_pb2.ImportKeyRequest) -> NewKey:
     convert.enter_vault(call, request.vault)
+    name, _, version_id = request.key_id.partition("/versions/")
+    if not version_id:
+        name = request.key_id
     return NewKey(
-        key=call.select_object(request.key_id, field="key_id"),
+        key=call.select_object(name, version_id, field="key_id"),
         key_operations=convert.key_operations(request.key_operations),
         attributes=convert.parse_attributes(request.attributes, tags(request.tags) or None),
         exportable=request.attributes.exportable,

@@ -100,6 +100,7 @@ def _store(command: StoreCertificate, view: View) -> tuple[CertificateReply, Cha
     if isinstance(newest, ObjectVersion) and not newest.certificate.issued:
         changes[version_name(record.object_id, newest.version_id)] = None
         record = replace(record, version_ids=())
+    object_names.check_new_version(record, version.version_id)
     if version.certificate.issued or not record.version_ids:
         record = replace(record, version_ids=(*record.version_ids, version.version_id))
     record = replace(record, certificate=command.certificate)

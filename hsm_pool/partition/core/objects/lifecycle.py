@@ -172,6 +172,7 @@ def _create(command: CreateObjectVersion, view: View) -> tuple[Reply, Changes]:
         if command.must_not_exist:
             raise KeyExists(f"{existing.object_id.label} already exists", state="active")
         _check_sealed_for(existing, command)
+        object_names.check_new_version(existing, command.version_id)
         if isinstance(payload, KeyPayload):
             external_keys.check_new(version_of(view, existing), payload.external_key_id)
         record = existing

@@ -33,6 +33,12 @@ def find(view: View, object_id: ObjectId) -> ObjectRecord | None:
     return others[0] if others else None
 
 
+def check_new_version(record: ObjectRecord, version_id: str) -> None:
+    """Reject a version id that the object already has. The callers of a testing pool can choose the id."""
+    if version_id in record.version_ids:
+        raise InvalidField(f"{record.object_id.label} already has version {version_id}", field="name")
+
+
 def spellings(view: View, object_id: ObjectId) -> list[ObjectRecord]:
     """Return the records of all objects whose name matches ``object_id`` when case is ignored, in order.
 

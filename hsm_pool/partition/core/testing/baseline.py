@@ -59,7 +59,7 @@ def all_records(state: State) -> list[BaselineRecord]:
 def plan(
     state: State,
     vault_names: Iterable[str],
-    object_ids: Iterable[ObjectId],
+    versions: Iterable[tuple[ObjectId, str]],
     assignments: Iterable[tuple[str, Grant]],
     role_definition_ids: Iterable[str] = (),
     *,
@@ -78,7 +78,7 @@ def plan(
     ]
     wanted = [
         *(Seeded(vault_name(name)) for name in vault_names),
-        *(Seeded(object_part(object_id)) for object_id in object_ids),
+        *(Seeded(object_part(object_id), version_id=version_id) for object_id, version_id in versions),
         *(Seeded(role_definition_name(role)) for role in dict.fromkeys((*custom, *role_definition_ids))),
         *(
             Seeded(principal_name(principal_id), grants=frozenset(granted), only_these=replace_all)
@@ -148,7 +148,7 @@ def changes_for(view: View, item: Seeded) -> Changes:
     records: tuple[Restorable, ...]
     if kind == OBJECT:
         object_id = ObjectId.parse(identifier)
-        records = _newest_version(view, object_id)
+        records = _one_version(view, object_id, item.version_id)
         if object_id.vault:
             # An earlier seed may have used the name for a kind that cannot exist together with this one.
             for other in (object_id.kind.owner, *object_id.kind.parts):
@@ -174,21 +174,21 @@ def assignments_in(records: Iterable[Record | None]) -> tuple[RoleAssignment, ..
     return tuple(assignment for record in found for assignment in record.assignments)
 
 
-def _newest_version(view: View, object_id: ObjectId) -> tuple[Restorable, ...]:
-    """Return an object's record and its newest version. Older versions are omitted to save space."""
+def _one_version(view: View, object_id: ObjectId, version_id: str) -> tuple[Restorable, ...]:
+    """Return an object's record and one version, by default the newest. Omitting the others saves space."""
     vaults.retention_of(view, object_id.vault)  # raises an error if the vault is deleted
     key = lifecycle.active_object(view, object_id)
     lifecycle.refuse_managed(view, key.object_id)
-    newest = lifecycle.version_of(view, key)
+    version = lifecycle.version_of(view, key, version_id)
     if (
         key.certificate
         and key.certificate.pending
-        and key.certificate.pending.version_id != newest.version_id
+        and key.certificate.pending.version_id != version.version_id
     ):
         key = replace(key, certificate=replace(key.certificate, pending=None))
     linked = certificates.linked_records(view, key)
-    objects = (replace(record, version_ids=(newest.version_id,)) for record in (key, *linked))
-    return (*objects, newest, *certificates.linked_versions(view, newest))
+    objects = (replace(record, version_ids=(version.version_id,)) for record in (key, *linked))
+    return (*objects, version, *certificates.linked_versions(view, version))
 
 
 def _assignments(

@@ -127,6 +127,7 @@ class KeyCreation:
     def create(self, call: Call, new: NewKey, kind: KeyKind, request: Request[A]) -> A:
         """Generate a key, or a new version of an existing key."""
         serving = self._partition.serving()
+        versions.check_chosen_id(self._partition, new.key, "key_id")
         if call.vault:
             call.record.throttling_units = budgets.creation_weight(software=new.software)
         algorithms.check_key_size(kind.key_type, kind.curve, kind.size_bits)
@@ -169,6 +170,7 @@ class KeyCreation:
             DecryptionFailed: The key transfer blob cannot be decrypted, for any reason.
         """
         serving = self._partition.serving()
+        versions.check_chosen_id(self._partition, new.key, "key_id")
         return commit(
             serving,
             call,

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import InvalidField, RegionState
 from hsm_pool.partition.core.commands import (
     Attributes,
     CreateObjectVersion,
@@ -18,8 +19,9 @@ from hsm_pool.partition.core.commands import (
 from hsm_pool.partition.core.model import KeyPayload, ObjectVersion, RotationPolicy, SecretPayload
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import View
+from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
-from hsm_pool.partition.services.pipeline import mutations, named_objects
+from hsm_pool.partition.services.pipeline import mutations, named_objects, role_check
 from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
 from hsm_pool.partition.store.sealing import seal_material
@@ -27,6 +29,19 @@ from hsm_pool.partition.store.sealing import seal_material
 A = TypeVar("A")
 Content = tuple[KeyPayload | SecretPayload, SecretBytes]
 """A new version's metadata, and its key material or secret value."""
+
+
+def check_chosen_id(partition: Partition, target: ObjectReference, field: str = "name") -> None:
+    """If the caller chose the id of a new version, check that the pool allows that."""
+    if not target.version_id:
+        return
+    if not role_check.is_testing_pool(partition):
+        raise InvalidField(
+            f"{field} must not include a version, unless the pool was created with --testing", field=field
+        )
+    # Regions identify key material by its version id, and the other one may hold a purged key with this id.
+    if not target.object_id.vault and partition.has_other_region():
+        raise RegionState("a key's version ID can be chosen only before the Managed HSM gets a second region")
 
 
 def create(
@@ -47,7 +62,7 @@ def create(
     commit fails with a conflict. The material is then encrypted again with the spelling that was stored.
 
     ``produce`` supplies the material and may be slow. It is called at most once, and only if the request is
-    authorized and is not a retry.
+    authorized and is not a retry. A ``target`` with a version id must have passed :func:`check_chosen_id`.
     """
     content: Content | None = None
 
@@ -59,21 +74,26 @@ def create(
     def prepare(object_id: ObjectId) -> CreateObjectVersion:
         nonlocal content
         content = content or produce()
-        command = create_command(serving, call, object_id, attributes, content)
+        command = create_command(serving, call, object_id, attributes, content, target.version_id)
         return replace(command, must_not_exist=must_not_exist, rotation_policy=rotation_policy)
 
     return mutations.transact(serving, call, call.access_to_object(target), read_name, prepare, request)
 
 
 def create_command(
-    serving: Serving, call: Call, object_id: ObjectId, attributes: Attributes, content: Content
+    serving: Serving,
+    call: Call,
+    object_id: ObjectId,
+    attributes: Attributes,
+    content: Content,
+    chosen_id: str = "",
 ) -> CreateObjectVersion:
     """Build the command that adds a version, and put the new version's id into the call's audit record.
 
     ``object_id`` must be spelled as it is stored.
     """
     payload, material = content
-    version_id = call.record.key_version = os.urandom(16).hex()
+    version_id = call.record.key_version = chosen_id or os.urandom(16).hex()
     return CreateObjectVersion(
         time_ms=serving.now_ms(),
         object_id=object_id,

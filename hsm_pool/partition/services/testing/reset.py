@@ -70,7 +70,8 @@ class Resets:
             InvalidField: A name is malformed, or a reset could not restore it.
             MHSMError: A name does not exist, or the baseline would be too large.
         """
-        vault_names, object_ids = list(map(checked_name, names.vaults)), list(map(_object_id, names.objects))
+        vault_names = list(map(checked_name, names.vaults))
+        versions = list(map(_version, names.objects))
         assignments = [
             (
                 values.principal_id(who),
@@ -84,7 +85,7 @@ class Resets:
             return
         state = _current_state(serving, call)
         items = list(
-            baseline.plan(state, vault_names, object_ids, assignments, custom, replace_all=names.replace)
+            baseline.plan(state, vault_names, versions, assignments, custom, replace_all=names.replace)
         )
         batches = list(_batches(items, lambda item: baseline.changes_for(state, item)))
         baseline.check_restorable(state, items)
@@ -148,6 +149,14 @@ class Resets:
 
 def _current_state(serving: Serving, call: Call) -> State:
     return serving.replica.read_all(roles.permitted(call.access(), lambda state: state), call.deadline)
+
+
+def _version(name: str) -> tuple[ObjectId, str]:
+    """Parse an object's name, which can end in /versions/ID."""
+    parts = name.split("/")
+    if len(parts) in {4, 6} and parts[-2] == "versions":
+        return _object_id("/".join(parts[:-2])), values.version_id(parts[-1], "objects")
+    return _object_id(name), ""
 
 
 def _object_id(name: str) -> ObjectId:

@@ -49,6 +49,7 @@ from hsm_pool.partition.pki import certificates as x509
 from hsm_pool.partition.pki.certificate_creation import NewCertificate
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
+from hsm_pool.partition.services.objects.versions import check_chosen_id
 from hsm_pool.partition.services.pipeline import mutations
 from hsm_pool.partition.services.pipeline.call import Call, ObjectReference
 from hsm_pool.partition.services.pipeline.mutations import Request
@@ -184,6 +185,7 @@ class Certificates:
             InvalidField: The policy is invalid or its issuer is unknown.
         """
         serving = self._partition.serving()
+        check_chosen_id(self._partition, certificate)
         generated: dict[KeyProperties, KeyMaterial] = {}
 
         def generate(policy: CertificatePolicy) -> KeyMaterial:
@@ -232,6 +234,7 @@ class Certificates:
         previous = mutations.stored_response(serving, call, call.access_to_object(certificate), request)
         if previous is not None:
             return previous
+        check_chosen_id(self._partition, certificate)
         imported = certificate_files.parse_import(
             value, password, keep_order=options.keep_order, now_ms=serving.now_ms()
         )
@@ -453,7 +456,7 @@ def _new(
     request: bytes = b"",
 ) -> NewCertificate:
     policy_enabled = certificate_requests.policy_attributes(options.policy).flag("enabled")
-    return NewCertificate(
+    new = NewCertificate(
         certificate.object_id,
         policy,
         material,
@@ -464,3 +467,4 @@ def _new(
         empty_tags=options.empty_tags,
         keep_order=options.keep_order,
     )
+    return replace(new, version_id=certificate.version_id or new.version_id)

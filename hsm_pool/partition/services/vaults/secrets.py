@@ -58,6 +58,7 @@ class Secrets:
         _check_value(value)
         content = SecretPayload(new.properties), SecretBytes(value)
         serving = self._partition.serving()
+        versions.check_chosen_id(self._partition, new.secret)
         response = versions.create(serving, call, new.secret, new.attributes, lambda: content, request)
         self._report_placeholder(call, new.secret, value)
         return response

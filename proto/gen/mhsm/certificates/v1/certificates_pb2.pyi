@@ -412,7 +412,9 @@ class CreateCertificateRequest(_message.Message):
     KEEP_ORDER_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """vaults/{vault}/certificates/{certificate}."""
+    """vaults/{vault}/certificates/{certificate}.
+    On a testing pool, the suffix /versions/{version} chooses the new version's ID.
+    """
     policy_json: _builtins.str
     """CertificatePolicy of the Key Vault REST API. Empty to use the certificate's current policy."""
     enabled: _builtins.bool
@@ -510,7 +512,9 @@ class ImportCertificateRequest(_message.Message):
     KEEP_ORDER_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """vaults/{vault}/certificates/{certificate}."""
+    """vaults/{vault}/certificates/{certificate}.
+    On a testing pool, the suffix /versions/{version} chooses the new version's ID.
+    """
     value: _builtins.bytes
     """A PFX, or PEM with the certificate and its private key; at most 64 KiB."""
     password: _builtins.str

@@ -453,7 +453,9 @@ class CreateKeyRequest(_message.Message):
     RELEASE_POLICY_FIELD_NUMBER: _builtins.int
     VAULT_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
-    """1-127 characters of 0-9 a-z A-Z and hyphen."""
+    """1-127 characters of 0-9 a-z A-Z and hyphen.
+    On a testing pool, the suffix /versions/{version} chooses the new version's ID.
+    """
     key_type: Global___KeyType.ValueType
     """Key type."""
     curve: Global___Curve.ValueType

@@ -202,7 +202,9 @@ class SetSecretRequest(_message.Message):
     TAGS_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """vaults/{vault}/secrets/{secret}."""
+    """vaults/{vault}/secrets/{secret}.
+    On a testing pool, the suffix /versions/{version} chooses the new version's ID.
+    """
     value: _builtins.bytes
     """At most 25 KiB; it may be empty."""
     content_type: _builtins.str

@@ -500,7 +500,9 @@ class SetBaselineRequest(_message.Message):
 
     @_builtins.property
     def objects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Each is keys/NAME or vaults/VAULT/KIND/NAME. Only an object's newest version is copied."""
+        """Each is keys/NAME or vaults/VAULT/KIND/NAME. Only one version is copied: the newest, unless the name ends
+        in /versions/ID.
+        """
 
     @_builtins.property
     def role_assignments(self) -> _containers.RepeatedCompositeFieldContainer[Global___Grant]:
