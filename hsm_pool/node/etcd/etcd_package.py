@@ -1,7 +1,7 @@
 """Gets etcd with Go, apt or a conda client. No package is installed, so no service starts.
 
-``python -m hsm_pool.node.etcd.etcd_package DIRECTORY`` writes the binary to DIRECTORY. ``mhsm setup`` writes
-it to the user's data directory.
+``python -m hsm_pool.node.etcd.etcd_package DIRECTORY [--build]`` writes the binary to DIRECTORY.
+``mhsm setup`` writes it to the user's data directory.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ CONDA_BUILDS = {
 _CONDA_CLIENTS = ("micromamba", "mamba", "conda")
 _CONDA_VARIABLES = ("MAMBA_EXE", "CONDA_EXE")
 """Variables that locate the conda client when it is a shell function and not on the PATH."""
-_RELEASE = "v3.6.17"
+RELEASE = "v3.6.17"
 """The supported release that is built with Go, or suggested for download."""
 _GO_MODULE = "go.etcd.io/etcd/server/v3"
 _GO_VARIABLES = {"GOSUMDB": "sum.golang.org", "GONOSUMDB": "none", "GOWORK": "off", "CGO_ENABLED": "0"}
@@ -49,18 +49,22 @@ class NotFetched(Exception):
     """No usable etcd could be fetched; the message gives the reason."""
 
 
-def fetch(binary: Path, on_progress: Callable[[str], None], *, build: bool = False) -> None:
-    """Write etcd to ``binary`` from the first source that has a usable one: Go, apt or conda-forge.
+def fetch(
+    binary: Path, on_progress: Callable[[str], None], *, build: bool = False, packages: bool = True
+) -> None:
+    """Write etcd to ``binary`` from the fastest source that has a usable one.
 
-    Go is tried only with ``build``. It is slow, but the packages are usually past etcd's end of support.
+    ``packages`` allows apt and conda-forge. ``build`` allows Go, which takes minutes but gives a newer etcd.
 
     Raises:
         NotFetched: No source provided a usable binary. The message says why each one failed.
         OSError: The destination cannot be written.
     """
-    sources = {"apt": _from_apt, "conda-forge": _from_conda}
-    if build and shutil.which("go"):
-        sources = {"Go": _from_go, **sources}
+    sources = {}
+    if packages:
+        sources = {"apt": _from_apt, "conda-forge": _from_conda}
+    if build:
+        sources["Go"] = _from_go
     reasons = []
     for name, source in sources.items():
         with tempfile.TemporaryDirectory(prefix="mhsm-etcd-") as directory:
@@ -68,8 +72,6 @@ def fetch(binary: Path, on_progress: Callable[[str], None], *, build: bool = Fal
                 install(source(Path(directory), on_progress), binary)
             except NotFetched as error:
                 reasons.append(f"{name}: {error}")
-                if source is _from_go:  # the fallback is an older etcd, so the user needs the reason
-                    on_progress(f"etcd was not built: {error}")
             else:
                 return
     raise NotFetched(f"no usable etcd could be fetched ({'; '.join(reasons)})")
@@ -82,14 +84,14 @@ def manual_steps() -> str:
         if command := _INSTALL_COMMANDS.get(platform.freedesktop_os_release()["ID"]):
             steps.append(f"as root, install your distribution's package: {command}")
     if architecture := _RELEASE_ARCHITECTURES.get(platform.machine()):
-        url = f"https://github.com/etcd-io/etcd/releases/download/{_RELEASE}"
-        archive = f"etcd-{_RELEASE}-linux-{architecture}.tar.gz"
+        url = f"https://github.com/etcd-io/etcd/releases/download/{RELEASE}"
+        archive = f"etcd-{RELEASE}-linux-{architecture}.tar.gz"
         steps += [
             f"without root, these commands verify etcd's own release and unpack it as {user_binary()}:",
             f"curl -fL -O {url}/{archive} -O {url}/SHA256SUMS",
             f"mhsm setup --package {archive} --sha256 \"$(grep '{archive}$' SHA256SUMS | cut -c1-64)\"",
         ]
-    steps.append("or install Go and run mhsm setup again, or put etcd 3.4 or newer on the PATH")
+    steps.append("or install Go and run mhsm setup --build, or put etcd 3.4 or newer on the PATH")
     return "\n".join(steps)
 
 
@@ -114,11 +116,13 @@ def install(content: bytes, binary: Path) -> None:
 
 
 def _from_go(work: Path, on_progress: Callable[[str], None]) -> bytes:
-    on_progress(f"building etcd {_RELEASE} with Go, which can take minutes; mhsm setup --no-build skips this")
+    if shutil.which("go") is None:
+        raise NotFetched("go was not found")
+    on_progress(f"building etcd {RELEASE} with Go, which can take minutes")
     # go install rejects etcd's module because of its replace directives, so it is built as a dependency.
     for arguments in (
         ("mod", "init", "etcd-build"),
-        ("get", f"{_GO_MODULE}@{_RELEASE}"),
+        ("get", f"{_GO_MODULE}@{RELEASE}"),
         ("build", "-trimpath", "-o", "etcd", _GO_MODULE),
     ):
         if failure := _run(work, "go", *arguments, **_GO_VARIABLES):
@@ -208,8 +212,14 @@ def _run(work: Path, *command: str, **variables: str) -> str:
 
 def main() -> int:
     """Download the etcd binary into the directory that is given on the command line."""
+    build = "--build" in sys.argv[2:]
     try:
-        fetch(Path(sys.argv[1]) / "etcd", lambda line: print(f"setup: {line}", file=sys.stderr))
+        fetch(
+            Path(sys.argv[1]) / "etcd",
+            lambda line: print(f"setup: {line}", file=sys.stderr),
+            build=build,
+            packages=not build,
+        )
     except (NotFetched, OSError) as error:
         print(f"setup: {error}; put etcd 3.4 or newer on the PATH, and try again", file=sys.stderr)
         return 1

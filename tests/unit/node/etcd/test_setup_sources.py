@@ -131,31 +131,37 @@ def test_a_package_manager_is_named_only_where_it_has_etcd(
     assert "next: curl " in steps
 
 
-@pytest.mark.parametrize(
-    ("built", "options", "version"),
-    [(True, [], "3.6.17"), (True, ["--no-build"], "3.4.16"), (False, [], "3.4.16")],
-)
-def test_a_supported_build_is_preferred_to_an_old_package(
-    programs: Path, monkeypatch: pytest.MonkeyPatch, built: bool, options: list[str], version: str
-) -> None:
-    monkeypatch.setenv("GOSUMDB", "off")
-    conda_client(programs / "micromamba", GOOD)
-    if built:
-        program(programs / "built", etcd("3.6.17"))
+def go(programs: Path, binary: bytes) -> None:
+    program(programs / "built", binary)
     script = f'#!/bin/sh\n[ "$GOSUMDB" != off ] && {{ [ "$1" != build ] || cp {programs}/built etcd; }}\n'
     program(programs / "go", script.encode())
-    installed = json.loads(run("--json", *options).stdout)
-    assert installed["version"] == version
-    assert ("no longer supported" in installed["warning"]) == (version == "3.4.16")
 
 
-def test_the_reason_is_shown_if_a_built_etcd_is_unusable(programs: Path) -> None:
+def test_go_is_the_last_resort(programs: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("GOSUMDB", "off")
+    go(programs, etcd("3.6.17"))
+    assert run("--no-build").exit_code == 1
+    assert json.loads(run("--json").stdout)["version"] == "3.6.17"
+    assert run("--build").stdout.startswith(f"found {user_binary()}:")
+
+
+def test_a_package_comes_first_and_a_requested_build_does_not_replace_it(programs: Path) -> None:
     conda_client(programs / "micromamba", GOOD)
-    program(programs / "built", OLD)
-    program(programs / "go", f'#!/bin/sh\n[ "$1" != build ] || cp {programs}/built etcd\n'.encode())
-    result = run()
-    assert "etcd was not built: etcd 3.3.25 is too old" in result.stderr
+    go(programs, etcd("3.6.17"))
+    assert "3.4.16 is no longer supported" in run().stdout
+    assert f"mhsm up --etcd {user_binary()}-v3.6.17" in run("--build").output
+    again = json.loads(run("--build", "--json").stdout)
+    assert (again["version"], again["fetched"]) == ("3.6.17", False)
     assert user_binary().read_bytes() == GOOD
+
+
+def test_a_requested_build_does_not_fall_back_to_a_package(programs: Path) -> None:
+    conda_client(programs / "micromamba", GOOD)
+    assert "go was not found" in run("--build").stderr
+    go(programs, OLD)
+    assert "Go: etcd 3.3.25 is too old" in run("--build").stderr
+    assert run("--build", "--no-build").exit_code == 2
+    assert not user_binary().exists()
 
 
 def tar(files: dict[str, bytes], compression: str) -> bytes:
