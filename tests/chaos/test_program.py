@@ -111,6 +111,7 @@ def test_the_documented_pytest_test_fails_only_if_a_write_is_lost(machine, mutat
 def test_the_readmes_app_reaches_the_pool_at_its_production_url(machine):
     report = chaos(machine, "--program", "python app.py", *BRIEFLY)
     assert report["workloads"]["program"]["objects_compared"] == 1
+    assert report["program_requests"]["arrived"]
     assert "leaked secrets" not in report["not_checked"]
 
 

@@ -134,9 +134,9 @@ def test_the_pool_keeps_its_promises(
     print(f"\nreplay: {plan.command()}")
     result = run(plan, output=tmp_path, say=print)
     assert result.verdict is Verdict.VALID, "\n".join([*result.reasons, f"report: {tmp_path}"])
-    assert result.faults  # on a busy machine, recovering from one fault may take most of the time
+    assert result.faults_injected  # on a busy machine, recovering from one fault may take most of the time
     assert result.operations > 100
-    record_property(totals.PROPERTY, (len(result.faults), result.operations))
+    record_property(totals.PROPERTY, (result.faults_injected, result.operations))
     if plan.idle_seconds:
         assert result.periods_asleep
         assert result.details["writes"]["reads_after_idle"]

@@ -14,8 +14,8 @@ Clients reach the hosts from the bridge's namespace::
         subprocess.run(hosts.command(BRIDGE, ["mhsm", "status", "--data-dir", "/data/operator"]), check=True)
         hosts.heal()
 
-The kernel carries healthy links directly. A link that delays, holds back or corrupts traffic goes through a
-separate process, :mod:`hsm_pool.tools.chaos.relay`.
+The kernel carries healthy links directly. A link that drops, delays, holds back or corrupts traffic goes
+through a separate process, :mod:`hsm_pool.tools.chaos.relay`.
 """
 
 from __future__ import annotations
@@ -23,14 +23,17 @@ from __future__ import annotations
 import itertools
 import math
 import os
+import select
 import shutil
 import subprocess
 import sys
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
+from hsm_pool.node.supervision.process_facts import process_files
 from hsm_pool.tools.chaos import relay
 
 BRIDGE: Final = -1
@@ -122,6 +125,25 @@ class Hosts:
         """Return the PID of the process that holds the namespaces of a host or of the bridge."""
         return self._namespaces[host].process_id
 
+    def processes(self, host: int) -> dict[int, int]:
+        """Map the PID of each running daemon process on a host to its PID as the calling process sees it."""
+        children: defaultdict[int, list[int]] = defaultdict(list)
+        nested_ids: dict[int, list[bytes]] = {}
+        for process_id, status in process_files("status").items():
+            fields = {words[0]: words[1:] for words in map(bytes.split, status.splitlines()) if words}
+            if fields[b"State:"][0] != b"Z":
+                children[int(fields[b"PPid:"][0])].append(process_id)
+                nested_ids[process_id] = fields[b"NSpid:"]
+        # A sandboxed process has further PIDs, in namespaces below that of the host.
+        level = len(nested_ids[self.process_id(host)]) - 1
+        found = {}
+        pending = children[self.process_id(host)]
+        while pending:
+            process_id = pending.pop()
+            found[int(nested_ids[process_id][level])] = process_id
+            pending += children[process_id]
+        return found
+
     def command(self, host: int, arguments: Sequence[str]) -> list[str]:
         """Return the command line that runs a program on a simulated host or in the bridge's namespaces.
 
@@ -132,7 +154,7 @@ class Hosts:
 
     def cut(self, sender: int, receiver: int) -> None:
         """Drop traffic from sender to receiver until :meth:`heal`. The reverse direction still works."""
-        self._route(sender, receiver, _NOWHERE)
+        self._route_through_relay(sender, receiver, 0.0, destination=_NOWHERE)
 
     def delay(self, sender: int, receiver: int, seconds: float) -> None:
         """Delay all traffic from sender to receiver by ``seconds`` until :meth:`heal`."""
@@ -145,6 +167,14 @@ class Hosts:
     def corrupt(self, sender: int, receiver: int, one_in: int = 1) -> None:
         """Corrupt one in ``one_in`` TCP payloads, keeping their checksums valid, until :meth:`heal`."""
         self._route_through_relay(sender, receiver, 0.0, one_in)
+
+    def has_affected_traffic(self) -> bool:
+        """Return whether a frame was dropped, delayed or corrupted since the last :meth:`heal`."""
+        outputs = select.poll()
+        for started in self._relays:
+            assert started.stdout
+            outputs.register(started.stdout)
+        return any(events & select.POLLIN for _, events in outputs.poll(0))
 
     def heal(self) -> None:
         """Restore all links."""
@@ -178,9 +208,11 @@ class Hosts:
     def _join(self, sender: int, receiver: int) -> None:
         self._route(sender, receiver, _hardware_address(receiver))
 
-    def _route_through_relay(self, sender: int, receiver: int, late_seconds: float, one_in: int = 0) -> None:
+    def _route_through_relay(
+        self, sender: int, receiver: int, late_seconds: float, one_in: int = 0, destination: str = ""
+    ) -> None:
         own = _hardware_address(next(self._relay_numbers))
-        words = [own, _hardware_address(receiver), str(late_seconds), str(one_in)]
+        words = [own, destination or _hardware_address(receiver), str(late_seconds), str(one_in)]
         self._relays.append(_start(self.command(BRIDGE, [sys.executable, "-I", relay.__file__, *words])))
         self._route(sender, receiver, own)
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from hsm_pool.client import real_clock
-from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS, ActiveFault, Fault
+from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS, Fault, not_injected
 from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
@@ -54,7 +54,7 @@ class FaultInjector:
             fault = self._order.pop()
             if not (why := fault.missing(self._pool)):
                 return fault
-        return Fault(fault.name, fault.description, lambda *_: ActiveFault(f"{NO_VICTIMS}{why}"))
+        return Fault(fault.name, fault.description, lambda *_: not_injected(why))
 
     def inject(self) -> FaultRecord:
         """Inject and revert the next fault, then wait for the pool to recover, or raise RecoveryTimeout."""
@@ -68,18 +68,23 @@ class FaultInjector:
         """Inject the next fault and run the ``with`` block while it is active.
 
         Some faults, such as a paused process, last until they are reverted. Such a fault stays active for a
-        random time after the block ends, and is then reverted.
+        random time after the block ends, and is then reverted. If the fault's effect was not observed by
+        then, its record has no victims.
         """
         fault = self._next()
         began = self._now()
         active = fault.inject(self._pool, self._rng)
         record = FaultRecord(fault.name, active.victims, began)
         self.injected.append(record)
+        is_observed = False
         try:
             yield record
             if active.revert:
                 self._stop.wait(self._rng.uniform(*_DURATION_SECONDS))
+            is_observed = active.was_observed()
         finally:
+            if record.had_victims and not is_observed:
+                record.victims = f"{NO_VICTIMS}no effect was observed ({active.victims})"
             if active.revert:
                 active.revert()
         record.ended = self._now()

@@ -40,6 +40,7 @@ from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
 from mhsm.audit.v1 import audit_pb2
 
+SCOPE_PREFIX: Final = "/keys/mhsm-chaos-"
 _PERIOD_SECONDS: Final = 0.2
 _CALL_SECONDS: Final = 5.0
 _ASSIGNMENTS_MAX: Final = 10
@@ -53,7 +54,7 @@ def _guid() -> str:
 
 
 def _scope(assignment: str) -> str:
-    return f"/keys/mhsm-chaos-{assignment}"
+    return f"{SCOPE_PREFIX}{assignment}"
 
 
 @dataclass(slots=True)
@@ -115,6 +116,8 @@ class LostWrites:
         self._objects_compared = 0
         self._connections = ExitStack()
         self.not_checked: list[str] = []
+        self.why_unfinished = ""
+        """Why :meth:`check` gave up. ``not_checked`` also names writes that it never compares."""
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
@@ -193,6 +196,7 @@ class LostWrites:
                 break
         else:
             self.not_checked.append("acknowledged_writes_lost")
+            self.why_unfinished = "no audit log is complete"
             return []
         lost = [f"role assignment {name} is missing" for name in sorted(missing - log.deleted - log.replaced)]
         lost += [f"role assignment {name} was not deleted" for name in sorted(extra - log.replaced)]
@@ -228,12 +232,16 @@ class LostWrites:
         lost: dict[str, str] = {}
         with self._read_access():
             for name, written in expected.items():
-                with suppress(AccessError, Overloaded):
+                try:
                     for index, client in enumerate(self._pinned):
                         found = self._pool.retry_while_unavailable(partial(_read_object, client, name))
                         if difference := written.difference(*found):
                             lost[name] = f"partition {index}, {name}: {difference}"
                     self._objects_compared += 1
+                except AccessError:
+                    continue
+                except Overloaded:
+                    self.why_unfinished = "the pool throttled the checker's reads"
         if unread := len(expected) - self._objects_compared:
             self.not_checked.append(f"{unread} of the program's keys and secrets")
         # Another client or a scheduled purge may have changed an object since the log was read.

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.connection import Connection, load_connection
+from hsm_pool.node.supervision.process_facts import signal_descendant, supervisor_process_id
 from hsm_pool.tools import development_officers
 from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
@@ -62,24 +63,14 @@ class PoolOnHosts(PoolUnderTest):
     def _run(self, index: int, command: Sequence[str]) -> subprocess.CompletedProcess[str]:
         return subprocess.run(self.hosts.command(index, command), capture_output=True, text=True, check=False)
 
-    def send_signal(self, index: int, part: str, number: signal.Signals) -> int | None:
-        """Send a signal to the process named ``part`` on the simulated host ``index``.
-
-        Return the process's PID inside that host's namespace, or None if the signal could not be sent.
-        """
-        process_id = self.connection.partitions[index].process_ids.get(part)
-        return process_id if process_id and self._signal(index, process_id, number) else None
-
-    def signal_process(self, process_id: int, number: signal.Signals) -> bool:
-        """Signal a process that serves the whole pool. All such processes run on the first host."""
-        return self._signal(0, process_id, number)
-
-    def _signal(self, index: int, process_id: int, number: signal.Signals) -> bool:
-        return self._run(index, ["kill", f"-{number.value}", str(process_id)]).returncode == 0
-
-    def resume(self, stopped: Sequence[tuple[int, int]]) -> None:
-        for index, process_id in stopped:
-            self._signal(index, process_id, signal.SIGCONT)
+    def signal_on_node(self, index: int, process_id: int | None, number: signal.Signals, /) -> int | None:
+        """Translate the host's PIDs, because each simulated host has its own PID namespace."""
+        running = self.hosts.processes(index)
+        target = running.get(process_id or 0)
+        supervisor = running.get(supervisor_process_id(self._machine(index)) or 0)
+        if target and signal_descendant(target, number, supervisor):
+            return target
+        return None
 
     def fabric(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run the fabric controller's command-line tool with ``arguments`` on the first simulated host."""

@@ -2,7 +2,8 @@
 
 This standalone program runs in the bridge namespace of :mod:`hsm_pool.tools.chaos.hosts`. It receives frames
 sent to its own MAC address and forwards them in order to the receiver. When its standard input closes, it
-forwards any queued frames and exits.
+forwards any queued frames and exits. It prints one line when it is ready, and another at the first frame that
+it affects.
 
 The kernel leaves checksums and segmentation to the network device, but virtual devices skip that work, so a
 captured frame may be oversized or lack its checksum. Each frame is therefore relayed with the header that
@@ -44,6 +45,7 @@ def relay(own: bytes, receiver: bytes, late_seconds: float, one_in: int) -> None
     waiting: deque[tuple[float, bytes]] = deque()
     waiting_bytes = with_data = 0
     ended = False
+    has_reported = False
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0) as link:
         link.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)
         link.bind((DEVICE, _ALL_PROTOCOLS))
@@ -66,6 +68,9 @@ def relay(own: bytes, receiver: bytes, late_seconds: float, one_in: int) -> None
             if one_in and (other := corrupt(frame)) != frame:
                 with_data += 1
                 frame = frame if with_data % one_in else other
+            if not has_reported and with_data >= one_in:
+                has_reported = True
+                print(flush=True)
             frame = vnet_header + receiver + own + frame[2 * _ADDRESS :]
             waiting.append((time.monotonic() + late_seconds, frame))
             waiting_bytes += len(frame)

@@ -124,7 +124,7 @@ def _card(title: str, content: str, note: str = "") -> str:
 
 
 def _figures(document: dict[str, Any]) -> str:
-    """Return HTML cards with the number of violations of each kind, and of a program's successful runs."""
+    """Return HTML cards with the number of violations of each kind, and of a program's runs and requests."""
     figures = [
         (name.replace("_", " ").capitalize(), count_text(document, name), _tone(document, name))
         for name in _FIGURES
@@ -132,6 +132,11 @@ def _figures(document: dict[str, Any]) -> str:
     if runs := document["workloads"].get("program", {}).get("runs", 0):
         passed = f"{runs - document['failed_programs']} of {runs}"
         figures.append(("Program runs with exit code 0", passed, _tone(document, "failed_programs")))
+    if requests := document["program_requests"]:
+        share = f"{requests['during_faults']:,} of {requests['arrived']:,}"
+        if requests["gaps"]:
+            share = f"at least {share}"
+        figures.append(("Requests during a fault", share, "good" if requests["during_faults"] else "warn"))
     cards = "".join(
         f'<div class="card {tone}"><dt>{name}</dt><dd>{text}</dd></div>' for name, text, tone in figures
     )

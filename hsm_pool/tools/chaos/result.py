@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,6 +12,7 @@ from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS
 from hsm_pool.tools.chaos.observations import Observations, percentile
 from hsm_pool.tools.chaos.plan import Plan
+from hsm_pool.tools.chaos.workloads.program import FailedRun
 
 Timing = Literal["before", "during", "end"]
 """When a fault begins, relative to an idle period."""
@@ -41,7 +43,29 @@ class FaultRecord:
 
     @property
     def had_victims(self) -> bool:
+        """False if the fault could not be injected, or if it ended without an observed effect."""
         return not self.victims.startswith(NO_VICTIMS)
+
+    def overlaps(self, began: float, ended: float) -> bool:
+        """Return whether a period overlaps the time from this fault until the pool's recovery."""
+        return self.had_victims and self.began <= ended and began <= (self.recovered or math.inf)
+
+
+@dataclass(slots=True)
+class Arrivals:
+    """The number of a program's requests that reached the pool."""
+
+    total: int = 0
+    during_faults: int = 0
+    gaps: list[str] = field(default_factory=list)
+    """Why the counts may be too low."""
+
+    @property
+    def summary(self) -> str:
+        text = f"{self.total:,} arrived, {self.during_faults:,} during a fault"
+        if self.gaps:
+            return f"at least {text} ({self.gaps[0]})"
+        return text
 
 
 @dataclass(slots=True)
@@ -110,6 +134,9 @@ class Result:
     """The checks that the plan includes but that did not run."""
     pool: Path | None = None
     """The data directory of the pool, unless it was temporary."""
+    arrivals: Arrivals | None = None
+    """None if the run had no program, or ended before its requests could be counted."""
+    failed_run: FailedRun | None = None
 
     @property
     def faults_injected(self) -> int:
@@ -123,6 +150,10 @@ class Result:
             names.append("idle_periods_asleep")
         if not self.faults_injected:
             names.append("recovery from faults")
+        else:
+            names += [f"recovery from {name}" for name in never_observed(self.faults)]
+            if self.arrivals and not self.arrivals.during_faults:
+                names.append("the program's requests during a fault")
         return list(dict.fromkeys([*names, *self.incomplete]))
 
     @property
@@ -144,6 +175,51 @@ class Result:
             return f"{text}, {len(self.idle_periods)} idle periods ({self.periods_asleep} asleep)"
         return text
 
+    def _faults_during(self, run: FailedRun) -> list[int]:
+        """Return the faults' numbers in the report, which count from 1."""
+        return [number for number, fault in enumerate(self.faults, 1) if fault.overlaps(run.began, run.ended)]
+
+    @property
+    def failed_run_summary(self) -> str:
+        """When the program failed, in the terminal's times, and during which faults; "" if it did not."""
+        run = self.failed_run
+        if not run:
+            return ""
+        began = self.start_seconds + run.began
+        ended = self.start_seconds + run.ended
+        text = f"run {run.number} of the program began at {began:.1f} s and failed at {ended:.1f} s"
+        earlier = {
+            number: f"fault {number} ({fault.name}, {fault.victims})"
+            for number, fault in enumerate(self.faults, 1)
+            if fault.had_victims and fault.began <= run.ended
+        }
+        if during := self._faults_during(run):
+            return f"{text}, during {' and '.join(earlier[number] for number in during)}"
+        if earlier:
+            return f"{text}, after the pool had recovered from {earlier[max(earlier)]}"
+        return f"{text}, before any fault"
+
+    def _program_fields(self) -> dict[str, Any]:
+        fields: dict[str, Any] = {"program_requests": None, "failed_run": None}
+        if arrivals := self.arrivals:
+            fields["program_requests"] = {
+                "arrived": arrivals.total,
+                "during_faults": arrivals.during_faults,
+                "gaps": arrivals.gaps,
+            }
+        if run := self.failed_run:
+            fields["failed_run"] = {
+                "number": run.number,
+                "exit_code": run.exit_code,
+                "began_seconds": round(run.began, 2),
+                "ended_seconds": round(run.ended, 2),
+                "faults": [
+                    {"number": number, "fault": self.faults[number - 1].name}
+                    for number in self._faults_during(run)
+                ],
+            }
+        return fields
+
     def as_document(self) -> dict[str, Any]:
         """Return the run's summary as a dict, which ``mhsm chaos --json`` prints as its last line."""
         seen = self.observations
@@ -152,6 +228,7 @@ class Result:
             "verdict": self.verdict.value,
             "operations": self.operations,
             "faults": self.faults_injected,
+            "faults_without_effect": len(self.faults) - self.faults_injected,
             "idle_periods": len(self.idle_periods),
             "idle_periods_asleep": self.periods_asleep,
             "acknowledged_writes_lost": self.findings.get("lost write", 0),
@@ -160,6 +237,7 @@ class Result:
             "unexpected_refusals": self.findings.get("unexpected refusal", 0),
             "broken_invariants": self.findings.get("broken invariant", 0),
             "failed_programs": self.findings.get("failed program", 0),
+            **self._program_fields(),
             "not_checked": self.not_checked,
             "reasons": self.reasons,
             "seconds": round(seen.now(), 1),
@@ -185,6 +263,11 @@ class Result:
             "skipped_faults": self.skipped,
             "files": self.files,
         }
+
+
+def never_observed(faults: Collection[FaultRecord]) -> list[str]:
+    """Return the kinds of fault that were tried, but never had an observed effect."""
+    return sorted({fault.name for fault in faults} - {fault.name for fault in faults if fault.had_victims})
 
 
 def count_text(document: Mapping[str, Any], name: str) -> str:

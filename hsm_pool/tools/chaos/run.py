@@ -10,15 +10,17 @@ import threading
 import time
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.connection import NoConnection
 from hsm_pool.client.region_pair import RegionPair, is_region
-from hsm_pool.errors import MHSMError
+from hsm_pool.common import timestamps
+from hsm_pool.errors import AccessError, MHSMError
 from hsm_pool.tools.chaos import own_disk
+from hsm_pool.tools.chaos.arrivals import count_arrivals
 from hsm_pool.tools.chaos.checkers import convergence
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.faults import FAULTS
@@ -34,10 +36,11 @@ from hsm_pool.tools.chaos.observations import GAP_KINDS, Findings, Observations
 from hsm_pool.tools.chaos.on_hosts import pool_on_hosts
 from hsm_pool.tools.chaos.own_disk import OwnDisk
 from hsm_pool.tools.chaos.plan import ALL, REGION_FAULTS, Plan, PlanRefused
-from hsm_pool.tools.chaos.result import FaultRecord, Result
+from hsm_pool.tools.chaos.result import Arrivals, FaultRecord, Result
 from hsm_pool.tools.chaos.under_test import PoolUnderTest, RecoveryTimeout
 from hsm_pool.tools.chaos.watch import Watch
 from hsm_pool.tools.chaos.workloads import WORKLOADS
+from hsm_pool.tools.chaos.workloads.program import Program
 from hsm_pool.tools.chaos.workloads.recorded import RecordedWorkload
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext, is_rejection
 from hsm_pool.tools.chaos.workloads.writes import Writes
@@ -88,6 +91,8 @@ def run(
         result = _Run(plan, target, say, pool).result(output)
     if began is not None:
         result.start_seconds = result.observations.began - began
+    if result.failed_run:
+        result.reasons.append(result.failed_run_summary)
     if output:
         from hsm_pool.tools.chaos import report
 
@@ -126,6 +131,16 @@ def _temporary_pool(plan: Plan, say: Say) -> Iterator[PoolUnderTest]:
         finally:
             if disk:
                 disk.unmount()
+
+
+@contextmanager
+def _unless_rejected() -> Iterator[None]:
+    """Leave the block if the pool denies or rejects a request. Other errors propagate."""
+    try:
+        yield
+    except MHSMError as error:
+        if not (isinstance(error, AccessError) or is_rejection(error)):
+            raise
 
 
 class _Run:
@@ -170,6 +185,7 @@ class _Run:
         """Tracebacks from workers. These are bugs in the harness, not in the pool."""
         self._inconclusive: list[str] = []
         self._is_left_broken = False
+        self._arrivals: Arrivals | None = None
         self._lost_writes = LostWrites(pool, self._gate)
         self._incomplete = ["acknowledged_writes_lost", "stale_operations", "broken_invariants"]
         """The checks that did not run. These three are complete only after the final checks."""
@@ -197,15 +213,17 @@ class _Run:
                 stack.enter_context(Watch(region, self._observations, self._findings, self._gate))
                 for region in self._pool.regions()
             ]
+            since = timestamps.now()
             self._under_load(faults)
             if not self._is_left_broken:
-                self._finish(invariants)
+                self._finish(invariants, since)
         self._worker_errors += [error for watch in watches for error in watch.errors]
         details = {name: each.report() for name, each in zip(self._names, self._workloads, strict=True)}
         if self._plan.program:
             details["program"].update(self._lost_writes.report())
             if not details["program"]["runs"]:
                 self._inconclusive.append("the program did not run")
+        program = next((each for each in self._workloads if isinstance(each, Program)), None)
         files = self._write_histories(output) if output else []
         verdict = self._verdict()
         return Result(
@@ -223,6 +241,8 @@ class _Run:
             idle_periods=self._idle.records,
             incomplete=self._incomplete,
             pool=self._existing,
+            arrivals=self._arrivals,
+            failed_run=program.failed_run if program else None,
         )
 
     def _write_histories(self, directory: Path) -> list[str]:
@@ -245,8 +265,24 @@ class _Run:
         if self._findings.counts:
             return Verdict.INVALID
         self._inconclusive += filter(None, (workload.why_inconclusive() for workload in self._workloads))
-        injected = {fault.name for fault in self._injected if not fault.victims.startswith(NO_VICTIMS)}
-        if self._plan.needs_regions and injected.isdisjoint(REGION_FAULTS):
+        for workload in self._workloads:
+            if workload.has_unresolved_write:
+                self._inconclusive.append(
+                    f"the outcome of a write of the workload {workload.name} is unknown"
+                )
+        if reason := self._lost_writes.why_unfinished:
+            self._inconclusive.append(f"the check for lost writes did not finish: {reason}")
+        if self._arrivals and not self._arrivals.total:
+            self._inconclusive.append(
+                "no request of the program arrived at the pool; check for skipped tests, mocks, "
+                "other endpoints and ignored errors"
+            )
+        injected = {fault.name for fault in self._injected if fault.had_victims}
+        if self._injected and not injected:
+            self._inconclusive.append("no fault had an observed effect")
+        elif self._plan.faults and not injected:
+            self._inconclusive.append("the load ended before the first fault")
+        elif self._plan.needs_regions and injected.isdisjoint(REGION_FAULTS):
             self._inconclusive.append("no fault of a region or of the link was injected")
         return Verdict.UNKNOWN if self._worker_errors or self._inconclusive else Verdict.VALID
 
@@ -289,7 +325,7 @@ class _Run:
         except (_TooLittleLoad, LoadNotPaused) as error:
             self._inconclusive.append(str(error))
         except (RuntimeError, MHSMError) as error:  # still report what was observed so far
-            self._inconclusive.append(f"a fault could not be reverted: {error}")
+            self._inconclusive.append(f"a fault failed or could not be reverted: {error}")
             self._is_left_broken = True
         finally:
             self._observations.load_ended = self._observations.now()
@@ -373,6 +409,9 @@ class _Run:
             self._findings.add("broken invariant", str(error))
 
     def _report_fault(self, fault: FaultRecord) -> None:
+        if not fault.had_victims:
+            self._say(f"{fault.name} does not count: {fault.victims.removeprefix(NO_VICTIMS)}")
+            return
         kinds = filter(self._observations.has_succeeded, GAP_KINDS)
         gaps = {kind: self._observations.longest_gap_ms(kind, fault.began) / 1000 for kind in kinds}
         waits = ", ".join(f"no {kind} for {gap:.1f} s" for kind, gap in gaps.items() if gap)
@@ -385,10 +424,15 @@ class _Run:
             )
         )
 
-    def _finish(self, invariants: Invariants) -> None:
+    def _finish(self, invariants: Invariants, since: str) -> None:
         self._say("running the final checks")
         try:
             self._pool.wait_for_all_regions()
+            if self._plan.program:  # first, because the final checks send requests too
+                epoch = time.time() - self._observations.now()
+                self._arrivals = count_arrivals(
+                    self._pool, since, self._injected, epoch, beside_workloads=not self._is_program_only
+                )
             for workload in self._workloads:
                 workload.finish()
             if self._plan.program:
@@ -410,17 +454,27 @@ class _Run:
         """Check the attributes and secrecy of keys, now that the program can no longer see such keys.
 
         Only lost writes count: the program or its seed may have left a policy that rejects these requests.
+        That is reported as not checked.
+
+        Raises:
+            MHSMError: The check failed for another reason.
         """
         findings = Findings(threading.Event())
         context = replace(self._context, observations=Observations(), findings=findings)
         rng = random.Random(0)  # noqa: S311 - fixed, so that it always includes each kind of write
-        with suppress(MHSMError):
-            invariants.import_known_key()
-        with closing(Writes(context)) as writes, suppress(MHSMError):
+        with _unless_rejected():
+            self._pool.retry_while_unavailable(invariants.import_known_key)
+        is_compared = False
+        with closing(Writes(context)) as writes, _unless_rejected():
             writes.prepare()
             for _ in range(_KEY_WRITE_STEPS):
-                writes.step(0, rng)
+                self._pool.retry_while_unavailable(lambda: writes.step(0, rng))
             writes.finish()
+            is_compared = bool(writes.created)
+        if writes.has_unresolved_write:
+            self._inconclusive.append("the outcome of a write of the final checks is unknown")
+        if not is_compared:
+            invariants.not_checked.append("key attributes and signatures")
         for text in findings.texts:
             if text.startswith("lost write: "):
                 self._findings.add("lost write", text.removeprefix("lost write: "))

@@ -43,6 +43,7 @@ def timeline(result: Result) -> str:
         *_latency_lane(result, x, latency),
         *_availability_lane(result, x, available),
         *_serving_lane(result, x, serving),
+        *_failed_run(result, x, bottom),
     ]
     start = result.start_seconds
     steps = (factor * 10**power for power in range(9) for factor in (1, 2, 5))
@@ -66,6 +67,8 @@ def _faults(result: Result, x: Scale, seconds: float, bottom: int) -> list[str]:
     """Draw a band for each fault, with its number in the report's table, and its name if there is room."""
     drawn, free = [], [0.0] * _LABEL_ROWS
     for number, fault in enumerate(result.faults, start=1):
+        if not fault.had_victims:
+            continue
         left = x(fault.began)
         width = max(1.0, x(fault.recovered or seconds) - left)
         outcome = (
@@ -87,6 +90,23 @@ def _faults(result: Result, x: Scale, seconds: float, bottom: int) -> list[str]:
         place = f'x="{_WIDTH}" text-anchor="end"' if free[row] > _WIDTH else f'x="{left + 2:.1f}"'
         drawn.append(f'<text class="label" {place} y="{_ROW * (row + 2) - 2}">{escape(label)}</text>')
     return drawn
+
+
+def _failed_run(result: Result, x: Scale, bottom: int) -> list[str]:
+    """Draw a bar for the duration of the program's failed run, and a line across all lanes at its end."""
+    run = result.failed_run
+    if not run:
+        return []
+    left = x(run.began)
+    right = x(run.ended)
+    top = _ROW * (_LABEL_ROWS + 1) + 4
+    return [
+        f'<g class="bad"><title>{escape(result.failed_run_summary)}</title>',
+        f'<rect class="outage" x="{left}" y="{top}" width="{right - left:.1f}" height="6"/>',
+        f'<rect class="outage" x="{right}" y="{top}" width="2" height="{bottom - top}"/>',
+        f'<text class="legend" x="{left - 4:.1f}" y="{top + 7}" text-anchor="end">',
+        f"run {run.number} failed</text></g>",
+    ]
 
 
 def _axis_label(y: float, text: str) -> list[str]:

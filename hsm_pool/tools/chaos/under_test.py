@@ -86,8 +86,16 @@ class PoolUnderTest:
         """
         if index not in range(-len(PARTITIONS), len(PARTITIONS)):  # released programs may count from the end
             raise ValueError(f"partition must be 0, 1 or 2, got {index!r}")
-        process_id = self.connection.partitions[index].process_ids.get(part)
-        return process_id if process_id and self.signal_process(process_id, number) else None
+        return self.signal_on_node(index, self.connection.partitions[index].process_ids.get(part), number)
+
+    def signal_on_node(self, _index: int, process_id: int | None, number: signal.Signals, /) -> int | None:
+        """Signal the process that has ``process_id`` on a node's machine.
+
+        Return its PID as the calling process sees it, or None if it is not running.
+        """
+        if process_id and is_running(process_id) and self.signal_process(process_id, number):
+            return process_id
+        return None
 
     def signal_process(self, process_id: int, number: signal.Signals) -> bool:
         """Signal a process only if it belongs to this pool, and return whether the signal was sent."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import Final
 
+from hsm_pool.tools.chaos.faults.effects import clock_is_shifted
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.moved_clock import clock_of
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
@@ -18,7 +19,9 @@ def _jump(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     assert clock
     clock.move(milliseconds, index)
     return ActiveFault(
-        f"the clock of partition {index}, by {milliseconds / 1000:+g} s", lambda: clock.move(0, index)
+        f"the clock of partition {index}, by {milliseconds / 1000:+g} s",
+        lambda: clock.move(0, index),
+        was_observed=lambda: clock_is_shifted(pool, index, milliseconds / 1000),
     )
 
 

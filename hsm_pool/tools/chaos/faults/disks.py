@@ -8,13 +8,15 @@ import resource
 import shutil
 import signal
 import subprocess
+import tempfile
 import time
 from pathlib import Path
 from typing import Final
 
 from hsm_pool.client import real_clock
 from hsm_pool.partition.core.cluster.membership import ADMISSION_MS, ADMISSIONS_AT_ONCE
-from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
+from hsm_pool.tools.chaos.faults.effects import cannot_write, have_exited
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.own_disk import own_disk_of
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest
 from hsm_pool.tools.operator_command import start_existing
@@ -23,6 +25,8 @@ _REPLACE_TRIES: Final = 5
 _ADMISSION_SECONDS: Final = ADMISSION_MS / 1000
 _FIRST_PAGES_BYTES: Final = 2 * 4096
 _STRACE: Final = "strace"
+_TRACE_BYTES_MAX: Final = 64 * 1024
+_FULL_BELOW_BYTES: Final = 1024 * 1024
 _FREE_BYTES: Final = 64 * 1024
 """Space left free on a "full" disk, since a real disk is never full to the last byte."""
 
@@ -32,9 +36,12 @@ def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     index = rng.choice(PARTITIONS)
     process_id = pool.connection.partitions[index].process_ids["partition"]
     if process_id is None:
-        return ActiveFault(f"partition {index}: not running")
-    before = resource.prlimit(process_id, resource.RLIMIT_FSIZE)
-    resource.prlimit(process_id, resource.RLIMIT_FSIZE, (1, before[1]))
+        return not_injected(f"partition {index} is not running")
+    try:
+        before = resource.prlimit(process_id, resource.RLIMIT_FSIZE)
+        resource.prlimit(process_id, resource.RLIMIT_FSIZE, (1, before[1]))
+    except (ProcessLookupError, PermissionError) as error:
+        return not_injected(f"the limits of partition {index} cannot be changed: {error.strerror}")
 
     def end() -> None:
         try:
@@ -42,7 +49,7 @@ def _failing_writes(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
         except ProcessLookupError:
             return  # it ended meanwhile, and the new one has no such limit
 
-    return ActiveFault(f"partition {index}", end)
+    return ActiveFault(f"partition {index}", end, was_observed=lambda: cannot_write(pool, index))
 
 
 def _failing_sync(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
@@ -50,20 +57,25 @@ def _failing_sync(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     index = rng.choice(PARTITIONS)
     process_id = pool.connection.partitions[index].process_ids["store_member"]
     if process_id is None:
-        return ActiveFault(f"store member {index}: not running")
+        return not_injected(f"store member {index} is not running")
     calls = "fsync,fdatasync"
-    command = [_STRACE, "-f", "-qq", "-o", os.devnull, "-e", f"trace={calls}"]
+    command = [_STRACE, "-f", "-qq", "-e", "signal=none", "-e", f"trace={calls}"]
+    trace = tempfile.TemporaryFile()  # noqa: SIM115 - closed when the fault ends
     tracer = subprocess.Popen(
         [*command, "-e", f"inject={calls}:error=EIO:when=1", "-p", str(process_id)],
         stdout=subprocess.DEVNULL,
-        stderr=subprocess.DEVNULL,
+        stderr=trace,
     )
 
     def end() -> None:
         tracer.send_signal(signal.SIGINT)  # detaches strace from the member
         tracer.wait()
+        trace.close()
 
-    return ActiveFault(f"store member {index}", end)
+    def has_failed() -> bool:
+        return b"(INJECTED)" in os.pread(trace.fileno(), _TRACE_BYTES_MAX, 0)
+
+    return ActiveFault(f"store member {index}", end, was_observed=has_failed)
 
 
 def _needs_local_processes(pool: PoolUnderTest) -> str:
@@ -82,10 +94,15 @@ def _lose_disk(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """Delete the data of a partition and its etcd member. The partition is replaced when the fault ends."""
     index = rng.choice(_replaceable(pool) or PARTITIONS)
     node = Path(pool.connection.partitions[index].data_directory)
-    pool.send_signal(index, "node_agent", signal.SIGKILL)
-    for name in ("partition", "store"):
-        _empty(node / name)
-    return ActiveFault(f"the disk of partition {index}", lambda: _replace(pool, index))
+    agent = pool.send_signal(index, "node_agent", signal.SIGKILL)
+    if agent is None:
+        return not_injected(f"node agent {index} is not running")
+    deleted = sum(_empty(node / name) for name in ("partition", "store"))
+    return ActiveFault(
+        f"the disk of partition {index}",
+        lambda: _replace(pool, index),
+        was_observed=lambda: deleted > 0 and have_exited([agent]),
+    )
 
 
 def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
@@ -98,12 +115,18 @@ def _flip_store(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     """
     index = rng.choice(_replaceable(pool) or PARTITIONS)
     table = Path(pool.connection.partitions[index].data_directory) / "store" / "member" / "snap" / "db"
-    pool.send_signal(index, "node_agent", signal.SIGKILL)
+    agent = pool.send_signal(index, "node_agent", signal.SIGKILL)
+    if agent is None:
+        return not_injected(f"node agent {index} is not running")
     with table.open("r+b") as file:
         for position in range(0, _FIRST_PAGES_BYTES, 16):
             file.seek(position)
             file.write(rng.randbytes(8))
-    return ActiveFault(f"the database of store member {index}", lambda: _replace(pool, index))
+    return ActiveFault(
+        f"the database of store member {index}",
+        lambda: _replace(pool, index),
+        was_observed=lambda: have_exited([agent]),
+    )
 
 
 def _replaceable(pool: PoolUnderTest) -> list[int]:
@@ -119,13 +142,16 @@ def _needs_replaceable_partition(pool: PoolUnderTest) -> str:
     return "" if _replaceable(pool) else "every partition has reached its replacement rate limit"
 
 
-def _empty(directory: Path) -> None:
-    """Delete a directory's contents, tolerating concurrent writers."""
+def _empty(directory: Path) -> int:
+    """Delete a directory's contents, tolerating concurrent writers. Return how many entries are gone."""
+    deleted = 0
     for entry in directory.iterdir():
         if entry.is_dir():
             shutil.rmtree(entry, ignore_errors=True)
         else:
             entry.unlink(missing_ok=True)
+        deleted += not entry.exists()
+    return deleted
 
 
 def _replace(pool: PoolUnderTest, index: int) -> None:
@@ -157,7 +183,16 @@ def _full_disk(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
         filler.unlink()
         os.sync()  # otherwise a later power cut would restore the file
 
-    return ActiveFault("the disk of all partitions", end)
+    left = os.statvfs(pool.directory)
+
+    def was_full() -> bool:
+        blocks = left.f_bavail
+        owner = Path(pool.connection.partitions[0].data_directory, "audit").stat().st_uid
+        if owner == 0:  # root may also use the reserved blocks
+            blocks = left.f_bfree
+        return blocks * left.f_frsize < _FULL_BELOW_BYTES
+
+    return ActiveFault("the disk of all partitions", end, was_observed=was_full)
 
 
 def _power_cut(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
@@ -165,6 +200,7 @@ def _power_cut(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     disk = own_disk_of(pool.directory)
     assert disk
     connection = pool.connection  # nothing can be read afterwards
+    processes = pool.processes()
     disk.lose_power()
     pool.power_cuts.append(real_clock.monotonic())
     pool.kill_supervisor(connection)
@@ -173,7 +209,7 @@ def _power_cut(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
         disk.mount_again()
         start_existing(pool.directory)
 
-    return ActiveFault("the whole machine", end)
+    return ActiveFault("the whole machine", end, was_observed=lambda: have_exited(processes))
 
 
 def _needs_own_disk(pool: PoolUnderTest) -> str:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
 NO_VICTIMS: Final = "nothing: "
-"""Begins the victims of a fault that could not be injected when its turn came."""
+"""Begins the victims of a fault that could not be injected, or whose effect was not observed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +19,12 @@ class ActiveFault:
     """Human-readable description of the affected components."""
     revert: Callable[[], object] | None = None
     """Reverts the fault. None for an instantaneous fault, such as a kill."""
+    was_observed: Callable[[], bool] = field(kw_only=True)
+    """Returns whether the fault has taken effect. It is called once, before ``revert``."""
+
+
+def not_injected(reason: str) -> ActiveFault:
+    return ActiveFault(f"{NO_VICTIMS}{reason}", was_observed=lambda: False)
 
 
 def no_prerequisites(_: PoolUnderTest) -> str:

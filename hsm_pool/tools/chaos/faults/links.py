@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from typing import Final
 
+from hsm_pool.tools.chaos.faults.effects import have_exited
 from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
 from hsm_pool.tools.chaos.hosts import BRIDGE
 from hsm_pool.tools.chaos.on_hosts import PoolOnHosts
@@ -24,7 +25,7 @@ def _cut_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     assert isinstance(pool, PoolOnHosts)
     sender, receiver = rng.sample(PARTITIONS, 2)
     pool.hosts.cut(sender, receiver)
-    return ActiveFault(_link(sender, receiver), pool.hosts.heal)
+    return _link_fault(pool, _link(sender, receiver))
 
 
 def _slow_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
@@ -32,7 +33,7 @@ def _slow_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     sender, receiver = rng.sample(tuple(_ENDS), 2)
     seconds = rng.uniform(*_LATE_SECONDS)
     pool.hosts.delay(sender, receiver, seconds)
-    return ActiveFault(f"{_link(sender, receiver)}, {seconds * 1000:.0f} ms", pool.hosts.heal)
+    return _link_fault(pool, f"{_link(sender, receiver)}, {seconds * 1000:.0f} ms")
 
 
 def _stalled_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
@@ -40,14 +41,18 @@ def _stalled_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     assert isinstance(pool, PoolOnHosts)
     sender, receiver = rng.sample(tuple(_ENDS), 2)
     pool.hosts.stall(sender, receiver)
-    return ActiveFault(_link(sender, receiver), pool.hosts.heal)
+    return _link_fault(pool, _link(sender, receiver))
 
 
 def _corrupted_link(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     assert isinstance(pool, PoolOnHosts)
     sender, receiver = rng.sample(tuple(_ENDS), 2)
     pool.hosts.corrupt(sender, receiver, _CORRUPTED_ONE_IN)
-    return ActiveFault(_link(sender, receiver), pool.hosts.heal)
+    return _link_fault(pool, _link(sender, receiver))
+
+
+def _link_fault(pool: PoolOnHosts, victims: str) -> ActiveFault:
+    return ActiveFault(victims, pool.hosts.heal, was_observed=pool.hosts.has_affected_traffic)
 
 
 def _link(sender: int, receiver: int) -> str:
@@ -62,19 +67,20 @@ def _isolate(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
         if other != index:
             pool.hosts.cut(index, other)
             pool.hosts.cut(other, index)
-    return ActiveFault(f"host {index}", pool.hosts.heal)
+    return _link_fault(pool, f"host {index}")
 
 
 def _power_off(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     assert isinstance(pool, PoolOnHosts)
     index = rng.choice(PARTITIONS)
+    processes = list(pool.hosts.processes(index).values())
     pool.hosts.power_off(index)
 
     def end() -> None:
         pool.hosts.power_on(index)
         pool.start(index)
 
-    return ActiveFault(f"host {index}", end)
+    return ActiveFault(f"host {index}", end, was_observed=lambda: have_exited(processes))
 
 
 LINKS = (

@@ -10,7 +10,8 @@ from typing import Final
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.client.region_pair import RegionPair, region_directories
 from hsm_pool.node.supervision.process_facts import process_files
-from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS, ActiveFault, Fault
+from hsm_pool.tools.chaos.faults.effects import have_exited
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.faults.signals import pause
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PARTS, PoolUnderTest
 
@@ -25,14 +26,18 @@ def _files(pool: PoolUnderTest) -> RegionFiles:
 def _kill_region(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     name, directory = rng.choice(list(region_directories(pool.directory).items()))
     files = _files(pool)
+    partitions = PoolUnderTest(directory).connection.partitions
+    processes = [entry.process_ids.get("partition") for entry in partitions]
     files.stop(directory)
-    return ActiveFault(name, partial(files.start, directory))
+    return ActiveFault(name, partial(files.start, directory), was_observed=partial(have_exited, processes))
 
 
 def _cut_link(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     files = _files(pool)
     files.set_link(cut=True)
-    return ActiveFault("the link", partial(files.set_link, cut=False))
+    return ActiveFault(
+        "the link", partial(files.set_link, cut=False), was_observed=lambda: files.report().is_cut
+    )
 
 
 def _kill_link(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
@@ -41,17 +46,20 @@ def _kill_link(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     for process_id, command in process_files("cmdline").items():
         is_link = arguments in command.decode(errors="replace").lower()
         if is_link and PoolUnderTest(files.first_pool).signal_process(process_id, signal.SIGKILL):
-            return ActiveFault("the link")
-    return ActiveFault(f"{NO_VICTIMS}the link is not running")
+            return ActiveFault("the link", was_observed=partial(have_exited, [process_id]))
+    return not_injected("the link is not running")
 
 
 def _lag(pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     def set_lag(duration: str) -> None:
         pool.retry_while_unavailable(partial(RegionPair(pool.directory).set_lag, duration))
 
+    def is_lagging() -> bool:
+        return any(region.lag_seconds for region in RegionPair(pool.directory).status().regions)
+
     lag = rng.choice(_LAGS)
     set_lag(lag)
-    return ActiveFault(f"both regions, by {lag}", partial(set_lag, "0s"))
+    return ActiveFault(f"both regions, by {lag}", partial(set_lag, "0s"), was_observed=is_lagging)
 
 
 def why_not_extended(pool: PoolUnderTest) -> str:

@@ -5,17 +5,21 @@ from __future__ import annotations
 import random
 import signal
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
+from typing import Final
 
 from hsm_pool.client.region_pair import region_directories
 from hsm_pool.tools import development_officers
-from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault
+from hsm_pool.tools.chaos.faults.effects import have_exited, signal_took_effect
+from hsm_pool.tools.chaos.faults.fault import ActiveFault, Fault, not_injected
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PARTS, PoolUnderTest
 from hsm_pool.tools.operator_command import start_existing
 
 Victims = Sequence[tuple[int, str]]
 """Pairs of a partition index and the name of a process on its node."""
 Choose = Callable[[PoolUnderTest, random.Random], Victims]
+_ALL_PARTITIONS: Final = [(index, "partition") for index in PARTITIONS]
 
 
 def _on_one_node(*parts: str) -> Choose:
@@ -46,6 +50,8 @@ def _describe(pool: PoolUnderTest, victims: Victims) -> str:
     text = " and ".join(f"{part.replace('_', ' ')} {index}" for index, part in victims)
     if len(victims) == len(PARTITIONS) * len(PARTS):
         text = "all nodes"
+    elif victims == _ALL_PARTITIONS:
+        text = "all partitions"
     for name, directory in region_directories(pool.directory).items():
         if directory == pool.directory.resolve():
             text += f" in {name}"
@@ -59,21 +65,26 @@ def _either_region(pool: PoolUnderTest, rng: random.Random) -> PoolUnderTest:
     return rng.choice(regions)
 
 
+def _signal(pool: PoolUnderTest, victims: Victims, number: signal.Signals) -> ActiveFault:
+    """Signal all victims at once. The result names only those that were seen to exit or stop."""
+    sent = {victim: pool.send_signal(*victim, number) for victim in victims}
+    affected = [victim for victim, process_id in sent.items() if signal_took_effect(process_id, number)]
+    resume = None
+    if number == signal.SIGSTOP:
+        # Resume in the same order, so that a partition continues while its store member is still paused.
+        stopped = [(index, process_id) for (index, _), process_id in sent.items() if process_id]
+        resume = partial(pool.resume, stopped)
+    return ActiveFault(_describe(pool, affected or victims), resume, was_observed=lambda: bool(affected))
+
+
 def _kill(choose: Choose, pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     pool = _either_region(pool, rng)
-    victims = choose(pool, rng)
-    for index, part in victims:
-        pool.send_signal(index, part, signal.SIGKILL)
-    return ActiveFault(_describe(pool, victims))
+    return _signal(pool, choose(pool, rng), signal.SIGKILL)
 
 
 def pause(choose: Choose, pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     pool = _either_region(pool, rng)
-    victims = choose(pool, rng)
-    sent = [(index, pool.send_signal(index, part, signal.SIGSTOP)) for index, part in victims]
-    stopped = [(index, process_id) for index, process_id in sent if process_id]
-    # Resume in the same order, so that a partition continues while its store member is still paused.
-    return ActiveFault(_describe(pool, victims), lambda: pool.resume(stopped))
+    return _signal(pool, choose(pool, rng), signal.SIGSTOP)
 
 
 def _service(name: str, number: signal.Signals, pool: PoolUnderTest, _: random.Random) -> ActiveFault:
@@ -83,14 +94,22 @@ def _service(name: str, number: signal.Signals, pool: PoolUnderTest, _: random.R
         "fabric controller": connection.fabric_controller.get("process_id"),
         "token issuer": (connection.token_issuer or {}).get("process_id"),
     }[name]
-    if process_id is None or not pool.signal_process(process_id, number):
-        return ActiveFault(f"no {name}: not running")
-    return ActiveFault(name, None if number == signal.SIGKILL else lambda: pool.resume([(0, process_id)]))
+    process_id = pool.signal_on_node(0, process_id, number)  # these processes run on the first machine
+    if process_id is None:
+        return not_injected(f"the {name} is not running")
+    is_affected = signal_took_effect(process_id, number)
+    resume = None
+    if number == signal.SIGSTOP:
+        resume = partial(pool.resume, [(0, process_id)])
+    return ActiveFault(name, resume, was_observed=lambda: is_affected)
 
 
 def _kill_pool(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
+    processes = pool.processes()
     pool.kill_supervisor()
-    return ActiveFault("every process", partial(start_existing, pool.directory))
+    return ActiveFault(
+        "every process", partial(start_existing, pool.directory), was_observed=partial(have_exited, processes)
+    )
 
 
 def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
@@ -100,12 +119,10 @@ def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     does not unlock itself, it is unlocked at the end of the fault with the key shares of its development
     officers.
     """
-    for index in PARTITIONS:
-        pool.send_signal(index, "partition", signal.SIGKILL)
-    return ActiveFault(
-        "all partitions",
-        partial(development_officers.unlock, pool.directory) if pool.connection.attended else None,
-    )
+    active = _signal(pool, _ALL_PARTITIONS, signal.SIGKILL)
+    if pool.connection.attended:
+        return replace(active, revert=partial(development_officers.unlock, pool.directory))
+    return active
 
 
 def _no_officers(pool: PoolUnderTest) -> str:

@@ -8,6 +8,7 @@ import subprocess
 import sys
 import time
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 from hsm_pool.client import azure_environment
@@ -17,6 +18,16 @@ from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 _EXIT_SECONDS: Final = 30.0
 _CA_BUNDLES: Final = ("REQUESTS_CA_BUNDLE", "SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS")
 """The bundle that ``mhsm run`` names in these variables adds the gateway's CAs to those of ``mhsm env``."""
+
+
+@dataclass(frozen=True, slots=True)
+class FailedRun:
+    """A run of the program whose exit code was not 0. Times are in seconds since the start of the test."""
+
+    number: int
+    began: float
+    ended: float
+    exit_code: int
 
 
 class Program(Workload):
@@ -35,6 +46,8 @@ class Program(Workload):
         self._runner: subprocess.Popen[str] | None = None
         self._changes: dict[str, str | None] = {"MHSM_DATA_DIR": str(context.pool.directory)}
         self._runs = 0
+        self.failed_run: FailedRun | None = None
+        """There is at most one, because a failure ends the load."""
 
     def prepare(self) -> None:
         """Start the process that runs the program. It is killed when the calling thread exits."""
@@ -75,7 +88,9 @@ class Program(Workload):
         if code == 0:
             self.context.observations.record_success("program", started)
             return
-        self.context.observations.record_failure("program", f"exit code {code}")
+        seen = self.context.observations
+        self.failed_run = FailedRun(self._runs, started - seen.began, seen.now(), code)
+        seen.record_failure("program", f"exit code {code}")
         self.context.findings.add("failed program", f"exit code {code}\n{output}")
 
     def close(self) -> None:

@@ -56,6 +56,8 @@ class Workload:
     def __init__(self, context: WorkloadContext) -> None:
         self.context = context
         self._connected: list[Pool] = []
+        self.has_unresolved_write = False
+        """Whether :meth:`retry_until_resolved` gave up, so that the expected state is not known."""
 
     def connect(self, name: str = "application", pool: PoolUnderTest | None = None, **options: Any) -> Pool:
         """Return a client that uses the identity called ``name``. It stays open until :meth:`close`."""
@@ -93,6 +95,7 @@ class Workload:
             if self.context.stop.wait(0.05):
                 given_up_at = given_up_at or time.monotonic() + RESOLVE_SECONDS
                 time.sleep(0.05)
+        self.has_unresolved_write = True
         return None
 
     def finish(self) -> None:

@@ -11,7 +11,8 @@ from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.observations import Observations
 from hsm_pool.tools.chaos.plan import Plan
 from hsm_pool.tools.chaos.report import page
-from hsm_pool.tools.chaos.result import FaultRecord, Result, Sample
+from hsm_pool.tools.chaos.result import NO_VICTIMS, FaultRecord, Result, Sample
+from hsm_pool.tools.chaos.workloads.program import FailedRun
 
 
 @pytest.fixture
@@ -86,3 +87,24 @@ def test_an_outage_that_never_ends_is_a_gap_and_lowers_availability(monkeypatch:
     now = 9.0
     assert seen.longest_gap_ms("write") == 4500
     assert seen.availability("write") == {0: True, 1: False, 2: False, 3: False}
+
+
+@pytest.mark.parametrize(
+    ("began", "ended", "text", "numbers"),
+    [
+        (1, 2, "8.0 s and failed at 9.0 s, before any fault", []),
+        (7, 8, "14.0 s and failed at 15.0 s, during fault 1 (kill-two-stores, store member 0 <and> 1)", [1]),
+        (11, 16, "18.0 s and failed at 23.0 s, during fault 1 (", [1]),
+        (13, 16, "20.0 s and failed at 23.0 s, after the pool had recovered from fault 1 (", []),
+    ],
+)
+def test_a_failed_run_is_linked_to_its_time_and_fault(result, began, ended, text, numbers) -> None:
+    result.start_seconds = 7.0
+    result.faults.append(FaultRecord("cut-link", NO_VICTIMS, 14, 15, 17))
+    result.failed_run = FailedRun(5, began, ended, 3)
+    assert result.failed_run_summary.startswith(f"run 5 of the program began at {text}")
+    assert [fault["number"] for fault in result.as_document()["failed_run"]["faults"]] == numbers
+    drawn = svg_of(result)
+    assert drawn.find("g/title").text == result.failed_run_summary
+    (band,) = drawn.findall("rect[@class='band']")
+    assert (drawn.find("g/rect[2]").get("x") == band.get("x")) == (ended == 8)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -12,6 +13,8 @@ import pytest
 
 from hsm_pool.cli.common.exit_codes import NO_VERDICT
 from hsm_pool.tools.chaos import hosts as module
+from hsm_pool.tools.chaos import on_hosts
+from hsm_pool.tools.chaos.faults.effects import signal_took_effect
 from hsm_pool.tools.chaos.hosts import BRIDGE, Hosts, NoHosts
 from tests.support.running_pool import ROOT, until
 
@@ -124,6 +127,27 @@ def test_one_direction_is_cut_and_heals(hosts: Hosts) -> None:
     assert arrives(hosts, BRIDGE, 2)
 
 
+@pytest.mark.parametrize("fault", [Hosts.cut, Hosts.stall])
+def test_a_link_fault_is_observed_only_if_it_meets_traffic(hosts: Hosts, fault) -> None:
+    fault(hosts, 2, 0)
+    assert not hosts.has_affected_traffic()
+    assert not arrives(hosts, 2, 0)
+    until(hosts.has_affected_traffic, 30, "the relay's report")
+    hosts.heal()
+    assert not hosts.has_affected_traffic()
+
+
+def test_a_hosts_process_is_signaled_without_any_program(hosts: Hosts, tmp_path, monkeypatch) -> None:
+    process_id = int(subprocess.check_output(hosts.command(2, ["sh", "-c", "sleep 1000 >&- & echo $!"])))
+    monkeypatch.setattr(on_hosts, "supervisor_process_id", lambda _: process_id)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    pool = on_hosts.PoolOnHosts(hosts, tmp_path)
+    assert pool.signal_on_node(0, process_id, signal.SIGKILL) is None
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        assert signal_took_effect(pool.signal_on_node(2, process_id, number), number)
+    assert pool.signal_on_node(2, process_id, signal.SIGKILL) is None
+
+
 def call(hosts: Hosts, caller: int, called: int, size: int = 1000) -> tuple[float, str]:
     """Return the TCP round-trip time in seconds, and what happened to the echoed data.
 
@@ -156,6 +180,7 @@ def test_packets_are_delayed_until_the_link_heals(hosts: Hosts, caller: int) -> 
 def test_data_is_changed_under_a_good_checksum_until_the_link_heals(hosts: Hosts, caller: int) -> None:
     hosts.corrupt(caller, 1)
     assert call(hosts, caller, 1)[1] == "exchanged"
+    assert hosts.has_affected_traffic()
     hosts.heal()
     assert call(hosts, caller, 1)[1] == "same"
 

@@ -78,7 +78,7 @@ class Simulation:
 
     def inject(self, *_: object) -> ActiveFault:
         self.events.append("inject")
-        return ActiveFault("partition 0", self.revert)
+        return ActiveFault("partition 0", self.revert, was_observed=lambda: True)
 
     def revert(self) -> None:
         assert self.requested.wait(30)
@@ -195,6 +195,7 @@ def test_the_first_write_is_read_from_both_other_partitions_and_a_stale_read_is_
 )
 def test_a_run_in_which_the_pool_never_slept_is_inconclusive(asleep: list[bool | None], verdict: str) -> None:
     run = _Run(PLAN, cast("Any", Simulation()), print)
+    run._injected.append(FaultRecord("kill-node", "node agent 1", 0))
     run._idle.records += [IdleRecord(0, 15, one) for one in asleep]
     assert run._verdict().value == verdict
 

@@ -11,7 +11,10 @@ from hsm_pool.tools.chaos.injector import FaultInjector
 def victims(*available):
     faults = [
         Fault(
-            "fault", "", lambda *_, ok=ok: ActiveFault(str(ok)), lambda _, ok=ok: "" if ok else "rate limit"
+            "fault",
+            "",
+            lambda *_, ok=ok: ActiveFault(str(ok), was_observed=lambda: True),
+            lambda _, ok=ok: "" if ok else "rate limit",
         )
         for ok in available
     ]

@@ -189,7 +189,8 @@ def test_the_caller_is_told_what_was_not_checked(target, program):
         program.create_key("updated", key_type="EC", curve="P-256")
         program.update_key("keys/updated", tags={"a": "b"})
     assert notes == [
-        "chaos: not checked: recovery from faults, because the block ended before the first fault",
+        "chaos: unknown: the block ended before the first fault",
+        "chaos: requests: 2 arrived, 0 during a fault",
         "chaos: not checked: the program's KeyUpdate writes",
     ]
 
@@ -206,7 +207,9 @@ def test_a_block_without_faults_is_reported_even_if_the_writes_cannot_be_checked
     ):
         pass
     assert notes == [
-        "chaos: not checked: recovery from faults, because the block ended before the first fault"
+        "chaos: unknown: the block ended before the first fault",
+        "chaos: unknown: no request of the test arrived at the pool",
+        "chaos: unknown: the check for lost writes did not finish: the role was revoked",
     ]
 
 

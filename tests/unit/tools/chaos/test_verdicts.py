@@ -195,10 +195,19 @@ def test_a_run_is_not_valid_after(target, monkeypatch, owner, method, error, loa
 
 
 def test_a_history_that_took_too_long_is_inconclusive():
-    chaos = _Run(Plan(("keys",)), PoolUnderTest(Path()), print)
+    chaos = _Run(Plan(("keys",), ()), PoolUnderTest(Path()), print)
     with closing(chaos._workloads[0]) as workload:
         workload.verdicts[Verdict.UNKNOWN] += 1
         assert chaos._verdict() is Verdict.UNKNOWN
+
+
+def test_a_write_whose_outcome_stays_unknown_is_inconclusive(monkeypatch):
+    monkeypatch.setattr("hsm_pool.tools.chaos.workloads.workload.RESOLVE_SECONDS", 0)
+    chaos = _Run(Plan(("writes",), ()), PoolUnderTest(Path()), print)
+    assert chaos._verdict() is Verdict.VALID
+    chaos._stop.set()
+    chaos._workloads[0].retry_until_resolved(raising(MHSMError("text")))
+    assert chaos._verdict() is Verdict.UNKNOWN
 
 
 def test_counts_that_no_workload_can_raise_are_not_checked():
@@ -238,7 +247,8 @@ def test_a_program_that_fails_at_once_has_run_once(target, monkeypatch):
     messages = []
     plan = Plan(("program",), (), program='echo "$AZURE_TENANT_ID"; exit 3')
     result = run(plan, target.directory, say=messages.append)
-    assert result.reasons == ["failed program: exit code 3\nadfs"]
+    assert result.reasons == ["failed program: exit code 3\nadfs", result.failed_run_summary]
+    assert result.failed_run_summary.startswith("run 1 of the program began at ")
     assert (result.verdict, result.counted) == (Verdict.INVALID, "1 runs of the program, 0 faults")
     assert "leaked secrets" in result.not_checked
     assert messages[0].startswith("warning: this pool has no gateway")
