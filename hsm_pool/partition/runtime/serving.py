@@ -164,7 +164,7 @@ class Serving:
         return self._loaded.get(
             (version.object_id, version.version_id),
             lambda: (version.key.key_type, self.open_material(version)),
-            version.sealed_material,
+            version.sealed_material.ciphertext,
         )
 
     def open_material(self, version: ObjectVersion) -> SecretBytes:

@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 from hsm_pool import seed
 from hsm_pool.client import calls, testing_calls
 from hsm_pool.errors import InvalidField, RegionState
-from hsm_pool.partition.api.grpc import secret_service
+from hsm_pool.partition.api.grpc import convert
 from tests.in_process.regions import InProcessRegions
 from tests.integration.testing.test_seed import changed, write_files
 
@@ -132,6 +132,11 @@ def test_a_partition_accepts_an_id_once_and_only_on_a_testing_pool(testing, api_
             WRITES[kind](pool, pfx)
 
 
+def test_an_empty_id_is_not_ignored(testing):
+    with testing.client() as pool, pytest.raises(InvalidField, match="must have the form"):
+        pool.set_secret("vaults/direct/secrets/empty/versions/", "x")
+
+
 def test_another_pool_rejects_the_seed_before_any_write(api_pool):
     with pytest.raises(seed.InvalidSeed, match="--testing"):
         seed.apply(api_pool, {"vaults": {"never": {"secrets": {"a": versioned(value="x")}}}})
@@ -140,7 +145,9 @@ def test_another_pool_rejects_the_seed_before_any_write(api_pool):
 
 
 def test_the_error_of_older_firmware_is_explained(testing, monkeypatch):
-    monkeypatch.setattr(secret_service, "_secret", partial(secret_service._secret, version_allowed=False))
+    monkeypatch.setattr(
+        convert, "select_new_version", partial(convert.select_in_vault, version_allowed=False)
+    )
     with pytest.raises(seed.InvalidSeed, match="firmware"):
         seed.apply(testing, {"vaults": {"older": {"secrets": {"a": versioned(value="x")}}}})
 

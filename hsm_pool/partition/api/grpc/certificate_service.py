@@ -76,7 +76,7 @@ class CertificateService:
         options = _options(request, keep_order=request.keep_order, policy_json=request.policy_json)
         mutation = convert.mutation(call, request, pb.CreateCertificateResponse, render)
         return self._certificates.create(
-            call, convert.select_in_vault(call, request.name, _KIND), options, mutation
+            call, convert.select_new_version(call, request.name, _KIND), options, mutation
         )
 
     def ImportCertificate(
@@ -85,7 +85,7 @@ class CertificateService:
         data = values.bounded_bytes(request.value, limits.CERTIFICATE_BYTES_MAX, "certificate", "value")
         return self._certificates.import_certificate(
             call,
-            convert.select_in_vault(call, request.name, _KIND),
+            convert.select_new_version(call, request.name, _KIND),
             base64.b64encode(data).decode(),
             request.password,
             _options(request, keep_order=request.keep_order, policy_json=request.policy_json),

@@ -94,6 +94,11 @@ def select_in_vault(
     )
 
 
+def select_new_version(call: Call, name: str, kind: ObjectKind) -> ObjectReference:
+    """Like :func:`select_in_vault`, for a new version. Its id is optional, but must not be empty."""
+    return select_in_vault(call, name, kind, version_allowed=not name.endswith("/"))
+
+
 def version_path(version: ObjectVersion) -> str:
     """Return ``keys/{key}/versions/{version}``, prefixed with ``vaults/{vault}/`` for a vault key."""
     vault = version.object_id.vault

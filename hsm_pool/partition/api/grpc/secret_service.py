@@ -35,7 +35,7 @@ class SecretService:
         self._backups = backups
 
     def SetSecret(self, request: secrets_pb2.SetSecretRequest, call: Call) -> secrets_pb2.SetSecretResponse:
-        secret = _secret(call, request.name)
+        secret = convert.select_new_version(call, request.name, ObjectKind.SECRET)
         tags = values.tags(request.tags, ObjectKind.SECRET) or None
         properties = SecretProperties(**_properties(request))
         new = NewSecret(secret, convert.parse_attributes(request.attributes, tags), properties)
