@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pty
 import re
 import shutil
 import subprocess
@@ -48,6 +49,30 @@ def test_generate_runs_every_generator_or_the_named_ones(run) -> None:
     assert (setup, generators[0]) == ("setup test", "generate-proto")
     assert sorted(generators) == sorted(path.name for path in SCRIPTS.glob("generate-*"))
     assert run("generate", "client").stdout == "setup test\ngenerate-client\n"
+
+
+@pytest.mark.parametrize("at_terminal", [False, True])
+def test_setup_names_all_missing_packages_and_lets_sudo_ask_only_at_a_terminal(tmp_path, at_terminal) -> None:
+    programs = tmp_path / "scripts"
+    programs.mkdir()
+    for name in ("bash", "dirname"):
+        (programs / name).symlink_to(shutil.which(name))
+    for name, body in {"id": "echo 1000", "sudo": 'echo sudo "$@"; exit 1'}.items():
+        (programs / name).write_text(f"#!/bin/sh\n{body}\n")
+        (programs / name).chmod(0o755)
+    leader, follower = pty.openpty()
+    with os.fdopen(leader), os.fdopen(follower) as terminal:
+        ended = subprocess.run(
+            [shutil.copy(SCRIPTS / "setup", programs)],
+            env={"PATH": str(programs), "PYTHON": "python3"},
+            stdin=terminal if at_terminal else subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+    assert ended.returncode == 1
+    assert ended.stdout == ("sudo true\n" if at_terminal else "sudo -n true\n")
+    assert "'apt-get install python3 python3-venv openssl util-linux'" in ended.stderr
 
 
 def test_try_runs_the_script_that_its_help_names(run) -> None:
