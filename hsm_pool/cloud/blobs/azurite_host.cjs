@@ -24,6 +24,19 @@ console.log = console.error;
 // The index of blobs refers to the index of extents (the files with the content), so it is saved last.
 const indexes = (server) => [server.extentMetadataStore.db, server.metadataStore.db];
 
+// Azurite rewrites its indexes when it opens. LokiJS's own adapter does not sync them.
+const durableAdapter = {
+  loadDatabase: (file, done) => fs.readFile(file, "utf8", (error, content) => done(error ?? content)),
+  saveDatabase(file, content, done) {
+    try {
+      writeDurably(file, content);
+    } catch (error) {
+      return done(error);
+    }
+    return done();
+  },
+};
+
 const commands = {
   async open({ directory, accounts, host, certificate }) {
     const extents = path.join(directory, constants.DEFAULT_BLOB_PERSISTENCE_PATH);
@@ -37,7 +50,10 @@ const commands = {
       key: certificate,
     });
     const server = new BlobServer(configuration);
-    indexes(server).forEach((index) => index.autosaveDisable());
+    for (const index of indexes(server)) {
+      index.autosaveDisable();
+      index.persistenceAdapter = durableAdapter;
+    }
     process.env.AZURITE_ACCOUNTS = accounts;
     // An open account store would read the variable again every minute, and find another account's keys.
     await server.start().finally(() => server.accountDataStore.close());

@@ -9,18 +9,18 @@ from __future__ import annotations
 import shutil
 import threading
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.cloud.blobs import azurite
+from hsm_pool.cloud.blobs import account_files, azurite
 from hsm_pool.cloud.messages import ApiError
 from hsm_pool.cloud.settings import LOOPBACK
+from hsm_pool.common.atomic_write import create_directories
 
 _OPEN_ACCOUNTS_MAX: Final = 64
 _LOG: Final = "azurite.log"
-_INDEX: Final = "__azurite_db_blob__.json"
 
 
 @dataclass(slots=True)
@@ -65,7 +65,7 @@ class Emulators:
         """Yield an account's server, which is opened if necessary.
 
         Raises:
-            ApiError: Azurite is not installed or does not start, or too many accounts are in use.
+            ApiError: Azurite cannot be started, a file is damaged, or too many accounts are in use.
         """
         accounts = ":".join((name, *keys))
         emulator = self._acquire(data_id, accounts)
@@ -80,7 +80,7 @@ class Emulators:
 
     def has_run(self, data_id: str) -> bool:
         """Return whether Azurite can have any state for an account."""
-        return (self._directory / data_id / _INDEX).exists()
+        return account_files.has_state(self._directory / data_id)
 
     def ports(self) -> list[int]:
         with self._lock:
@@ -107,11 +107,14 @@ class Emulators:
             self._process = azurite.Process(self._directory.with_name(_LOG))
         self._make_room(data_id)
         directory = self._directory / data_id
-        self._directory.mkdir(mode=0o700, exist_ok=True)
-        directory.mkdir(exist_ok=True)
+        account_files.check(directory)
+        create_directories(self._directory, 0o700)
+        create_directories(directory)
         response = self._process.call(
             "open", directory, accounts=accounts, host=LOOPBACK, certificate=str(self._certificate)
         )
+        with suppress(OSError):  # the server is open, so it must be listed even if the disk is full
+            account_files.record(directory)
         emulator = Emulator(self._process, directory, accounts, response["port"], requests=1)
         with self._lock:
             self._open[data_id] = emulator
@@ -133,4 +136,5 @@ class Emulators:
             emulator.process.call("close", emulator.directory)
         for directory in self._directory.glob("*"):
             if directory.name not in live:
+                account_files.forget(directory)
                 shutil.rmtree(directory, ignore_errors=True)

@@ -24,7 +24,7 @@ from azure.core.exceptions import HttpResponseError
 from azure.storage.blob import BlobServiceClient, CorsRule, generate_container_sas
 
 from hsm_pool.cloud import routes
-from hsm_pool.cloud.blobs import appends, azurite, emulators, lookup, operations
+from hsm_pool.cloud.blobs import account_files, appends, azurite, emulators, lookup, operations
 from hsm_pool.cloud.blobs.access import Access, Account
 from hsm_pool.cloud.blobs.endpoints import BlobEndpoints
 from hsm_pool.cloud.blobs.probes import QueueProperties
@@ -47,6 +47,7 @@ from hsm_pool.common.resource_ids import ResourceId
 from hsm_pool.node.provisioning.pki import SHORT_VALIDITY, Authority
 from hsm_pool.partition.api.rest.resource_role_definitions import permission_fields
 from hsm_pool.partition.core.access.azure_roles import BUILT_IN
+from tests.support.file_damage import WAYS, damage
 from tests.support.running_pool import until
 from tests.unit.cloud.resource_manager import GROUP, Cloud, Findings
 from tests.unit.cloud.tenant import Tenant
@@ -473,7 +474,7 @@ def test_acknowledged_changes_survive_a_kill(served):
 @pytest.mark.needs("azurite")
 def test_a_change_that_cannot_be_saved_fails(served):
     files = served.client().create_container("files")
-    (served.directory / "issuer/blobs/first" / f"{emulators._INDEX}~").mkdir()
+    (served.directory / "issuer/blobs/first" / f"{account_files._BLOB_INDEX}~").mkdir()
     assert failure(files.upload_blob, "b", b"") == (500, "InternalError")
 
 
@@ -486,7 +487,7 @@ def test_accounts_share_a_process_and_do_not_disturb_each_other(served):
         add_account(served, f"logs{number}").create_container("files")
     damaged = add_account(served, "damaged")
     (served.directory / "issuer/blobs/damaged").mkdir()
-    (served.directory / "issuer/blobs/damaged" / emulators._INDEX).write_text("{")
+    (served.directory / "issuer/blobs/damaged" / account_files._BLOB_INDEX).write_text("{")
     assert failure(damaged.create_container, "files") == (500, "InternalError")
     with served.server.emulators._change_lock:  # as while another account opens
         blob.upload_blob(b"changed", overwrite=True)
@@ -604,3 +605,26 @@ def test_a_role_that_only_adds_blobs_cannot_overwrite_one(storage):
     _, replaced = storage.access.admit(Request("PUT", "/logs/today", {**headers, "if-none-match": "other"}))
     assert replaced["if-none-match"] == "*"
     assert storage.code("PUT", "/logs/today?comp=blocklist", headers) == "AuthorizationPermissionMismatch"
+
+
+@pytest.mark.needs("azurite")
+def test_a_damaged_file_of_an_account_is_named(served):
+    served.client().create_container("data").upload_blob("report", b"content")
+    served.change(keys=(new_key(),))  # the next request opens the account again
+    blob = served.client().get_blob_client("data", "report")
+    blobs = served.directory / "issuer/blobs"
+    files = {file: file.read_bytes() for file in blobs.rglob("*") if file.is_file()}
+    assert len(files) == 3
+    for file, content in files.items():
+        for way in WAYS:
+            damage(file, way)
+            with pytest.raises(HttpResponseError, match=f"{file} is (missing|damaged). Restore"):
+                blob.download_blob()
+            file.write_bytes(content)
+    assert blob.download_blob().readall() == b"content"
+
+    served.change(keys=(new_key(),))
+    shutil.rmtree(blobs)
+    assert failure(served.client().create_container, "data") == (400, "BlobDataDamaged")
+    served.change(data_id="created-again")
+    served.client().create_container("data")
