@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from hsm_pool.client import real_clock
+from hsm_pool.client import nested_pools, real_clock
 from hsm_pool.common.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.errors import MHSMError
@@ -116,7 +116,7 @@ class RegionFiles:
     @property
     def primary(self) -> Path:
         hosted = self.first_pool / "hsms" / self.hsm_name.lower()
-        if hosted.is_dir():
+        if hosted.is_dir() or nested_pools.was_created(hosted):
             return hosted
         return self.first_pool
 

@@ -284,10 +284,11 @@ class DocumentStore:
         self._file.touch(0o600)
         database = sqlite3.connect(self._file, isolation_level=None, check_same_thread=False)
         try:
-            # An exclusive lock lets the write-ahead log work without shared memory, on any file system.
+            # With a write-ahead log, the loss of that file would silently undo committed changes. Release 1.2
+            # used one; the exclusive lock lets SQLite apply it without shared memory, on any file system.
             for setting in (
                 "locking_mode=EXCLUSIVE",
-                "journal_mode=WAL",
+                "journal_mode=TRUNCATE",
                 "synchronous=FULL",
                 "foreign_keys=ON",
             ):

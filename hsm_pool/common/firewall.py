@@ -16,7 +16,7 @@ from typing import Any, Final
 from hsm_pool.common.json_fields import JsonFields
 
 FILE: Final = "firewall.json"
-"""A pool's file in ``policy/``. Without it, the Managed HSM admits every caller."""
+"""A pool's file in ``policy/``. Without it and its spare, the Managed HSM admits every caller."""
 SUPPORT_HEADER: Final = "x-mhsm-firewall"
 """In the response to a readiness probe, it shows that the partition enforces the file."""
 PRIVATE_NETWORKS: Final = tuple(map(IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))

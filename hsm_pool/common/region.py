@@ -11,8 +11,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.common import spare_files
+
 FILE: Final = "region.json"
-"""A pool's file in ``policy/``. A primary that has no such file stops replicating."""
+"""A pool's file in ``policy/``. A primary that has neither it nor its spare stops replicating."""
 LEAVING_FILE: Final = "region-leaving"
 """Beside it while the region is being removed: it rejects writes, and sends its changes without the lag."""
 LINK_CLIENT: Final = "region-link"
@@ -34,16 +36,18 @@ class Region:
 
 
 def read(file: Path) -> Region | None:
-    """Return None if the file does not exist.
+    """Return None if neither the file nor its spare exists.
 
     Raises:
         OSError: The file cannot be read.
         ValueError: The file is damaged.
     """
-    try:
-        with file.open("rb") as stream:
-            return Region(**json.loads(stream.read(_FILE_BYTES_MAX)))
-    except FileNotFoundError:
-        return None
-    except TypeError:
-        raise ValueError(f"{file} has a missing or unknown field") from None
+    for copy in spare_files.copies(file):
+        try:
+            with copy.open("rb") as stream:
+                return Region(**json.loads(stream.read(_FILE_BYTES_MAX)))
+        except FileNotFoundError:
+            continue
+        except TypeError:
+            raise ValueError(f"{copy} has a missing or unknown field") from None
+    return None

@@ -14,7 +14,7 @@ from dataclasses import fields, replace
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import data_directory, node_settings
+from hsm_pool.client import data_directory, nested_pools, node_settings
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.common import settings as settings_module
@@ -34,9 +34,11 @@ _NOT_INHERITED_SUFFIXES: Final = ("_endpoint", "_plane", "_directory")
 
 
 def prepare(files: RegionFiles, region: str, primary_region: str) -> None:
-    """Create the extension's directory if it is missing, and update it from the primary. Idempotent."""
+    """Create the extension's directory if it is new, and update it from the primary. Idempotent."""
     primary = files.primary
     directory = files.extension
+    nested_pools.check_present(primary)
+    nested_pools.check_present(directory)
     pool = data_directory.pool_settings(primary)
     node = node_settings.agent(primary, 0)
     if node.store_member is None:
@@ -52,6 +54,7 @@ def prepare(files: RegionFiles, region: str, primary_region: str) -> None:
             primary=primary,
         )
         layout.provision(directory, new)
+    nested_pools.record(directory)
     clients = directory / "clients"
     if not clients.is_symlink():  # so that clients that are created or renewed later work in both regions
         shutil.rmtree(clients, ignore_errors=True)

@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.client import data_directory, development_client, node_settings
+from hsm_pool.client import data_directory, development_client, nested_pools, node_settings
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.node.etcd import etcd_binary
@@ -66,8 +66,10 @@ def main() -> None:
         directory = cloud_settings.hosted_directory(first_pool, hsm.name)
         if supervisor_process_id(directory) is not None:
             sys.exit(f"{directory}: the pool is already running")
+        nested_pools.check_present(directory)
         if not data_directory.is_pool(directory):
             provision(first_pool, directory, hsm)
+        nested_pools.record(directory)
         cloud_settings.store(directory, cloud_settings.CloudSettings(name=hsm.name, hosted=True))
         cloud_certificates.issue_for_hosted_pool(first_pool, directory, hsm.name, hsm.location)
         stored_rest_formats.inherit(first_pool, directory)

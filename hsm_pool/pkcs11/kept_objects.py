@@ -2,7 +2,7 @@
 
 The pool cannot hold these objects, so each is a JSON file in the pool's data directory. The file contains a
 format version and the object's attributes, keyed by type number. Values are booleans, integers, lists of
-integers or hex-encoded bytes. The files contain nothing secret.
+integers or hex-encoded bytes. The files contain nothing secret. Each has a spare copy.
 """
 
 from __future__ import annotations
@@ -11,10 +11,12 @@ import json
 import re
 import secrets
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.common.atomic_write import create_directories, remove_durably, write_atomically
+from hsm_pool.common import spare_files
+from hsm_pool.common.atomic_write import create_directories
 from hsm_pool.pkcs11.constants import Attribute, ReturnValue
 from hsm_pool.pkcs11.encoding import Template, Value
 from hsm_pool.pkcs11.objects import TokenObject, with_defaults
@@ -33,17 +35,12 @@ class StoredObjects:
         self._directory = directory
 
     def __iter__(self) -> Iterator[TokenObject]:
-        """Yield all objects, skipping files that are unreadable or invalid."""
-        for file in sorted(self._directory.glob("*.json")):
-            try:
-                stored = json.loads(file.read_bytes())
-                if stored["format"] == FORMAT:
-                    attributes = {int(kind): _value(value) for kind, value in stored["attributes"].items()}
-                    if isinstance(flag := attributes.get(Attribute.DESTROYABLE), bytes):  # in older files
-                        attributes[Attribute.DESTROYABLE] = flag != b"\0"
-                    yield TokenObject(f"kept {file.stem}", with_defaults(attributes))
-            except (OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
-                continue
+        """Yield all objects, skipping those of which both copies are unreadable or invalid."""
+        names = {file.name.removesuffix(spare_files.SUFFIX) for file in self._directory.glob("*.json*")}
+        for name in sorted(names):
+            file = self._directory / name
+            if file.suffix == ".json" and (attributes := _read(file)):
+                yield TokenObject(f"kept {file.stem}", attributes)
 
     def add(self, attributes: Template, identity: str = "") -> TokenObject:
         """Store an object under the unique id ``identity``, or under a new random id if that is empty.
@@ -67,16 +64,29 @@ class StoredObjects:
         if len(content) > OBJECT_BYTES_MAX:
             raise Refused(ReturnValue.ATTRIBUTE_VALUE_INVALID)
         create_directories(self._directory, 0o700)
-        write_atomically(self._file(stored), content)
+        spare_files.write(self._file(stored), content)
 
     def remove(self, stored: TokenObject) -> None:
-        """Delete an object's file, if it exists."""
-        remove_durably(self._file(stored))
+        """Delete an object's files, if they exist."""
+        spare_files.remove(self._file(stored))
 
     def _file(self, stored: TokenObject) -> Path:
         name = stored.identity.removeprefix("kept ")
         assert _NAME.fullmatch(name)
         return self._directory / f"{name}.json"
+
+
+def _read(file: Path) -> Template | None:
+    for copy in spare_files.copies(file):
+        with suppress(OSError, ValueError, KeyError, TypeError, AttributeError, RecursionError):
+            stored = json.loads(copy.read_bytes())
+            if stored["format"] != FORMAT:
+                return None
+            attributes = {int(kind): _value(value) for kind, value in stored["attributes"].items()}
+            if isinstance(flag := attributes.get(Attribute.DESTROYABLE), bytes):  # in older files
+                attributes[Attribute.DESTROYABLE] = flag != b"\0"
+            return with_defaults(attributes)
+    return None
 
 
 def _value(value: bool | int | str | list[int]) -> Value:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import contextlib
 from pathlib import Path
 
 import grpc
 
 from hsm_pool.client.data_directory import OWNER_ROOT, PLATFORM_ROOT
 from hsm_pool.cloud.region_link import LinkFailed, RegionLink
-from hsm_pool.common import inner_channels, region
+from hsm_pool.common import inner_channels, region, spare_files
 from hsm_pool.common.settings import Identity
 from mhsm.region.v1.region_pb2 import REGION_PHASE_SERVING
 from tests.in_process.pool import InProcessPool
@@ -39,7 +38,7 @@ class InProcessRegions:
             names.reverse()
         roots = ((other / name).read_text() for name in (PLATFORM_ROOT, OWNER_ROOT))
         pinned = region.Region(names[0], pool is self.primary, names[1], *roots)
-        (pool.directory / "policy" / region.FILE).write_bytes(pinned.encode())
+        spare_files.write(pool.directory / "policy" / region.FILE, pinned.encode())
 
     def link_credentials(self) -> grpc.ChannelCredentials:
         files = (
@@ -71,8 +70,7 @@ class InProcessRegions:
 
     def close(self) -> None:
         self.link.close()
-        with contextlib.suppress(FileNotFoundError):
-            (self.primary.directory / "policy" / region.FILE).unlink()
+        spare_files.remove(self.primary.directory / "policy" / region.FILE)
         self.extension.down()
 
 

@@ -9,6 +9,7 @@ import json
 import os
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -80,5 +81,9 @@ def database(file: BinaryIO) -> bool:
     magic, page_bytes, pages = _SQLITE_HEADER.unpack(header)
     if magic != b"SQLite format 3\0":
         return False
-    # After an interrupted checkpoint, the last pages are still in the write-ahead log.
-    return _size(file) >= page_bytes * pages or os.path.lexists(f"{file.name}-wal")
+    # During a commit, or after an interrupted one, the header can count pages that are not written yet.
+    for journal in ("journal", "wal"):
+        with suppress(FileNotFoundError):
+            if os.lstat(f"{file.name}-{journal}").st_size:
+                return True
+    return bool(_size(file) >= page_bytes * pages)

@@ -9,13 +9,15 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from hsm_pool.client import node_settings
+from hsm_pool.client import nested_pools, node_settings
 from hsm_pool.client.data_directory import (
+    INVENTORY,
     POOL_FORMAT,
     DirectoryRefused,
     local_nodes,
     pool_settings,
 )
+from hsm_pool.common import spare_files
 from hsm_pool.node.files import checks, inventory, table
 from hsm_pool.node.files.table import Kind, Recovery
 
@@ -108,6 +110,13 @@ def find(directory: Path, pool: dict[str, Any], prefix: str = "") -> list[Damage
             found.append(
                 Damage(directory, name, problem, kind, _recovery(directory, pool, name, kind, entry))
             )
+    if not prefix and inventory.is_damaged(directory):
+        found.append(Damage(directory, INVENTORY, "damaged", table.OWN_INVENTORY, Recovery.GENERATED))
+    return [*_explain_settings(found, pool, entries), *_damaged_directories(directory, prefix)]
+
+
+def _explain_settings(found: list[Damage], pool: dict[str, Any], entries: inventory.Entries) -> list[Damage]:
+    """Add the error to each invalid settings file of a node, and decide whether the other nodes can start."""
     invalid = [each for each in found if each.kind.check is checks.settings_of_node and not each.is_reissued]
     is_majority = 2 * len({table.node_of(each.name) for each in invalid}) > len(local_nodes(pool))
     for each in invalid:
@@ -119,6 +128,22 @@ def find(directory: Path, pool: dict[str, Any], prefix: str = "") -> list[Damage
         is_fatal = is_majority or each.name not in entries
         found[found.index(each)] = each._replace(error=error, stops_other_nodes=is_fatal)
     return found
+
+
+def _damaged_directories(directory: Path, prefix: str) -> Iterator[Damage]:
+    for kind in (table.HOSTED_POOL, table.EXTENSION):
+        for name in table.existing(directory / nested_pools.RECORDS, kind.patterns):
+            is_temporary = "." in name
+            if name.startswith(prefix) and not is_temporary and nested_pools.is_missing(directory / name):
+                yield Damage(directory, name, "missing", kind, kind.recovery)
+    for name in table.existing(directory, ["nodes/N/firmware/active.json"]):
+        from hsm_pool.node.files.firmware_images import damaged_image  # slow, and few pools are patched
+
+        state = directory / name
+        if name.startswith(prefix) and state.is_file() and (image := damaged_image(state.parent)):
+            problem = "damaged" if image.exists() else "missing"
+            kind = table.FIRMWARE_IMAGE
+            yield Damage(directory, str(image.relative_to(directory)), problem, kind, kind.recovery)
 
 
 def _problem(path: Path, kind: Kind, entry: str | int | None, *, is_expected: bool) -> str:
@@ -147,6 +172,8 @@ def _recovery(
 ) -> Recovery:
     if kind.recovery is Recovery.RESTORED:
         is_possible = isinstance(entry, str) and inventory.can_restore(directory / name, entry)
+    elif kind.recovery is Recovery.DUPLICATED:
+        is_possible = not _problem(directory / (name + spare_files.SUFFIX), kind, None, is_expected=True)
     elif kind.recovery is Recovery.CERTIFIED:
         is_possible = has_client_ca(directory)
     else:  # on three machines, each node has the issuer's public keys in a file
@@ -170,6 +197,8 @@ def _expected(directory: Path, pool: dict[str, Any]) -> Iterator[str]:
     for name in (f"nodes/{index}/{file}" for index in nodes for file in node_settings.FILES):
         yield name
         yield from _identity_files(directory, name)
+    for name in table.existing(directory, table.TOKEN_OBJECT_SPARES):
+        yield name.removesuffix(spare_files.SUFFIX)
     identities = []
     if pool["format"] == POOL_FORMAT:
         identities.append("clients/administrator")

@@ -7,6 +7,7 @@ supervisor writes it, or ``mhsm up`` while the pool is stopped.
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -28,15 +29,23 @@ _CLOUD_STATE: Final = (table.RESOURCES, table.DOCUMENTS, table.DOCUMENTS_KEY, *t
 def read(directory: Path) -> Entries:
     """Return no entries if the inventory is damaged, or if only an older release has run the pool."""
     stored = data_directory.inventory_entries(directory)
-    return {name: entry for name, entry in stored.items() if _is_entry(name, entry)}
+    return {name: entry for name, entry in stored.items() if _is_entry(entry, name)}
 
 
-def _is_entry(name: str, entry: object) -> TypeGuard[str | int]:
+def is_damaged(directory: Path) -> bool:
+    """Return whether the inventory is readable, but :func:`read` ignores some or all of it."""
+    if not os.access(directory / data_directory.INVENTORY, os.R_OK):
+        return False
+    stored = data_directory.inventory_entries(directory)
+    return not stored or not all(_is_entry(entry, name) for name, entry in stored.items())
+
+
+def _is_entry(entry: object, name: str) -> TypeGuard[str | int]:
     kind = table.kind_of(name)
     if kind is None or not kind.is_inventoried or ".." in name:
         return False
     if kind.recovery is Recovery.RESTORED:
-        return isinstance(entry, str)
+        return isinstance(entry, str) and bool(entry)
     return isinstance(entry, int)
 
 
@@ -70,7 +79,7 @@ def _add(directory: Path, patterns: Iterable[str]) -> None:
                 entries[name] = (directory / name).stat().st_size
             else:
                 entries[name] = 1
-    if entries != before:
+    if entries != before or is_damaged(directory):
         with suppress(OSError):
             _write(directory, entries)
 

@@ -7,10 +7,11 @@ import secrets
 import time
 import uuid
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.client import node_settings
+from hsm_pool.client import nested_pools, node_settings
 from hsm_pool.client.data_directory import DirectoryRefused
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import routes
@@ -18,10 +19,11 @@ from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.resource_manager.fields import DEFAULT_LOCATION
-from hsm_pool.common import cloud_identity, firewall
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common import cloud_identity, firewall, spare_files
+from hsm_pool.common.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.guids import GUID
 from hsm_pool.node.files import inventory, table
+from hsm_pool.node.supervision.extension import Extension
 
 
 def accept(directory: Path, name: str) -> None:
@@ -31,6 +33,9 @@ def accept(directory: Path, name: str) -> None:
         DirectoryRefused: Another file that is needed for this is damaged too.
     """
     path = directory / name
+    if name.startswith(("hsms/", "regions/")):
+        _give_up_pool(directory, path)
+        return
     _set_aside(path)
     if name == table.RESOURCES:
         with state.Store(path).transaction() as resources:
@@ -40,12 +45,35 @@ def accept(directory: Path, name: str) -> None:
             accept(directory, database)
         write_atomically(path, secrets.token_bytes(32))
     elif path.suffix == ".db":
-        _set_aside(directory / f"{name}-wal")
+        for journal in ("journal", "wal"):
+            _set_aside(directory / f"{name}-{journal}")
         with closing(DocumentStore(path, secrets.token_bytes(32))) as store:
             store.get("")  # creates the empty database, which does not depend on the key
     elif name == cloud_settings.FILE:
         cloud_settings.store(directory, cloud_settings.CloudSettings(name=_last_name(directory)))
     inventory.forget(directory, name)
+
+
+def _give_up_pool(directory: Path, pool: Path) -> None:
+    """Remove the Managed HSM's extension. If ``pool`` is its primary, let the supervisor create a new one."""
+    if not nested_pools.is_missing(pool):
+        return  # an extension that was removed with its primary
+    files = RegionFiles(directory, pool.name)
+    try:
+        state.read(directory / table.RESOURCES, must_exist=True)
+    except state.StateUnreadable as error:
+        raise DirectoryRefused(f"{error}; restore that file or accept its loss first") from None
+    with state.Store(directory / table.RESOURCES).transaction() as resources:
+        if files.primary == directory:
+            resources.first_pool_extension = None
+        elif hsm := resources.hsms.get(pool.name):
+            resources.hsms[pool.name] = replace(hsm, extension=None)
+    for path in (files.extension, pool):
+        with suppress(FileNotFoundError):  # in its own parent, it would still count as a pool
+            path.rename(directory / f"{path.parent.name}-{path.name}.damaged-{time.time_ns()}")
+    remove_durably(files.record_file)  # it may be damaged too
+    Extension(files).delete()
+    nested_pools.forget(pool)
 
 
 def _set_aside(path: Path) -> None:
@@ -96,7 +124,8 @@ def _extension(directory: Path, hsm_name: str) -> state.Extension | None:
 
 
 def _network(pool: Path) -> dict[str, Any]:
-    stored = _read(pool / "policy" / firewall.FILE)
+    file = pool / "policy" / firewall.FILE
+    stored = _read(spare_files.find(file) or file)
     if stored.get("networks") is None:
         return {}
     rules = {

@@ -10,10 +10,10 @@ from typing import Final
 
 from cryptography import x509
 
-from hsm_pool.client import region_files
+from hsm_pool.client import nested_pools, region_files
 from hsm_pool.client.data_directory import PLATFORM_ROOT, DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common import logs, region
+from hsm_pool.common import logs, region, spare_files
 from hsm_pool.common.atomic_write import create_directories, remove_durably, write_atomically
 from hsm_pool.node.files import damage, inventory, table
 from hsm_pool.node.files.table import Recovery
@@ -48,10 +48,16 @@ def before_start(directory: Path) -> list[damage.Damage]:
     _check_clock(directory)
     for each in found:
         _log.warning(f"a file is {each.problem}", file=str(each.path), reissued=each.is_reissued)
-        if each.recovery is Recovery.GENERATED:
+        if each.kind is table.OWN_INVENTORY:
+            inventory.record(directory)  # keeps the valid entries
+        elif each.recovery is Recovery.GENERATED:
             each.path.unlink()
         elif each.recovery is Recovery.CERTIFIED:
             _certify(directory, each.path)
+        elif each.recovery is Recovery.DUPLICATED:
+            write_atomically(each.path, spare_files.copies(each.path)[1].read_bytes())
+    with suppress(OSError):  # a full disk must not stop the pool
+        _add_safeguards(directory, {each.name for each in found if not each.is_reissued})
     if damage.has_client_ca(directory):
         address = cloud_settings.load(directory).second_address
         server_certificates.renew(directory, pool["pool_id"], local_nodes(pool), address)
@@ -60,6 +66,16 @@ def before_start(directory: Path) -> list[damage.Damage]:
     for name in table.existing(directory, [f"{region_files.DIRECTORY}/*/link"]):
         _pin_primary(region_files.RegionFiles(directory, Path(name).parent.name))
     return [each for each in found if not each.is_reissued]
+
+
+def _add_safeguards(directory: Path, damaged: set[str]) -> None:
+    """Write the records and spares that were lost, or that an older release did not write."""
+    for pool in table.nested_pools(directory):
+        nested_pools.record(pool)
+    for name in set(table.existing(directory, table.TOKEN_OBJECTS)) - damaged:
+        file, spare = spare_files.copies(directory / name)
+        if not spare.exists():
+            write_atomically(spare, file.read_bytes())
 
 
 def _check_clock(directory: Path) -> None:
@@ -98,7 +114,8 @@ def _remove_if_without_log(wal: Path) -> None:
 def _pin_primary(files: region_files.RegionFiles) -> None:
     """Restore the primary's region file, without which it would stop recording changes for its extension."""
     with suppress(OSError, ValueError):
-        if region.read(files.primary / region_state.REGION_FILE):
+        file = files.primary / region_state.REGION_FILE
+        if spare_files.both_exist(file) and region.read(file):
             return
     with suppress(OSError, ValueError):  # an extension that is only partly created or deleted
         if other := region.read(files.extension / region_state.REGION_FILE):

@@ -16,6 +16,8 @@ from typing import Final, Literal, NamedTuple
 
 from hsm_pool.client import node_settings
 from hsm_pool.client.data_directory import ADMISSION_POLICY, INVENTORY, OWNER_ROOT, PLATFORM_ROOT
+from hsm_pool.client.nested_pools import RECORDS
+from hsm_pool.common import spare_files
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.node.files import checks
 
@@ -38,6 +40,8 @@ class Recovery(Enum):
     """Reissued by the client CA at a start. It is required if the CA's key is not in the directory."""
     RESTORED = auto()
     """Reissued from its copy in the inventory at a start. It is required if there is no copy yet."""
+    DUPLICATED = auto()
+    """Reissued from its spare at a start. It is required if the spare is missing or damaged too."""
     REBUILT = auto()
     """Rebuilt from the other two nodes by ``mhsm-fabric replace``."""
     REQUIRED = auto()
@@ -78,6 +82,30 @@ _DOCUMENTS_LOSS: Final = (
     "vaults and Managed HSMs remain"
 )
 _NOT_EMPTY: Final = checks.at_least(1)
+
+TOKEN_OBJECTS: Final = _in("pkcs11", "hsm/*.json", "vaults/*/*.json")
+TOKEN_OBJECT_SPARES: Final = tuple(pattern + spare_files.SUFFIX for pattern in TOKEN_OBJECTS)
+
+OWN_INVENTORY: Final = Kind(Recovery.GENERATED, (INVENTORY,))
+# Directories, which are checked as a whole.
+HOSTED_POOL: Final = Kind(
+    Recovery.REQUIRED,
+    ("hsms/*",),
+    stops="pool",
+    loss="replaces that Managed HSM with an inactive one that has no keys and no extended region",
+)
+EXTENSION: Final = Kind(
+    Recovery.REQUIRED,
+    ("regions/*",),
+    stops="pool",
+    loss="removes that extended region, with the changes that it had not delivered",
+)
+FIRMWARE_IMAGE: Final = Kind(
+    Recovery.REQUIRED,
+    ("nodes/N/firmware/images/*",),
+    stops="node",
+    otherwise="replace that directory with the one of the same name on another node",
+)
 
 KINDS: Final = (
     # Settings and public certificates. The first row that matches a path applies.
@@ -157,7 +185,7 @@ KINDS: Final = (
         (RESOURCES,),
         checks.json_object,
         stops="pool",
-        implied_by=("regions/*/pool.json", "hsms/*/pool.json", "policy/firewall.json"),
+        implied_by=("regions/*/pool.json", "hsms/*/pool.json", "policy/firewall.json", f"{RECORDS}/*/*"),
         loss="deletes the resource groups, and the tags, identities and private endpoints of Managed HSMs; "
         "the HSMs, even deleted ones, run in the group mhsm with their regions and IP rules",
     ),
@@ -192,12 +220,14 @@ KINDS: Final = (
         loss="gives the development client a new secret",
     ),
     Kind(
-        Recovery.REQUIRED,
-        _in("pkcs11", "hsm/*.json", "vaults/*/*.json"),
+        Recovery.DUPLICATED,
+        TOKEN_OBJECTS,
         checks.json_object,
-        otherwise="delete the file, and store the object in the token again",
+        otherwise="delete the file and its .spare, and store the object in the token again",
     ),
-    Kind(Recovery.REQUIRED, _in("token-issuer", "*.db-wal", "blobs/*")),
+    # A journal holds no committed change. Release 1.2 left a write-ahead log instead, if it was killed.
+    Kind(Recovery.REQUIRED, _in("token-issuer", "*.db-journal", "*.db-wal")),
+    Kind(Recovery.REQUIRED, ("token-issuer/blobs/*",)),  # checked when the storage account is opened
     # A node's state.
     Kind(
         Recovery.REQUIRED,
@@ -213,14 +243,17 @@ KINDS: Final = (
         otherwise="empty that directory except for root.json; the node then gets the firmware of its peers",
     ),
     Kind(Recovery.REBUILT, _in("nodes/N/partition", "incarnation", "fabric-command-counter"), checks.number),
-    Kind(Recovery.REBUILT, _in("nodes/N", "partition/head", "store/*", "firmware/images/*")),
+    Kind(Recovery.REBUILT, _in("nodes/N", "partition/head", "store/*")),
+    FIRMWARE_IMAGE,
     # Derived from other files, from the store or from the other nodes, or generated at random.
+    OWN_INVENTORY,
     Kind(
         Recovery.GENERATED,
         (
             *_in("nodes/N", "audit/peers.json", "firmware/metadata/*.json"),
             *ISSUER_KEYS,
-            "policy/region.json",
+            *_in("policy", "region.json", "region.json.spare"),
+            *TOKEN_OBJECT_SPARES,
             "regions/*.json",
             "issuer-keys/keys.json",
         ),
@@ -235,9 +268,9 @@ KINDS: Final = (
     Kind(
         Recovery.GENERATED,
         (
-            *(INVENTORY, "connection.json", "last-version", "starting", "trusted-cas.crt"),
+            *("connection.json", "last-version", "starting", "trusted-cas.crt"),
             *("*.log", "*.lock", "*.new", "*.damaged-*", "pki/all-authorities.crt"),
-            *_in("policy", "firewall.json", "azure-policy.json"),
+            *_in("policy", "firewall.json", "firewall.json.spare", "azure-policy.json"),
             *_in("nodes/N", "admission.json", "store-member.json", "enable-purge-protection", "*.replaced-*"),
             *_in("nodes/N", "partition/lock", "partition/platform-seal", "pki/cloud*", "firmware/waiting"),
             "nodes/N/firmware/self-test.txt",
@@ -245,6 +278,7 @@ KINDS: Final = (
             *("token-issuer/downloads/*", "fabric/status.json", "fabric/journal*", "link/report.json"),
             *("gateway/*", "cloud-clients/*", "azure/*", "issuer-keys/*", "principals/*", "pkcs11/*"),
             "seeded-deployments/*",
+            *(f"{RECORDS}/*", "token-issuer/blob-accounts/*"),
             # Markers, whose absence is a valid state.
             *("region-*", "link-*", "policy/region-leaving", "token-issuer/backed-up"),
             *("last-hsm-purge", "audit-view-start"),

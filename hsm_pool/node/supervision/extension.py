@@ -13,10 +13,11 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final, Literal
 
-from hsm_pool.client import region_files
+from hsm_pool.client import nested_pools, region_files
 from hsm_pool.client.region_files import LinkReport, Observation, RegionFiles
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.routes import HsmRoute, RegionRoute
+from hsm_pool.common import spare_files
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision import partition_states, region_state, users
@@ -88,7 +89,7 @@ class Extension:
         """
         files = self._files
         if self._record and self._record.stage == "deleting":
-            self._delete()
+            self.delete()
         if self._record is None and wanted is None:
             if self._loss and self._loss.cause == "removed":
                 return replace(route, lost_changes=self._loss.changes)
@@ -134,15 +135,14 @@ class Extension:
             self.pool = HostedPool(files.extension, command)
             self._started_at = time.monotonic()
         own = self.pool.route()
-        if own.port:
+        if own.port and not any(map(nested_pools.is_missing, (files.primary, files.extension))):
             region_state.copy_policies(files.primary, files.extension)
             if primary.purge_protection:
                 request_purge_protection(files.extension)
             # The first call comes before the pool's process starts, and before the users are known.
             has_started = self.pool.child.started_at and (files.extension / "connection.json").exists()
-            # Without its region file, the primary would stop replicating.
-            if has_started and (self.link is None or not (files.primary / region_state.REGION_FILE).exists()):
-                region_state.pin(files.primary, location, files.extension, record.name, is_primary=True)
+            if has_started:
+                self._pin(location, record.name)
             if has_started and self.link is None:
                 self.link = self._create_link(link_user)
         report = files.report()
@@ -158,6 +158,14 @@ class Extension:
         is_up = _is_available(files.extension)
         is_starting = is_up and own.status == "starting"
         return replace(route, provisioning_state="Succeeded", accepts_requests=is_up, is_starting=is_starting)
+
+    def _pin(self, primary_region: str, region: str) -> None:
+        """Write the primary's region file before the link starts, and either region's if it is lost."""
+        files = self._files
+        if self.link is None or not spare_files.both_exist(files.primary / region_state.REGION_FILE):
+            region_state.pin(files.primary, primary_region, files.extension, region, is_primary=True)
+        if not spare_files.both_exist(files.extension / region_state.REGION_FILE):
+            region_state.pin(files.extension, region, files.primary, primary_region, is_primary=False)
 
     def _failure(self, report: LinkReport) -> str:
         """Return why the addition has failed, or "" if it may still succeed in time."""
@@ -222,7 +230,8 @@ class Extension:
             obstacle += f" ({report.failure}); to discard them, run: mhsm region lose {name}"
         return obstacle
 
-    def _delete(self) -> None:
+    def delete(self) -> None:
+        """Delete the extension's files. If its pool is running, only ask that to stop."""
         files = self._files
         if self.link:
             self.link.kill()
@@ -230,7 +239,8 @@ class Extension:
         if self.pool and not self.pool.stop():
             return
         self.pool = None
-        for name in (region_state.REGION_FILE, region_files.STOPPED_FILE, region_files.LOST_FILE):
+        spare_files.remove(files.primary / region_state.REGION_FILE)
+        for name in (region_files.STOPPED_FILE, region_files.LOST_FILE):
             (files.primary / name).unlink(missing_ok=True)
         delete_pool(files.extension)
         self._record_file.unlink(missing_ok=True)
@@ -239,8 +249,12 @@ class Extension:
         self._loss = files.last_loss()
 
 
+def _is_lost(pool: Path) -> bool:
+    return (pool / region_files.LOST_FILE).exists() or nested_pools.is_missing(pool)
+
+
 def _is_available(pool: Path) -> bool:
-    return not ((pool / region_files.STOPPED_FILE).exists() or (pool / region_files.LOST_FILE).exists())
+    return not ((pool / region_files.STOPPED_FILE).exists() or _is_lost(pool))
 
 
 def _is_intact(pool: Path) -> bool:
@@ -250,7 +264,7 @@ def _is_intact(pool: Path) -> bool:
 
 
 def _is_complete(pool: Path, seen: Observation) -> bool:
-    return seen.phase not in {"EMPTY", "FILLING"} and not (pool / region_files.LOST_FILE).exists()
+    return seen.phase not in {"EMPTY", "FILLING"} and not _is_lost(pool)
 
 
 def _note_refill(pool: Path, seen: Observation) -> None:

@@ -10,8 +10,7 @@ from typing import Any, Final
 from hsm_pool.client.data_directory import ADMISSION_POLICY
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.cloud.supervisor_wait import await_supervisor
-from hsm_pool.common import firewall
-from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common import firewall, spare_files
 from hsm_pool.common.firewall import Firewall
 
 _FILE: Final = Path(ADMISSION_POLICY).with_name(firewall.FILE)
@@ -33,13 +32,13 @@ class FirewallFiles:
             return Firewall()  # the new pool calls await_file before it starts
         wanted = state.firewall_of(settings)
         file = directory / _FILE
-        is_lost = wanted != Firewall() and not file.exists()
+        is_lost = wanted != Firewall() and not spare_files.both_exist(file)
         if is_lost or self._written.get(directory) != (wanted, instance_id):
             if wanted == Firewall():
-                file.unlink(missing_ok=True)
+                spare_files.remove(file)
             else:
                 file.parent.mkdir(mode=0o711, exist_ok=True)
-                write_atomically(file, wanted.encode(), 0o644)
+                spare_files.write(file, wanted.encode(), 0o644)
             self._written[directory] = wanted, instance_id
         return wanted
 

@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.client import node_settings, region_files
+from hsm_pool.client import nested_pools, node_settings, region_files
 from hsm_pool.client.data_directory import DirectoryRefused, node_directory
 from hsm_pool.cloud import routes
 from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
@@ -136,6 +136,7 @@ def request_purge_protection(directory: Path) -> bool:
 
 def delete_pool(directory: Path) -> None:
     """Delete a stopped pool's directory, its logs, and what an interrupted provisioning left."""
+    nested_pools.forget(directory)
     for path in (directory, *directory.parent.glob(f".{directory.name}.new-*")):
         if path.exists():
             shutil.rmtree(path)

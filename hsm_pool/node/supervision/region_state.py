@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from hsm_pool.client.data_directory import ADMISSION_POLICY, OWNER_ROOT, PLATFORM_ROOT
-from hsm_pool.common import firewall, region
+from hsm_pool.common import firewall, region, spare_files
 from hsm_pool.common.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.azure_policy import pool_policy
 
@@ -30,7 +30,7 @@ def pin(pool: Path, name: str, other: Path, other_name: str, *, is_primary: bool
         other_platform_root=(other / PLATFORM_ROOT).read_text(),
         other_owner_root=(other / OWNER_ROOT).read_text(),
     )
-    write_atomically(pool / REGION_FILE, content.encode(), 0o644)
+    spare_files.write(pool / REGION_FILE, content.encode(), 0o644)
 
 
 def set_leaving(pool: Path, *, is_leaving: bool) -> None:
@@ -44,10 +44,11 @@ def set_leaving(pool: Path, *, is_leaving: bool) -> None:
 
 def copy_policies(primary: Path, extension: Path) -> None:
     """Give the extension the primary's admission policy, network rules and Azure Policy assignments."""
-    for name in (Path(ADMISSION_POLICY).name, firewall.FILE, pool_policy.FILE):
-        source = primary / _POLICIES / name
+    rules = (copy.name for copy in spare_files.copies(_POLICIES / firewall.FILE))
+    for name in (Path(ADMISSION_POLICY).name, *rules, pool_policy.FILE):
+        source = spare_files.find(primary / _POLICIES / name)
         copy = extension / _POLICIES / name
-        if not source.exists():
+        if source is None or not source.exists():
             copy.unlink(missing_ok=True)
         elif not (copy.exists() and filecmp.cmp(source, copy, shallow=False)):  # cached until either changes
             write_atomically(copy, source.read_bytes(), 0o644)

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from hsm_pool.common import region
+from hsm_pool.common import region, spare_files
 from hsm_pool.common.azure_policy import pool_policy
 from hsm_pool.common.azure_policy.model import Violation
 from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
@@ -144,7 +144,7 @@ class Partition:
         return self.lifecycle.status.refusal()
 
     def has_other_region(self) -> bool:
-        return os.path.lexists(self._region_file)
+        return spare_files.find(self._region_file) is not None
 
     def is_leaving(self) -> bool:
         return os.path.lexists(self._region_file.with_name(region.LEAVING_FILE))

@@ -182,6 +182,24 @@ def test_a_file_that_the_pool_requires(stopped):
 
 
 @pytest.mark.full
+def test_a_lost_region(filled):
+    filled.up()
+    run(filled, "region", "add", "uksouth")
+    filled.down()
+    region = filled.directory / "regions/mhsm"
+    shutil.rmtree(region)
+    up = run(filled, "up", check=False)
+    assert up.returncode == 1
+    assert f"next: mhsm up --accept-loss {region}" in up.stderr
+    run(filled, "up", "--accept-loss", str(region))
+    assert_serves_with_its_data_and_restrictions(filled)
+    assert not region.exists()
+    run(filled, "region", "add", "uksouth")
+    run(filled, "region", "remove", "--yes")
+    assert "damaged_files" not in json.loads(run(filled, "status", "--json").stdout)
+
+
+@pytest.mark.full
 def test_a_damaged_audit_log(stopped, tmp_path):
     (file,) = stopped.directory.glob("nodes/2/audit/records-*")
     damage(file, "empty")

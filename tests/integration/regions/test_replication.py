@@ -144,6 +144,21 @@ def test_only_the_pinned_and_attested_region_gets_the_security_domain(unjoined, 
         giver.GrantHandover(region_pb2.GrantHandoverRequest(request=requested.request, is_empty=True))
 
 
+def test_a_region_whose_file_is_deleted_is_still_a_region(regions):
+    for pool in (regions.primary, regions.extension):
+        (pool.directory / "policy/region.json").unlink()
+    try:
+        with (
+            regions.extension.client("administrator") as administrator,
+            pytest.raises(RegionState, match="only the primary region, eastus"),
+        ):
+            administrator.call(testing_calls.reset())
+        regions.synchronize()
+    finally:
+        regions.pin(regions.primary, regions.extension.directory)
+        regions.pin(regions.extension, regions.primary.directory)
+
+
 def test_the_lag_follows_the_test_clock_and_a_reset_covers_both_regions(regions):
     name = new_name()
     with regions.extension.client("administrator") as administrator:

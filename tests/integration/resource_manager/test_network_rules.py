@@ -60,7 +60,7 @@ class HsmSite(Site):
 @pytest.fixture
 def hsm(api_pool, tmp_path):
     yield HsmSite(api_pool, tmp_path)
-    (api_pool.directory / "policy" / firewall.FILE).unlink(missing_ok=True)
+    FirewallFiles().update(api_pool.directory, {})
 
 
 @pytest.fixture(params=["vault", "hsm"])
@@ -128,6 +128,13 @@ def test_the_pools_own_host_name_and_its_vaults_are_not_restricted(hsm):
     vault = f"{hsm.group}/providers/Microsoft.KeyVault/vaults/{hsm.name}"
     hsm.cloud.call("PATCH", vault, {"properties": {"publicNetworkAccess": "Enabled"}}).result()
     assert Site.data(hsm, claims={}) == 200
+
+
+def test_the_rules_still_apply_after_their_file_is_deleted(hsm):
+    (hsm.pool.directory / "policy" / firewall.FILE).unlink()
+    assert (hsm.data(claims={}), hsm.data(claims=TRUSTED)) == (BLOCKED, 200)
+    hsm.update(publicNetworkAccess="Enabled")
+    assert hsm.data(claims={}) == 200
 
 
 def test_damaged_rules_admit_nobody(hsm):

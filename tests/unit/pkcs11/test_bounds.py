@@ -84,7 +84,7 @@ def list_slots(socket_path: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=30, check=False)
 
 
-@pytest.mark.needs("test")
+@pytest.mark.needs("pkcs11")
 def test_an_application_over_the_limit_gets_an_error(serve, monkeypatch) -> None:
     monkeypatch.setattr(server, "APPLICATIONS_MAX", 1)
     socket_path = serve()
@@ -95,7 +95,7 @@ def test_an_application_over_the_limit_gets_an_error(serve, monkeypatch) -> None
     until(lambda: list_slots(socket_path).returncode == 0, 30, "a free connection")
 
 
-@pytest.mark.needs("test")
+@pytest.mark.needs("pkcs11")
 def test_a_process_that_leaks_connections_loses_its_oldest(serve, monkeypatch) -> None:
     monkeypatch.setattr(server, "APPLICATIONS_MAX", 2)
     socket_path = serve()

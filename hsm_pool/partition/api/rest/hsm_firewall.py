@@ -9,7 +9,7 @@ import json
 from pathlib import Path
 from typing import Final
 
-from hsm_pool.common import azure_hosts, isolated_addresses
+from hsm_pool.common import azure_hosts, isolated_addresses, spare_files
 from hsm_pool.common.firewall import Firewall
 from hsm_pool.errors import PermissionDenied
 from hsm_pool.partition.api.http.messages import HttpRequest
@@ -28,7 +28,7 @@ class HsmFirewall:
     """Thread-safe. ``file`` is checked for every request, so a change applies as soon as it is written."""
 
     def __init__(self, file: Path) -> None:
-        self._file = file
+        self._copies = spare_files.copies(file)
         self._cached: tuple[object, Firewall] = (None, _CLOSED)
 
     def denial(self, request: HttpRequest, caller: Caller) -> DeniedByFirewall | None:
@@ -55,16 +55,21 @@ class HsmFirewall:
         return DeniedByFirewall(f"the Managed HSM's firewall denies the request: {cause}", address=address)
 
     def _rules(self) -> Firewall:
-        try:
-            status = self._file.stat()
-            identity = status.st_ino, status.st_size, status.st_ctime_ns
-            cached_identity, rules = self._cached
-            if identity != cached_identity:
-                with self._file.open("rb") as file:
-                    rules = Firewall.from_fields(json.loads(file.read(_FILE_BYTES_MAX)))
-                self._cached = identity, rules
-        except FileNotFoundError:
-            return Firewall()
-        except (OSError, ValueError, KeyError, TypeError):
-            return _CLOSED  # the supervisor writes the file again when the pool starts
+        for copy in self._copies:
+            try:
+                return self._read(copy)
+            except FileNotFoundError:
+                continue
+            except (OSError, ValueError, KeyError, TypeError):
+                return _CLOSED  # the supervisor writes the file again when the pool starts
+        return Firewall()
+
+    def _read(self, path: Path) -> Firewall:
+        status = path.stat()
+        identity = status.st_ino, status.st_size, status.st_ctime_ns
+        cached_identity, rules = self._cached
+        if identity != cached_identity:
+            with path.open("rb") as file:
+                rules = Firewall.from_fields(json.loads(file.read(_FILE_BYTES_MAX)))
+            self._cached = identity, rules
         return rules

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 import shutil
+import sqlite3
+import subprocess
+import sys
 from contextlib import closing
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from cryptography import x509
 
 from hsm_pool.cli.common.exit_codes import Failure
+from hsm_pool.cli.tools import firmware_commands
 from hsm_pool.client import node_settings
 from hsm_pool.client.data_directory import ADMISSION_POLICY, DirectoryRefused
 from hsm_pool.client.region_files import RegionFiles
@@ -22,13 +28,25 @@ from hsm_pool.node.files.damage import find_in_all_pools
 from hsm_pool.node.provisioning import pki, pool_firmware, stored_options
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision import region_state
+from hsm_pool.partition.firmware import image
+from hsm_pool.partition.firmware.measurement import PACKAGES
+from hsm_pool.partition.firmware.slots import Slots
+from hsm_pool.partition.firmware.update import FirmwareSource
+from hsm_pool.pkcs11.constants import Attribute, ObjectClass
+from hsm_pool.pkcs11.kept_objects import StoredObjects
+from hsm_pool.tools import development_firmware
 from tests.support.file_damage import WAYS, damage
 from tests.support.file_damage import start_without_processes as start
 
 NEW = NewPool(attended=False, recoverable_days=7, etcd_binary="/bin/sh")
 RULES = {"networkAcls": {"defaultAction": "Deny", "ipRules": [{"value": "203.0.113.0/24"}], "bypass": "None"}}
 EXTENSION = state.Extension("uksouth", "first")
-RESTRICTIONS = ("policy/firewall.json", "hsms/second/policy/firewall.json", "policy/region.json")
+RESTRICTIONS = (
+    "policy/firewall.json",
+    "hsms/second/policy/firewall.json",
+    "policy/region.json",
+    "regions/mhsm/policy/firewall.json",
+)
 
 
 @pytest.fixture(scope="module")
@@ -116,11 +134,12 @@ def test_files_that_are_deleted_while_the_pool_runs_remove_nothing(directory, or
         child.started_at = 1.0
     (directory / "regions/mhsm/connection.json").write_text("{}")
     cloud.reconcile()
-    for name in RESTRICTIONS:
+    for name in (*RESTRICTIONS, "regions/mhsm/policy/region.json"):
         (directory / name).unlink()
     with pytest.raises(state.StateUnreadable, match="is missing"), store.transaction():
         pass
     assert_intact(directory, original, cloud)
+    assert (directory / "regions/mhsm/policy/region.json").exists()
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -128,7 +147,9 @@ def test_the_files_of_regions_are_reissued(directory, original, way):
     nested = ("regions/mhsm/pool.json", "regions/mhsm/link/link.key", "hsms/second/nodes/0/partition.json")
     for name in (*RESTRICTIONS, "regions/mhsm.json", *nested):
         damage(directory / name, way)
-    assert_intact(directory, original, start(directory))
+    cloud = start(directory)
+    extension_pool.prepare(RegionFiles(directory, "mhsm"), EXTENSION.name, "local")
+    assert_intact(directory, original, cloud)
     repair.before_start(directory / "regions/mhsm")
     assert find_in_all_pools(directory) == []
 
@@ -167,6 +188,120 @@ def test_a_lost_node_stops_only_that_node(directory):
     shutil.rmtree(directory / "nodes/0")
     start(directory)
     assert {(each.stops, table.node_of(each.name)) for each in find_in_all_pools(directory)} == {("node", 0)}
+
+
+def extend_second(directory):
+    with state.Store(directory / table.RESOURCES).transaction() as resources:
+        resources.hsms["second"] = replace(resources.hsms["second"], extension=EXTENSION)
+    extension_pool.prepare(RegionFiles(directory, "second"), EXTENSION.name, "local")
+    shutil.copy(directory / "regions/mhsm.json", directory / "regions/second.json")
+
+
+def test_a_lost_managed_hsm_is_not_created_again_until_its_loss_is_accepted(directory, original):
+    extend_second(directory)
+    cloud = start(directory)
+    shutil.rmtree(directory / "hsms")
+    cloud.reconcile()
+    assert (directory / "regions/second/policy/firewall.json").exists()
+    command = [sys.executable, "-m", hosted_pool.__name__, f"--first-pool={directory}", "--name=second"]
+    restart = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert "hsms/second is missing" in restart.stderr
+    with pytest.raises(DirectoryRefused, match="hsms/second is missing"):
+        extension_pool.prepare(RegionFiles(directory, "second"), EXTENSION.name, "local")
+    with pytest.raises(Failure, match="hsms/second is missing"):
+        start(directory)
+
+    cloud = start(directory, "hsms/second")
+    second = state.read(directory / table.RESOURCES).hsms["second"]
+    assert second.extension is None
+    assert any(directory.glob("regions-second.damaged-*/nodes"))
+    hosted_pool.provision(directory, directory / "hsms/second", second)
+    assert_intact(directory, original, cloud)
+
+
+def test_a_lost_region_is_not_created_again(directory):
+    shutil.rmtree(directory / "regions/mhsm")
+    with pytest.raises(DirectoryRefused, match="regions/mhsm is missing"):
+        extension_pool.prepare(RegionFiles(directory, "mhsm"), EXTENSION.name, "local")
+    with pytest.raises(Failure, match="regions/mhsm is missing") as failure:
+        start(directory)
+    assert f"mhsm up --accept-loss {directory}/regions/mhsm" in failure.value.next_steps
+    cloud = start(directory, "regions/mhsm")
+    assert [child.name for child in cloud.children()] == ["gateway", "second"]
+    assert not any(directory.glob("policy/region*"))
+    assert state.read(directory / table.RESOURCES).first_pool_extension is None
+
+
+def test_a_purged_managed_hsm_is_not_reported_as_lost(directory):
+    with state.Store(directory / table.RESOURCES).transaction() as resources:
+        resources.hsms["second"] = replace(resources.hsms["second"], deleted_at=1, purged=True)
+    start(directory)
+    assert not (directory / "hsms/second").exists()
+    assert find_in_all_pools(directory) == []
+
+
+def test_a_token_object_survives_the_loss_of_either_copy(directory):
+    objects = StoredObjects(directory / "pkcs11/hsm")
+    objects.add({Attribute.CLASS: ObjectClass.CERTIFICATE, Attribute.VALUE: b"certificate"})
+    (stored,) = objects
+    file, spare = sorted(directory.glob("pkcs11/hsm/*"))
+    for way, copy in itertools.product(WAYS, (file, spare)):
+        damage(copy, way)
+        assert [each.attributes for each in objects] == [stored.attributes]
+        assert repair.before_start(directory) == []
+        assert file.read_bytes() == spare.read_bytes()
+    objects.remove(stored)
+    assert (list(objects), find_in_all_pools(directory)) == ([], [])
+
+
+def test_a_committed_document_is_in_the_database_file_itself(directory, tmp_path):
+    file = directory / table.DOCUMENTS
+    with closing(sqlite3.connect(file)) as database:
+        database.execute("PRAGMA journal_mode=WAL")  # as in release 1.2
+    with closing(DocumentStore(file, bytes(32))) as store:
+        store.put("lock", "kind", {"level": "ReadOnly"})
+        with closing(DocumentStore(shutil.copy(file, tmp_path / "alone.db"), bytes(32))) as alone:
+            assert (alone.get("key"), alone.get("lock")) == ({}, {"level": "ReadOnly"})
+        damage(file, "truncated")
+        assert [each.path for each in find_in_all_pools(directory)] == [file]
+
+
+def test_a_damaged_firmware_image_stops_its_node(directory, tmp_path):
+    roots = {package: tmp_path / package for package in PACKAGES}
+    for root in roots.values():
+        root.mkdir()
+        (root / "__init__.py").write_text("VERSION = 1")
+    content = image.build(roots, image.Manifest(1, 1))
+    (directory / "own-officers").mkdir()
+    development_firmware.create_if_missing(directory)
+    repository = directory / pool_firmware.DEVELOPMENT_REPOSITORY
+    firmware_commands._publish(content, repository, directory / "own-officers/firmware-keys")
+    for index in (0, 1):
+        firmware = directory / f"nodes/{index}/firmware"
+        source = FirmwareSource(repository, firmware / "metadata", pool_firmware.first_root(repository))
+        published, _ = source.fetch(1)
+        Slots(firmware).stage(content, published.manifest, published.measurement)
+        Slots(firmware).revert(1)
+    active = firmware / "images/1"
+    for way, name in itertools.product(WAYS, ("firmware.json", "hsm_pool/__init__.py")):
+        damage(active / name, way)
+        (found,) = find_in_all_pools(directory)
+        assert (found.description, found.stops) == (f"{active} is damaged", "node")
+        assert "on another node" in found.remedy
+        shutil.rmtree(active)
+        assert [each.problem for each in find_in_all_pools(directory)] == ["missing"]
+        shutil.copytree(directory / "nodes/0/firmware/images/1", active)
+    assert find_in_all_pools(directory) == []
+
+
+@pytest.mark.parametrize(("old", "new"), [("{", "// a comment\n{"), ('.db": 1', '.db": 1.0')])
+def test_a_damaged_inventory_is_named_and_rebuilt(directory, capsys, old, new):
+    file = directory / table.INVENTORY
+    entries = inventory.read(directory)
+    file.write_text(file.read_text().replace(old, new, 1))
+    start(directory)
+    assert f"{file} is damaged" in capsys.readouterr().err
+    assert (inventory.read(directory), find_in_all_pools(directory)) == (entries, [])
 
 
 def test_the_inventory_has_no_secret(original):
