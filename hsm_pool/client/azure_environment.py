@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import os
 import ssl
 from pathlib import Path
 from typing import Final
 
 import certifi
 
+from hsm_pool.client import proxy_settings
+from hsm_pool.client.ca_bundles import Bundles
 from hsm_pool.client.connection import Connection, RestConnection
 from hsm_pool.common.atomic_write import write_atomically
 
@@ -29,8 +32,7 @@ def variables(connection: Connection, rest: RestConnection, vault: str = "") -> 
     If ``mhsm az-setup`` has been run, the variables for the Azure CLI are included too.
     """
     directory = Path(connection.data_directory)
-    authorities = directory / _AUTHORITIES
-    write_authorities(authorities, Path(rest.ca_file))
+    bundles = Bundles(directory / _AUTHORITIES, [Path(rest.ca_file)], os.environ)
     values = {
         "AZURE_KEYVAULT_URL": vault_url(rest, vault) if vault else rest.url,
         "AZURE_MANAGEDHSM_URL": rest.url,
@@ -38,10 +40,15 @@ def variables(connection: Connection, rest: RestConnection, vault: str = "") -> 
         "AZURE_TENANT_ID": rest.tenant_id,
         "AZURE_CLIENT_ID": rest.client_id,
         "AZURE_CLIENT_SECRET": rest.client_secret,
-        "REQUESTS_CA_BUNDLE": str(authorities),
-        "SSL_CERT_FILE": str(authorities),
+        "REQUESTS_CA_BUNDLE": bundles.for_variable("REQUESTS_CA_BUNDLE"),
+        "SSL_CERT_FILE": bundles.for_variable("SSL_CERT_FILE"),
         "NODE_EXTRA_CA_CERTS": rest.ca_file,
     }
+    for name in ("NODE_EXTRA_CA_CERTS", "CURL_CA_BUNDLE"):  # curl prefers its variable to SSL_CERT_FILE
+        if os.environ.get(name, "") not in {"", rest.ca_file}:
+            values[name] = bundles.for_variable(name)
+    if proxy_settings.https_variable(os.environ):  # that proxy must not receive the pool's requests
+        values |= proxy_settings.no_proxy_with_loopback(os.environ)
     if (directory / AZ_DIRECTORY).is_dir():
         more = {"AZURE_CONFIG_DIR": str(directory / AZ_DIRECTORY), "AZURE_CORE_INSTANCE_DISCOVERY": "false"}
         values |= more

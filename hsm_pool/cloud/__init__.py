@@ -5,6 +5,7 @@ starts its processes.
 
 ==========================  =========================================================================
 gateway, routes             The CONNECT proxy, and its routing table.
+outbound                    Connects to allowed hosts, directly or through the user's proxy.
 failover                    Orders the regions of an extended Managed HSM for a caller.
 balancer                    Chooses and monitors the partition of each tunnel.
 region_controls             Adds, stops and loses a region, for ``mhsm region`` and the fixture.
@@ -28,6 +29,7 @@ documents                   The encrypted store of resources and directory objec
 resets                      Follows the resets of a testing pool.
 settings                    The settings that are stored in the data directory.
 environment, az_profile     The variables and files that ``mhsm run`` gives to a program.
+network_variables, java     Add the gateway and the pool's CAs to a program's own settings.
 app_settings                Gives a program an app's settings, and resolves Key Vault references.
 client                      Calls the simulated services through the gateway.
 template_files, deploying   Read and deploy a template, for ``mhsm deploy`` and seed files.

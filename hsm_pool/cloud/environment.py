@@ -17,11 +17,9 @@ from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
 from hsm_pool import limits
-from hsm_pool.client.azure_environment import write_authorities
 from hsm_pool.client.connection import Connection, GatewayConnection
 from hsm_pool.client.tokens import UnknownIdentity, identity_credentials, principal_credentials
-from hsm_pool.cloud import az_profile
-from hsm_pool.cloud.java import TRUST_STORE, java_trust_store, java_variables
+from hsm_pool.cloud import az_profile, network_variables
 from hsm_pool.cloud.settings import authority_files
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.atomic_write import write_atomically
@@ -29,7 +27,6 @@ from hsm_pool.common.guids import GUID
 
 CREDENTIALS: Final = ("all", "secret", "managed-identity", "workload-identity")
 _DIRECTORY: Final = "cloud-clients"
-DIRECT_HOSTS: Final = "localhost,.localhost,127.0.0.1,::1"
 OTHER_SIGN_IN: Final = re.compile(
     r"(IDENTITY_(ENDPOINT|HEADER|SERVER_THUMBPRINT)|MSI_(ENDPOINT|SECRET)|IMDS_ENDPOINT|MSAL_FORCE_REGION"
     r"|AZURE_(CLIENT_\w+|FEDERATED_TOKEN_FILE|USERNAME|PASSWORD|ENVIRONMENT|CLOUD_NAME|AUTH_\w+"
@@ -62,7 +59,8 @@ class Environment:
     """The fields of ``app_settings.AppSettings``, if the program signs in as an app."""
 
     def applied_to(self, inherited: Mapping[str, str]) -> dict[str, str]:
-        return {name: value for name, value in inherited.items() if name not in self.unset} | self.variables
+        retained = {name: value for name, value in inherited.items() if name not in self.unset}
+        return retained | self.variables | network_variables.outer_proxy(inherited)
 
 
 def prepare(
@@ -151,20 +149,8 @@ def _urls(gateway: GatewayConnection, inherited: Mapping[str, str], vault: str) 
 def _proxy_and_trust(
     directory: Path, connection: Connection, gateway: GatewayConnection, inherited: Mapping[str, str]
 ) -> dict[str, str]:
-    bundle, trust_store = directory / "ca-bundle.crt", directory / TRUST_STORE
-    write_authorities(bundle, Path(connection.client_ca_file), *authority_files(gateway.ca_file))
-    if not trust_store.is_file() or trust_store.stat().st_mtime_ns <= bundle.stat().st_mtime_ns:
-        write_atomically(trust_store, java_trust_store(bundle.read_bytes()), 0o644)
-    proxy = urlsplit(gateway.proxy_url)
-    bundles = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
-    return {
-        **dict.fromkeys(("HTTPS_PROXY", "https_proxy"), gateway.proxy_url),
-        # An inherited NO_PROXY could let Azure's names bypass the gateway.
-        **dict.fromkeys(("NO_PROXY", "no_proxy"), DIRECT_HOSTS),
-        **dict.fromkeys(bundles, str(bundle)),
-        "NODE_USE_ENV_PROXY": "1",
-        **java_variables(inherited, proxy.hostname or "", proxy.port or 0, trust_store),
-    }
+    pool_cas = [Path(connection.client_ca_file), *authority_files(gateway.ca_file)]
+    return network_variables.create(gateway.proxy_url, directory / "ca-bundle.crt", pool_cas, inherited)
 
 
 def _ansible(variables: Mapping[str, str], inherited: Mapping[str, str]) -> dict[str, str]:

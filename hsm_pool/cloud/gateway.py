@@ -35,7 +35,8 @@ from typing import Final, cast
 import uvloop
 
 from hsm_pool import limits
-from hsm_pool.cloud import failover, private_network, routes
+from hsm_pool.client.proxy_settings import Proxy, ProxySettings
+from hsm_pool.cloud import failover, outbound, private_network, routes
 from hsm_pool.cloud.balancer import Backend, Balancer
 from hsm_pool.cloud.blobs import lookup
 from hsm_pool.cloud.settings import LOOPBACK
@@ -48,11 +49,13 @@ fast_imports.finish_imports()
 _CONNECT: Final = re.compile(
     rb"CONNECT (?:([A-Za-z0-9._-]{1,254})|\[([0-9A-Fa-f:.]{2,45})\]):([0-9]{1,5}) HTTP/1\.[01]"
 )
+_PLAIN_HTTP: Final = re.compile(rb"[A-Z]{1,20} http://([A-Za-z0-9._-]{1,254})(?::([0-9]{1,5}))?[/ ]")
 _WATCH: Final = re.compile(rb"GET %s HTTP/1\.[01]" % routes.REJECTIONS_PATH.encode())
 _MANAGED_IDENTITY: Final = re.compile(rb"GET %s[/? ]" % routes.MANAGED_IDENTITY_PATH.encode())
 _PROXY_CREDENTIALS: Final = re.compile(rb"\nproxy-authorization: *basic +([a-z0-9+/=]{1,100})", re.IGNORECASE)
 _ESTABLISHED: Final = b"HTTP/1.1 200 Connection established\r\n\r\n"
 _END_OF_HEAD: Final = re.compile(rb"\n\r?\n")
+_HTTP_PORT: Final = 80
 _PORT_MAX: Final = 65_535
 _RETRY_SECONDS: Final = 0.05
 _WATCHER_BUFFER_BYTES_MAX: Final = 64 * 1024
@@ -70,6 +73,8 @@ class _Destination:
     is_pool: bool = True
     grpc: bool = False
     other_region: tuple[routes.PartitionPorts, ...] = ()
+    proxy: Proxy | None = None
+    """The user's proxy, if the tunnel to ``address`` leads through it."""
 
 
 def _cloud_process(table: routes.Routes) -> _Destination:
@@ -95,6 +100,7 @@ class Gateway:
         origin: The program's origin, if this gateway serves a ``mhsm run --network``. It then also relays
             requests to the managed identity endpoint.
         region: The region of a caller that does not state one.
+        proxies: The user's proxies, for allowed hosts. With one for plain HTTP, such requests are served too.
     """
 
     def __init__(
@@ -106,7 +112,9 @@ class Gateway:
         exposed: bool = False,
         origin: private_network.Origin | None = None,
         region: str = "",
+        proxies: ProxySettings | None = None,
     ) -> None:
+        self.proxies = proxies or ProxySettings()
         self.exposed = exposed
         self.origin = origin
         self.region = region
@@ -198,7 +206,8 @@ class Gateway:
     ) -> None:
         try:
             table = self._read_routes()
-            target = storage_target() or table.target(host, port, self._also_allowed, exposed=self.exposed)
+            storage = storage_target()
+            target = storage or table.target(host, port, self._also_allowed, exposed=self.exposed)
             destination = _Destination(target, is_pool=False)
             if azure_hosts.is_simulated(host):
                 found = failover.candidates(table, host, target[1], region)
@@ -207,6 +216,8 @@ class Gateway:
                     partitions=found.partitions,
                     other_region=found.other_region,
                 )
+            elif not storage:
+                destination = _Destination(target, is_pool=False, proxy=self._proxy_for(client, *target))
             if azure_hosts.normalize(host) == azure_hosts.LOGIN:
                 early = self._sign_in_preamble(client) + early
         except routes.Rejected as error:
@@ -219,6 +230,30 @@ class Gateway:
             _respond(client, HTTPStatus.BAD_GATEWAY, "the pool is not running")
         else:
             self._open(client, destination, early, _ESTABLISHED)
+
+    def _proxy_for(self, client: asyncio.Transport, host: str, port: int) -> Proxy | None:
+        proxy = self.proxies.proxy_for(host, port)
+        own_port = (client.get_extra_info("sockname") or ("", 0))[1]
+        if proxy and proxy.host in {LOOPBACK, "localhost"} and proxy.port == own_port:
+            return None  # the pool was started in a shell whose HTTPS_PROXY already named this gateway
+        return proxy
+
+    def forward(self, client: asyncio.Transport, host: str, port: int, head: bytes, early: bytes) -> None:
+        """Forward a plain HTTP request of an isolated program, which cannot reach the user's proxy itself."""
+        try:
+            if azure_hosts.is_simulated(host) or lookup.account_name(host):
+                raise routes.Rejected("Azure's host names are served over HTTPS only")
+            address = self._read_routes().target(host, port, self._also_allowed, exposed=self.exposed)
+        except routes.Rejected as error:
+            self._report(f"{host}:{port}", str(error))
+            _respond(client, HTTPStatus.FORBIDDEN, str(error))
+        except OSError:
+            _respond(client, HTTPStatus.BAD_GATEWAY, "the pool is not running")
+        else:
+            if proxy := self.proxies.proxy_for(host, port, plain_http=True):
+                address = proxy.host, proxy.port
+            request = outbound.forwarded_head(head, proxy) + early
+            self._open(client, _Destination(address, is_pool=False), request, b"")
 
     def relay_to_cloud(self, client: asyncio.Transport, early: bytes) -> None:
         """Forward a plain HTTP connection, of which ``early`` was already received, to the cloud process."""
@@ -282,8 +317,13 @@ class Gateway:
         try:
             async with asyncio.timeout(limits.GATEWAY_CONNECT_SECONDS):
                 server, backend = await self._connect(destination, responses, source)
-        except OSError:  # includes the timeout
-            _respond(client, HTTPStatus.BAD_GATEWAY, "the host does not accept connections")
+        except (OSError, UnicodeError) as error:  # includes the timeout, and a name that DNS cannot encode
+            reason = "the host does not accept connections"
+            if destination.proxy and destination.address:
+                problem = str(error) if isinstance(error, outbound.ProxyFailed) else "does not respond"
+                reason = f"the inherited proxy {destination.proxy.host}:{destination.proxy.port} {problem}"
+                self._report("{}:{}".format(*destination.address), reason)
+            _respond(client, HTTPStatus.BAD_GATEWAY, reason)
             return
 
         def release() -> None:
@@ -307,6 +347,10 @@ class Gateway:
         Connections to the pool are retried, because it may be restarting. No data has been sent yet.
         """
         loop = asyncio.get_running_loop()
+        if destination.proxy and destination.address:
+            tunnel = await outbound.open_tunnel(destination.proxy, *destination.address)
+            server, _ = await loop.create_connection(lambda: protocol, sock=tunnel)
+            return server, None
         while True:
             address = destination.address
             backend = await self._balancer.choose(
@@ -379,10 +423,14 @@ class _Request(asyncio.Protocol):
     def _serve(self, head: bytes, early: bytes) -> None:
         line = head.partition(b"\n")[0].rstrip(b"\r")
         connect = _CONNECT.fullmatch(line)
+        plain = _PLAIN_HTTP.match(line)
         if connect and 0 < int(connect[3]) <= _PORT_MAX:
             host = (connect[1] or connect[2]).decode()
             region = _stated_region(head) or self._gateway.region
             self._gateway.open_tunnel(self._transport, host, int(connect[3]), early, region)
+        elif plain and self._gateway.proxies.http_url and (port := int(plain[2] or _HTTP_PORT)) <= _PORT_MAX:
+            host = azure_hosts.normalize(plain[1].decode())
+            self._gateway.forward(self._transport, host, port, head, early)
         elif _WATCH.fullmatch(line):
             self._gateway.watch(self._transport)
         elif (self._gateway.exposed and _MANAGED_IDENTITY.match(line)) or (
@@ -490,6 +538,7 @@ def main() -> None:
     parser.add_argument("--private-credential", type=Path, help="the private network's credential file")
     parser.add_argument("--public-address", default="", help="the address that the credential proves")
     parser.add_argument("--region", default="", help="the callers' region")
+    parser.add_argument("--proxies", type=int, help="a socket that holds the user's proxy settings")
     arguments = parser.parse_args()
     credential = arguments.private_credential
     sockets = [socket.socket(fileno=descriptor) for descriptor in arguments.socket]
@@ -500,6 +549,7 @@ def main() -> None:
         exposed=any(listener.getsockname()[0] != LOOPBACK for listener in sockets),
         origin=private_network.Origin(credential, arguments.public_address) if credential else None,
         region=arguments.region,
+        proxies=None if arguments.proxies is None else ProxySettings.from_socket(arguments.proxies),
     )
     listeners: dict[socket.socket, Callable[[], asyncio.Protocol]] = dict.fromkeys(sockets, gateway.protocol)
     if arguments.rest_socket is not None:

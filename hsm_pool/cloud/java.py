@@ -4,18 +4,29 @@ from __future__ import annotations
 
 import re
 import shlex
+import ssl
+import sys
 import warnings
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.client.ca_bundles import read_trust_file
+from hsm_pool.cloud.routes import may_cover_azure
+
 TRUST_STORE: Final = "mhsm-truststore.p12"
 _OPTION: Final = re.compile(r"""(?:"[^"]*+"|'[^']*+'|\S)++""")
+_QUOTED: Final = re.compile(r"""'[^']*+'|"[^"]*+\"""")
 _REPLACED: Final = ("-Dhttps.proxy", "-Dhttp.nonProxyHosts", "-Djavax.net.ssl.trustStore")
 _KEY_STORE: Final = "-Djavax.net.ssl.keyStore="
 _OVERRIDING_VARIABLES: Final = ("JDK_JAVA_OPTIONS", "_JAVA_OPTIONS")
 """The variables that take precedence over JAVA_TOOL_OPTIONS."""
+_DIRECT_HOSTS: Final = ("localhost", "*.localhost", "127.*", "[::1]")
+"""Azure's SDK applies https.proxyHost to the plain HTTP managed identity endpoint too."""
+_JKS_MAGIC: Final = (b"\xfe\xed\xfe\xed", b"\xce\xce\xce\xce")
+_JKS_CERTIFICATE: Final = re.compile(rb"\x00\x05X\.509(.{4})", re.DOTALL)
+"""JKS and JCEKS files store each certificate unencrypted, after its type and its length."""
 
 
 def java_variables(
@@ -23,12 +34,15 @@ def java_variables(
 ) -> dict[str, str]:
     """Return the JVM's option variables, with any inherited proxy and trust store replaced."""
     path = shlex.quote(str(trust_store))
+    given = _properties(inherited).get("http.nonProxyHosts", "").split("|")
+    direct = dict.fromkeys(
+        [*_DIRECT_HOSTS, *("".join(host.split()) for host in given if not may_cover_azure(host))]
+    )
     options = [
         *_retained_options(inherited.get("JAVA_TOOL_OPTIONS", "")),
         f"-Dhttps.proxyHost={proxy_host}",
         f"-Dhttps.proxyPort={proxy_port}",
-        # Azure's SDK applies https.proxyHost to the plain HTTP managed identity endpoint too.
-        "-Dhttp.nonProxyHosts=localhost|*.localhost|127.*|[::1]",
+        f"-Dhttp.nonProxyHosts={'|'.join(direct)}",
         f"-Djavax.net.ssl.trustStore={path}",
         "-Djavax.net.ssl.trustStoreType=PKCS12",
     ]
@@ -40,6 +54,38 @@ def java_variables(
         for name in _OVERRIDING_VARIABLES
         if name in inherited
     }
+
+
+def inherited_cas(inherited: Mapping[str, str]) -> bytes:
+    """Return the certificates of the inherited trust store as PEM. Warn if it is invalid."""
+    properties = _properties(inherited)
+    path = Path(properties.get("javax.net.ssl.trustStore", ""))
+    store = read_trust_file(path)
+    if not store:
+        return b""
+    if store.startswith(_JKS_MAGIC):
+        found = _JKS_CERTIFICATE.finditer(store)
+        encoded = (store[entry.end() : entry.end() + int.from_bytes(entry[1])] for entry in found)
+        return "".join(map(ssl.DER_cert_to_PEM_cert, encoded)).encode()
+    from cryptography.hazmat.primitives.serialization import Encoding, pkcs12
+
+    for password in (properties.get("javax.net.ssl.trustStorePassword", ""), ""):
+        with suppress(ValueError), warnings.catch_warnings(action="ignore"):
+            _, own, others = pkcs12.load_key_and_certificates(store, password.encode() or None)
+            return b"".join(entry.public_bytes(Encoding.PEM) for entry in (own, *others) if entry)
+    requirement = "it must be a JKS file, or a PKCS #12 file that javax.net.ssl.trustStorePassword opens"
+    sys.stderr.write(f"mhsm: Java will not trust the CAs in {str(path)!r}: {requirement}\n")
+    return b""
+
+
+def _properties(inherited: Mapping[str, str]) -> dict[str, str]:
+    """Return the system properties that the variables set. The last value of a repeated one applies."""
+    properties = {}
+    for variable in ("JAVA_TOOL_OPTIONS", *_OVERRIDING_VARIABLES):
+        for option in _OPTION.findall(inherited.get(variable, "")):
+            name, _, value = _QUOTED.sub(lambda quoted: quoted[0][1:-1], option).partition("=")
+            properties[name.removeprefix("-D")] = value
+    return properties
 
 
 def _retained_options(value: str) -> list[str]:

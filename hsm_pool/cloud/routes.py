@@ -6,15 +6,18 @@ The supervisor writes the file. The gateway and Resource Manager read it.
 from __future__ import annotations
 
 import json
+import re
 import socket
 import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from fnmatch import fnmatchcase
+from itertools import chain
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
 from hsm_pool.cloud.private_network import Origin
+from hsm_pool.cloud.settings import BLOB_DOMAIN, PROBE_DOMAINS
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.firewall import Firewall
@@ -201,6 +204,22 @@ def is_allowed(host: str, port: int, patterns: Sequence[str]) -> bool:
     """Return whether a normalized host name and a port match one of the ``--allow-host`` patterns."""
     return any(
         fnmatchcase(f"{host}:{port}" if ":" in pattern else host, pattern.lower()) for pattern in patterns
+    )
+
+
+def may_cover_azure(entry: str) -> bool:
+    """Return whether an entry of NO_PROXY or http.nonProxyHosts could let a client reach the real Azure.
+
+    Clients match entries differently, so this follows the most lenient: Python's requests accepts any suffix
+    of the host or of HOST:PORT, httpx accepts a scheme, and Java accepts wildcards.
+    """
+    pattern = re.sub(r"^\w+://|(:[0-9]*)?(/.*)?$", "", entry.strip().lower()).rstrip(".")
+    if re.fullmatch(r"[0-9]+\.[0-9.*]+", pattern):
+        return False
+    suffix = pattern.rpartition("*")[2]
+    domains = chain(azure_hosts.DOMAINS, [BLOB_DOMAIN], PROBE_DOMAINS, *_OTHER_AZURE_DOMAINS.values())
+    return str(_HTTPS_PORT).endswith(suffix) or any(
+        f".{domain}".endswith(suffix) or suffix.endswith(f".{domain}") for domain in domains
     )
 
 

@@ -23,7 +23,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from hsm_pool.client import real_clock
-from hsm_pool.cloud.java import TRUST_STORE, java_variables
+from hsm_pool.cloud import network_variables
+from hsm_pool.cloud.java import TRUST_STORE
 from hsm_pool.common import azure_hosts
 from hsm_pool.seed import SeedWarning, template_schema
 
@@ -159,20 +160,14 @@ class MhsmContainer(DockerContainer):
         .NET and Go programs ignore the variables for CA certificates; see docs/guides/operating/container.md.
         """
         tenant_id, client_id, secret = self._credentials()
-        bundles = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
-        proxy = self.get_container_host_ip(), self.get_exposed_port(_PROXY_PORT)
+        bundle = Path(self.ca_file)
         return {
             "AZURE_AUTHORITY_HOST": f"https://{azure_hosts.LOGIN}/",
             "AZURE_TENANT_ID": tenant_id,
             "AZURE_CLIENT_ID": client_id,
             "AZURE_CLIENT_SECRET": secret,
             "AZURE_MANAGEDHSM_URL": self.hsm_url,
-            **dict.fromkeys(("HTTPS_PROXY", "https_proxy"), self.proxy_url),
-            # An inherited NO_PROXY could let Azure's names bypass the gateway.
-            **dict.fromkeys(("NO_PROXY", "no_proxy"), "localhost,127.0.0.1,::1"),
-            **dict.fromkeys(bundles, self.ca_file),
-            "NODE_USE_ENV_PROXY": "1",
-            **java_variables(os.environ, *proxy, Path(self.ca_file).with_name(TRUST_STORE)),
+            **network_variables.create(self.proxy_url, bundle, [bundle], os.environ),
         }
 
     @property

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import re
+import shlex
 import socket
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -17,6 +18,7 @@ from hsm_pool.cloud import routes
 from hsm_pool.cloud.isolation.destinations import Destinations
 from hsm_pool.cloud.isolation.relay import Relay
 from hsm_pool.cloud.settings import ALL_ADDRESSES, LOOPBACK
+from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.testing.managed_hsm import ManagedHSM
 
 
@@ -27,6 +29,20 @@ class _PoolPorts(Destinations):
 
     def targets(self, address: str, port: int) -> list[tuple[str, int]]:  # noqa: ARG002
         return [(LOOPBACK, self._ports[port])]
+
+
+def store_trust(directory: Path, files: Mapping[str, bytes], inherited: Mapping[str, str]) -> dict[str, str]:
+    """Store the host's trust files, which are keyed by variable, and return the variables that name them."""
+    variables = {}
+    for variable, content in files.items():
+        file = directory / "cloud-clients" / f"host-{variable}"
+        file.parent.mkdir(mode=0o700, exist_ok=True)
+        write_atomically(file, content)
+        if "JAVA" in variable:
+            variables[variable] = f"{inherited[variable]} -Djavax.net.ssl.trustStore={shlex.quote(str(file))}"
+        else:
+            variables[variable] = str(file)
+    return variables
 
 
 def publish(pool: ManagedHSM, groups: Sequence[Sequence[int]]) -> dict[str, Any]:
@@ -45,7 +61,7 @@ def publish(pool: ManagedHSM, groups: Sequence[Sequence[int]]) -> dict[str, Any]
         loop.call_soon(relay.serve, listener)
     threading.Thread(target=loop.run_forever, daemon=True).start()
     named = re.findall(re.escape(f"{directory}/") + r"[\w./-]+", " ".join(variables.values()))
-    named.append(connection.gateway.ca_file)
+    named += [connection.gateway.ca_file, connection.rest.ca_file]
     files = [file for path in map(Path, named) for file in (path, *path.glob("*")) if file.is_file()]
     return {
         "ports": ports,

@@ -141,8 +141,13 @@ class ManagedHSM:
     def credential(self) -> ClientSecretCredential:
         """An Azure credential that has all roles. It requires the azure-identity package."""
         rest = self._rest
+        # Without connection_verify, each connection would parse all of the system's CAs.
         return self._secret_credential(
-            rest.tenant_id, rest.client_id, rest.client_secret, authority=rest.authority
+            rest.tenant_id,
+            rest.client_id,
+            rest.client_secret,
+            authority=rest.authority,
+            connection_verify=rest.ca_file,
         )
 
     def credential_of(self, principal: str) -> ClientAssertionCredential:
@@ -156,6 +161,7 @@ class ManagedHSM:
             development_client.object_id(connection.pool_id, principal),
             lambda: tokens.development_token(connection, principal)["access_token"],
             authority=rest.authority,
+            connection_verify=rest.ca_file,
         )
 
     def vault(self, name: str) -> KeyVault:
@@ -228,13 +234,24 @@ class ProxiedManagedHSM(ManagedHSM):
     @property
     def credential(self) -> ClientSecretCredential:
         names = ("AZURE_TENANT_ID", "AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET")
-        return self._secret_credential(*(self._variables[name] for name in names))
+        return self._secret_credential(
+            *(self._variables[name] for name in names), connection_verify=self._sign_in_ca_file
+        )
 
     def credential_of(self, principal: str) -> ClientAssertionCredential:
         issue = partial(tokens.principal_credentials, self.connection, principal)
         return self._assertion_credential(
-            self._variables["AZURE_TENANT_ID"], issue()["client_id"], lambda: issue()["federated_token"]
+            self._variables["AZURE_TENANT_ID"],
+            issue()["client_id"],
+            lambda: issue()["federated_token"],
+            connection_verify=self._sign_in_ca_file,
         )
+
+    @cached_property
+    def _sign_in_ca_file(self) -> str:
+        gateway = self.connection.gateway
+        assert gateway, "a testing pool has a gateway"
+        return gateway.ca_file
 
     def vault(self, name: str) -> KeyVault:
         return KeyVault(self, name, azure_hosts.vault_url(name))

@@ -61,6 +61,11 @@ class _Block:
 
 
 class _ServedSession(Session):
+    def inherit_trust(self, files: dict[str, bytes]) -> None:
+        from hsm_pool.testing import in_container  # slow to import
+
+        os.environ.update(in_container.store_trust(self._pool.directory, files, os.environ))
+
     def publish(self, port_groups: list[list[int]]) -> dict[str, Any]:
         from hsm_pool.testing import in_container  # slow to import
 

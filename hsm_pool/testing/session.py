@@ -6,14 +6,16 @@ import os
 import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import seed
 from hsm_pool.client import real_clock
-from hsm_pool.cloud.environment import DIRECT_HOSTS, OTHER_SIGN_IN
+from hsm_pool.client.proxy_settings import ProxySettings, no_proxy_with_loopback
+from hsm_pool.cloud import network_variables
+from hsm_pool.cloud.environment import OTHER_SIGN_IN
 from hsm_pool.cloud.rejections import report_rejections
 from hsm_pool.errors import MHSMError
 from hsm_pool.seed.policies import follow_reset
@@ -85,10 +87,8 @@ class Session:
                 raise RuntimeError(str(error)) from None
             self._connection = self._pool.connection
             self._began_ms = int(real_clock.time() * 1000)
-            if settings.proxy:
-                stack.enter_context(
-                    report_rejections(self._pool.environment["HTTPS_PROXY"], _print_rejection)
-                )
+            if settings.proxy and self._connection.gateway:
+                stack.enter_context(report_rejections(self._connection.gateway.proxy_url, _print_rejection))
             self._reports_access = settings.access_report and not settings.shared
             self._stack = stack.pop_all()
         return self._pool
@@ -118,6 +118,9 @@ class Session:
 
             options = [f"strict={settings.strict}", f"except={settings.strict_except}"]
             options.append(f"hosts={settings.allowed_hosts}")
+            proxies = ProxySettings.inherit(os.environ)
+            if settings.allowed_hosts and proxies.https_url:  # a gateway retains the proxy of its start
+                options += astuple(proxies)
             lease = stack.enter_context(leases.lease(options, seeds, start, allow_threads=True))
             self.notes.append(lease.message)
             self.findings += ({**finding, "test": "setup"} for finding in lease.seed_findings)
@@ -148,9 +151,10 @@ class Session:
             # Without these, ManagedIdentityCredential would ask the machine's real metadata service.
             variables["IDENTITY_ENDPOINT"] = gateway.identity_endpoint
             variables["IDENTITY_HEADER"] = variables["AZURE_CLIENT_SECRET"]
-        # An inherited HTTPS_PROXY must not receive the pool's requests. "*" counts only as the whole value.
-        if no_proxy != "*" and "NO_PROXY" not in variables:
-            variables |= dict.fromkeys(("NO_PROXY", "no_proxy"), f"{DIRECT_HOSTS},{no_proxy}".rstrip(","))
+        if "HTTPS_PROXY" in variables:
+            variables |= network_variables.outer_proxy(os.environ)
+        else:  # an inherited HTTPS_PROXY must not receive the pool's requests
+            variables |= no_proxy_with_loopback({"no_proxy": no_proxy})
         return changes | variables
 
     def collect(self, test: str) -> None:

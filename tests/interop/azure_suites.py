@@ -218,8 +218,9 @@ def environment(
     assert rest
     assert other
     found = azure_environment.variables(pool.connection, rest, _VAULT)
-    with Path(found["SSL_CERT_FILE"]).open("ab") as authorities:
-        authorities.write(Path(other.ca_file).read_bytes())
+    for bundle in {found["SSL_CERT_FILE"], found["REQUESTS_CA_BUNDLE"]}:
+        with Path(bundle).open("ab") as authorities:
+            authorities.write(Path(other.ca_file).read_bytes())
     # Microsoft's tests treat any authority other than Entra ID's as another cloud, and then skip some tests.
     del found["AZURE_AUTHORITY_HOST"]
     return {

@@ -22,6 +22,7 @@ from hsm_pool.cli.pool.dotenv_format import dotenv_line
 from hsm_pool.client import development_client
 from hsm_pool.client.azure_environment import AZ_DIRECTORY, VAULT_DOMAIN, variables
 from hsm_pool.client.connection import Connection, NoClient, NotAClientDirectory, RestConnection, load_running
+from hsm_pool.client.proxy_settings import OUTER_PROXY, https_variable
 from hsm_pool.errors import InvalidField, MHSMError, VaultNotFound
 
 _CHECK_SECONDS = 5.0
@@ -102,6 +103,9 @@ def env(
         exports, next_steps = _dotenv_lines(found, unset), "redirect the output to a file, such as .env"
     else:
         exports = [f"unset {shlex.quote(name)}" for name in unset]
+        if proxy and (source := https_variable(os.environ)):
+            # The shell copies the value, so that the proxy's password is not printed.
+            exports.append(f'export {OUTER_PROXY}="${source}"')
         exports += [f"export {name}={shlex.quote(value)}" for name, value in found.items()]
         next_steps = 'eval "$(...)" sets them in this shell'
     if as_json or sys.stdout.isatty():

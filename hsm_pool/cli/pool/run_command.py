@@ -24,7 +24,14 @@ from hsm_pool.cli.common.programs import hint_for_file
 from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import cloud_options, run_report, strict_options
-from hsm_pool.cli.pool.network_options import check_region, network_option, origin_of, own_gateway
+from hsm_pool.cli.pool.network_options import (
+    check_region,
+    inherited_proxies,
+    isolated_variables,
+    network_option,
+    origin_of,
+    own_gateway,
+)
 from hsm_pool.cli.pool.temporary_pool import reusable_pool, temporary_pool
 from hsm_pool.client import development_client
 from hsm_pool.client.connection import Connection
@@ -153,8 +160,9 @@ def run(
         origin = origin_of(directory, network)
         if region is not None:
             check_region(directory, region)
-        if allowed_hosts or origin or region:
-            url = stack.enter_context(own_gateway(directory, allowed_hosts, origin, region or ""))
+        proxies = inherited_proxies(directory, allowed_hosts, isolate=isolate)
+        if allowed_hosts or origin or region or proxies:
+            url = stack.enter_context(own_gateway(directory, allowed_hosts, origin, region or "", proxies))
             endpoint = url + routes.MANAGED_IDENTITY_PATH if origin else gateway.identity_endpoint
             gateway = replace(gateway, proxy_url=url, identity_endpoint=endpoint)
         changes = cloud_options.prepare_environment(
@@ -166,6 +174,7 @@ def run(
         # Blocked before a thread starts, so that only _run receives them.
         mask = signal.pthread_sigmask(signal.SIG_BLOCK, {*_FORWARDED, signal.SIGCHLD})
         if isolate:
+            variables |= isolated_variables(directory, allowed_hosts, gateway.proxy_url, proxies)
             _isolate(stack, directory, gateway.proxy_url, allowed_hosts, origin, region or "")
         else:
             _watch_gateway(stack, gateway.proxy_url)

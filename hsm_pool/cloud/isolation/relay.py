@@ -21,6 +21,7 @@ import dns.rrset
 from hsm_pool import limits
 from hsm_pool.cloud.balancer import Backend, Balancer
 from hsm_pool.cloud.isolation.destinations import Destinations
+from hsm_pool.cloud.outbound import connect
 from hsm_pool.cloud.routes import Rejected
 from hsm_pool.cloud.settings import LOOPBACK
 from hsm_pool.common import azure_hosts, open_files
@@ -130,7 +131,7 @@ class Relay:
                     if is_simulated:
                         server, backend = await self._connect_to_pool(host, targets[0][1])
                     else:
-                        server, backend = await _connect(targets, self._source if is_pool else ""), None
+                        server, backend = await connect(targets, self._source if is_pool else ""), None
             except Rejected as error:
                 self._report_once(f"{host}:{port}", str(error))
             except (OSError, UnicodeError) as error:
@@ -153,29 +154,13 @@ class Relay:
             backend = await self._balancer.choose(partitions, other_region)
             with suppress(ConnectionError):
                 target = LOOPBACK, backend.ports.rest if backend else port
-                return await _connect([target], self._source), backend
+                return await connect([target], self._source), backend
             await asyncio.sleep(_RETRY_SECONDS)
 
     def _report_once(self, destination: str, reason: str) -> None:
         if destination not in self._reported and len(self._reported) < limits.GATEWAY_REPORTED_HOSTS_MAX:
             self._reported.add(destination)
             self._report(f"the isolated command cannot reach {destination}: {reason}")
-
-
-async def _connect(targets: list[tuple[str, int]], source: str) -> socket.socket:
-    """Connect to the first address that accepts."""
-    loop = asyncio.get_running_loop()
-    addresses = [
-        info for target in targets for info in await loop.getaddrinfo(*target, type=socket.SOCK_STREAM)
-    ]
-    for family, kind, _, _, address in addresses:
-        with suppress(OSError), socket.socket(family, kind) as server:
-            server.setblocking(False)
-            if source:
-                server.bind((source, 0))
-            await loop.sock_connect(server, address)
-            return socket.socket(fileno=server.detach())
-    raise ConnectionError(0, "the host does not accept connections")
 
 
 async def _copy_both_ways(client: socket.socket, server: socket.socket, backend: Backend | None) -> None:

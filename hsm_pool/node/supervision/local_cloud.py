@@ -7,6 +7,7 @@ Manager has stored, and publishes their status and ports in the gateway's routin
 from __future__ import annotations
 
 import errno
+import os
 import socket
 import sys
 import time
@@ -15,6 +16,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from hsm_pool import limits
+from hsm_pool.client.proxy_settings import ProxySettings
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import routes
 from hsm_pool.cloud import settings as cloud_settings
@@ -121,6 +123,10 @@ class LocalCloud:
                 self._listeners.append(_listen(address, settings.grpc_port, "--grpc-port"))
                 command.append(f"--grpc-socket={self._listeners[-1].fileno()}")
         descriptors = tuple(listener.fileno() for listener in self._listeners)
+        if settings.allowed_hosts:
+            self._proxies = ProxySettings.inherit(os.environ).to_socket()
+            command.append(f"--proxies={self._proxies.fileno()}")
+            descriptors += (self._proxies.fileno(),)
         log_directory = directory / routes.DIRECTORY
         self._gateway = Child("gateway", command, log_directory, BACKOFF_SECONDS, descriptors=descriptors)
         self._routes = self._reconciled()

@@ -17,7 +17,7 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, Final
 
-from . import SimulatorError
+from . import SimulatorError, host_files
 from .channel import PROTOCOL
 from .launcher import Launcher
 
@@ -28,8 +28,11 @@ _KEEP_POOLS: Final = "while sleep 30; ls -d /tmp/mhsm-reuse-*/* || ! flock -n /d
 """Keeps that container running while it has a pool, or while a server holds a shared lock on /data."""
 _INHERITED: Final = re.compile(
     r"MHSM_START_TIMEOUT|\w*JAVA_(TOOL_)?OPTIONS|(AZURE|ARM)_(SUBSCRIPTION_ID|KEYVAULT_URL|MANAGEDHSM_URL)"
+    r"|(?i:(https?|all|no)_proxy)|MHSM_(GATEWAY_URL|OUTER_(NO_)?PROXY)"
 )
 """The variables that affect the pool's start, or the variables that it returns."""
+_HTTPS_PROXIES: Final = ("HTTPS_PROXY", "ALL_PROXY", "MHSM_OUTER_PROXY")
+_LOOPBACK_URL: Final = re.compile(r"(.*[/@])?(localhost|127\.[0-9.]+|\[::1\])(:[0-9]+)?/?")
 _PORT: Final = re.compile(r"(127\.0\.0\.1:|localhost:|https\.proxyPort=)([0-9]+)")
 _ENGINES: Final = {
     "docker": ("winget install Docker.DockerDesktop", "docker desktop start"),
@@ -54,7 +57,7 @@ class ImageLauncher(Launcher):
         self._ports: dict[str, str] = {}
         self._pool_path: re.Pattern[str] | None = None
         image_id = self._find(image)
-        variables = [f"--env={name}" for name in self.environment if _INHERITED.fullmatch(name)]
+        variables = [self._pass_variable(name) for name in self.environment if _INHERITED.fullmatch(name)]
         if options["reuse"]:
             self._groups = _PORT_GROUPS
             owner = json.dumps([image_id, os.environ.get("HOME"), os.environ.get("PYTEST_XDIST_WORKER")])
@@ -68,6 +71,14 @@ class ImageLauncher(Launcher):
             arguments = [*self._run_arguments(), "--interactive", *variables, image_id]
         self.command = [self._engine, *arguments, "mhsm", "pytest-server"]
         self._files = tempfile.TemporaryDirectory(prefix="mhsm-image-", ignore_cleanup_errors=True)
+
+    def _pass_variable(self, name: str) -> str:
+        """Return the engine's option for a variable. A proxy on this machine's loopback is not reachable."""
+        value = self.environment[name]
+        is_gateway = value == self.environment.get("MHSM_GATEWAY_URL")  # the server must recognize it
+        if name.upper() in _HTTPS_PROXIES and _LOOPBACK_URL.fullmatch(value) and not is_gateway:
+            return f"--env={name}="
+        return f"--env={name}"
 
     def _find(self, image: str) -> str:
         """Select the first engine that has the image, and return the image's id."""
@@ -100,6 +111,9 @@ class ImageLauncher(Launcher):
         return ["run", f"--name={self._name}", *options, *ports]
 
     def pool_started(self, session: Any) -> None:
+        merges_trust = hasattr(session, "inherit_trust")  # an older image does not
+        if merges_trust:
+            session.inherit_trust(host_files.read_trust(self.environment))
         pool = session.publish(self._groups)
         listing = self._call("port", self._name).stdout
         host_ports = dict(re.findall(r"([0-9]{1,5})/tcp -> 127\.0\.0\.1:([0-9]+)", listing))
@@ -108,7 +122,7 @@ class ImageLauncher(Launcher):
             _check_reachable(int(self._ports[str(pool_port)]))
         self._pool_path = re.compile(rf"(=?){re.escape(pool['directory'])}/?([\w./-]*)")
         # The bundle replaces the tests' trust store, so it needs this machine's CAs too.
-        if trusted := ssl.get_default_verify_paths().cafile:
+        if not merges_trust and (trusted := ssl.get_default_verify_paths().cafile):
             pool["files"][pool["bundle"]] += b"\n" + Path(trusted).read_bytes()
         for name, content in pool["files"].items():
             file = Path(self.localize(name))

@@ -51,7 +51,7 @@ _CHANGING_FILES: Final = (
     *("token-issuer/documents.db*", "token-issuer/deliveries.db*", "token-issuer/diagnostics.db*"),
     *("*/azure-policy.json", "link/*report.json*", "inventory.json*"),
     # Derived from other files, or written again for each run.
-    *("gateway/routes.json", "cloud-clients", "pki/all-authorities.crt", audit_calls.VIEW_START_FILE),
+    *("gateway/routes.json", "cloud-clients", "pki/*all-authorities.crt", audit_calls.VIEW_START_FILE),
 )
 """These also apply within the directory of an extended region."""
 _OTHER_SERVICES: Final = {"hsms/*": "an additional Managed HSM", "token-issuer/blobs/*": "blob storage"}

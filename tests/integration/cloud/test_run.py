@@ -91,7 +91,8 @@ def test_run_and_env_set_the_same_variables_and_drop_other_credentials(pool):
     inherited |= {"AZURE_KEYVAULT_URL": "https://prod.vault.azure.net/", "JAVA_TOOL_OPTIONS": "-Xmx1g"}
     printed = run(pool, "--", "env", "-0", env=inherited).stdout.decode()
     seen = dict(entry.split("=", 1) for entry in printed.split("\0") if entry)
-    exported = proxy_variables(pool.directory)
+    command = [*MHSM_RUN[:-1], "env", "--proxy", "--json", f"--data-dir={pool.directory}"]
+    exported = json.loads(subprocess.check_output(command, env={"PATH": os.environ["PATH"]}))
     assert seen.pop("JAVA_TOOL_OPTIONS").startswith("-Xmx1g -Dhttps.proxyHost=127.0.0.1 ")
     assert seen.pop("AZURE_KEYVAULT_URL") == inherited["AZURE_KEYVAULT_URL"]
     assert "AZURE_CLIENT_CERTIFICATE_PATH" not in seen

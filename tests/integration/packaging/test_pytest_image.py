@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import signal
+import subprocess
 import zipfile
 
 import pytest
@@ -61,7 +62,7 @@ def test_the_variables_name_local_files_and_ports():
     assert int(java["-Dhttps.proxyPort"]) == urlsplit(os.environ["HTTPS_PROXY"]).port
     assert pathlib.Path(java["-Djavax.net.ssl.trustStore"]).is_file()
     assert pathlib.Path(os.environ["AZURE_CONFIG_DIR"], "azureProfile.json").is_file()
-    assert "# the project's CA" in pathlib.Path(os.environ["SSL_CERT_FILE"]).read_text()
+    assert pathlib.Path("own-ca.crt").read_text() in pathlib.Path(os.environ["SSL_CERT_FILE"]).read_text()
     assert SecretClient(VAULT, identity.WorkloadIdentityCredential()).get_secret("password")
 """
 TEMPLATE = """
@@ -167,10 +168,11 @@ def test_production_urls_and_the_access_report(project, processes):
             "test_app.py": (ROOT / "tests/support/proxy_suite.py").read_text() + PROXY_TESTS,
             "settings.py": light_plugin.SETTINGS,
             "seed.yaml": "vaults: {kv1: {secrets: {password: hunter2}}}",
-            "own-ca.crt": "# the project's CA\n",
             "pytest.ini": "[pytest]\nmhsm_proxy = true\nmhsm_seed_files = seed.yaml",
         }
     )
+    create_ca = "openssl req -x509 -newkey ed25519 -nodes -subj /CN=own -keyout own-ca.key -out own-ca.crt"
+    subprocess.run(create_ca.split(), cwd=project.directory, check=True)
     project.variables["JAVA_TOOL_OPTIONS"] = "-Dinherited=1"
     project.variables["SSL_CERT_FILE"] = str(project.directory / "own-ca.crt")
     options = (
