@@ -12,6 +12,7 @@ region_controls             Adds, stops and loses a region, for ``mhsm region`` 
 isolation/                  The network of ``mhsm run --isolate``, for programs that ignore the proxy.
 isolated_runs               Tells the pool which hosts it may contact for such a run.
 api, messages               HTTP handlers, which call entra, graph and resource_manager.
+persistent_connections      Keeps their connections open between requests.
 internal_errors             Logs the location of an unexpected exception.
 entra, principals           Sign-in, like Microsoft Entra ID.
 managed_identity            The managed identity endpoint, and the lookup for ``mhsm run --identity``.

@@ -35,6 +35,7 @@ from hsm_pool.cloud.graph import federation
 from hsm_pool.cloud.graph.api import Graph
 from hsm_pool.cloud.managed_identity import ManagedIdentities
 from hsm_pool.cloud.messages import ApiError, Request, Response
+from hsm_pool.cloud.persistent_connections import PersistentHandler
 from hsm_pool.cloud.principals import Caller, Principals
 from hsm_pool.cloud.private_sign_in import PrivateSignIn
 from hsm_pool.cloud.resource_manager import compat, state
@@ -58,7 +59,6 @@ from hsm_pool.cloud.settings import CA_CERTIFICATE
 from hsm_pool.common import azure_hosts, compat_rules, diagnostic_feed, event_feed
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.azure_policy import pool_policy
-from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.common.json_fields import JsonFields
 from hsm_pool.common.settings import TokenIssuerSettings
 from hsm_pool.errors import InvalidField
@@ -276,7 +276,7 @@ class CloudApi:
         return caller
 
 
-class CloudHandler(RequestHandler):
+class CloudHandler(PersistentHandler):
     def __init__(
         self, api: CloudApi, *arguments: object, tls: bool, network_claims: dict[str, str | bool]
     ) -> None:
@@ -311,6 +311,8 @@ class CloudHandler(RequestHandler):
         self._send(ApiError(status, status.phrase.replace(" ", ""), message, dict(headers)).response)
 
     def _send(self, response: Response) -> None:
+        if not self._tls:  # an exposed gateway checks the path of only the first request that it relays
+            self.close_connection = True
         headers = {"x-ms-request-id": str(uuid.uuid4()), **response.headers}
         if response.value is not None:
             headers["Content-Type"] = "application/json; charset=utf-8"

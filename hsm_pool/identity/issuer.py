@@ -50,12 +50,11 @@ from hsm_pool.client.development_client import object_id
 from hsm_pool.cloud import internal_errors
 from hsm_pool.cloud.api import RUN_PATHS, CloudApi, CloudHandler
 from hsm_pool.cloud.messages import Request
+from hsm_pool.cloud.persistent_connections import PersistentHandler, PersistentServer
 from hsm_pool.cloud.settings import API_CERTIFICATE
 from hsm_pool.common import azure_hosts, development_authority, logs, open_files
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.backup_job import JOBS_PATH, OVERLAP_HEADER
-from hsm_pool.common.connections import BoundedServer
-from hsm_pool.common.http_requests import RequestHandler
 from hsm_pool.common.settings import REQUESTED_RESOURCE_CLAIM, TokenIssuerSettings, listened_on
 from hsm_pool.identity import attestation_authority, azure_directory
 from hsm_pool.identity.attestation_authority import AttestationAuthority
@@ -85,7 +84,7 @@ _REQUEST_SECONDS = 10.0
 """Time limit for a whole request, including the TLS handshake and the response."""
 _REQUESTS_MAX = 32
 _CONNECTIONS_MAX = 512
-"""Connections that are being served, or wait for their turn."""
+"""Connections that are being served, wait for their turn, or are idle."""
 _TLS_HANDSHAKE = b"\x16"
 """The first byte that a TLS client sends."""
 _ADMINISTRATOR_PATHS = frozenset({TOKEN_PATH, CREDENTIALS_PATH, attestation_authority.TOKEN_PATH, *RUN_PATHS})
@@ -199,7 +198,7 @@ def _requested(resource: str) -> dict[str, str]:
     return {REQUESTED_RESOURCE_CLAIM: resource} if resource else {}
 
 
-class _Server(BoundedServer):
+class _Server(PersistentServer):
     """An HTTPS server with a bounded thread pool. TLS handshakes run in the worker threads.
 
     The same port also accepts plain HTTP, because Azure's libraries call the managed identity endpoint
@@ -214,10 +213,7 @@ class _Server(BoundedServer):
         self.issuer, self.courier, self.pool_url = issuer, courier, pool_url
         connections_max = min(_CONNECTIONS_MAX, open_files.limit() // 6)
         self._threads = ThreadPoolExecutor(connections_max)
-        self._requests = threading.BoundedSemaphore(_REQUESTS_MAX)
-        self._open: dict[Any, float] = {}
-        """The deadline of each connection that a thread is serving."""
-        super().__init__((host, int(port)), _Handler, "cloud process", connections_max)
+        super().__init__((host, int(port)), _Handler, connections_max, _REQUESTS_MAX)
         identity = issuer.settings.identity
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=identity.ca_file)
         context.verify_mode = ssl.CERT_OPTIONAL
@@ -237,32 +233,25 @@ class _Server(BoundedServer):
             # A connection that sends nothing must not count as a request.
             with suppress(OSError):
                 if request.recv(1, socket.MSG_PEEK):
-                    with self._requests:
+                    with self.turns:
                         self._serve(request, client_address)
         finally:
             self.shutdown_request(request)
 
-    def service_actions(self) -> None:
-        """Shut down connections that have passed their deadline; called about twice a second."""
-        now = time.monotonic()
-        for connection in [peer for peer, deadline in list(self._open.items()) if deadline <= now]:
-            with suppress(OSError):
-                # Shut down the raw socket: only the worker thread may touch the TLS state.
-                socket.socket.shutdown(connection, socket.SHUT_RDWR)
-
     def _serve(self, request: Any, client_address: Any) -> None:
-        deadline = self._open[request] = time.monotonic() + _REQUEST_SECONDS
+        began = time.monotonic()
+        self.running[request] = began, _REQUEST_SECONDS
         try:
             claims = self.cloud.private_sign_in.read_preamble(request) if self.cloud else {}
             if self.cloud and request.recv(1, socket.MSG_PEEK) != _TLS_HANDSHAKE:
                 CloudHandler(self.cloud, request, client_address, self, tls=False, network_claims=claims)
                 return
-            del self._open[request]
+            del self.running[request]
             request = self._context.wrap_socket(request, server_side=True, do_handshake_on_connect=False)
-            self._open[request] = deadline
+            self.running[request] = began, _REQUEST_SECONDS
             request.do_handshake()
             if self.cloud and request.context is not self._context:
-                self._open[request] = deadline + limits.RESOURCE_MANAGER_SECONDS
+                self.running[request] = began, _REQUEST_SECONDS + limits.RESOURCE_MANAGER_SECONDS
                 CloudHandler(self.cloud, request, client_address, self, tls=True, network_claims=claims)
             else:
                 self.finish_request(request, client_address)
@@ -271,7 +260,7 @@ class _Server(BoundedServer):
         except Exception as error:  # noqa: BLE001 - the thread pool would discard it
             internal_errors.report(error, "connection")
         finally:
-            self._open.pop(request, None)
+            self.running.pop(request, None)
             self.shutdown_request(request)
 
     def server_close(self) -> None:
@@ -279,7 +268,7 @@ class _Server(BoundedServer):
         self._threads.shutdown()
 
 
-class _Handler(RequestHandler):
+class _Handler(PersistentHandler):
     server: _Server
     body_bytes_max = _REQUEST_BYTES_MAX
 

@@ -6,7 +6,7 @@ import http.client
 import json
 import ssl
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
 from typing import Any
@@ -144,6 +144,13 @@ def test_deeply_nested_json_is_a_400(servers, name: str) -> None:
 def test_an_unreadable_token_request_is_not_reported_as_a_wrong_secret(servers) -> None:
     status, _, content = servers["issuer"].send("POST", servers["issuer"].post, **{"Content-Length": "x"})
     assert (status, json.loads(content)["error"]) == (400, "invalid_request")
+
+
+def test_the_issuer_keeps_more_connections_open_than_it_serves_at_once(servers) -> None:
+    with ExitStack() as stack:
+        for connection in 2 * [stack.enter_context(servers["issuer"].connect()) for _ in range(40)]:
+            connection.request("GET", "/keys")
+            assert json.load(connection.getresponse())["keys"] and connection.sock
 
 
 def test_several_spaces_may_follow_bearer(servers) -> None:
