@@ -37,13 +37,15 @@ class Bundles:
         self._default_file = default_file
         self._inherited = inherited
         self._read = cache(_read_certificates)
-        pool = _certificates_in(b"".join(map(Path.read_bytes, pool_cas)))
+        self._pool = _certificates_in(b"".join(map(Path.read_bytes, pool_cas)))
         system = self._read(ssl.get_default_verify_paths().openssl_cafile) or self._read(certifi.where())
-        self._default = system | pool
+        self._default = system | self._pool
         # Some clients ignore SSL_CERT_DIR once another variable names a file.
         directories = inherited.get("SSL_CERT_DIR", "").split(os.pathsep)
-        self._openssl = pool.union(self._named_by("SSL_CERT_FILE") or system, *map(self._read, directories))
-        _write_if_changed(default_file, self._default)
+        self._openssl = self._pool.union(
+            self._named_by("SSL_CERT_FILE") or system, *map(self._read, directories)
+        )
+        self._write_if_changed(default_file, self._default)
 
     def for_variable(self, name: str) -> str:
         """Return the new value for one of :data:`VARIABLES`."""
@@ -67,8 +69,14 @@ class Bundles:
         file = self._default_file.with_name(f"{digest}-{self._default_file.name}")
         if not file.exists():
             self._remove_oldest()
-        _write_if_changed(file, certificates)
+        self._write_if_changed(file, certificates)
         return file
+
+    def _write_if_changed(self, file: Path, certificates: frozenset[bytes]) -> None:
+        # The pool's CA comes first, because keytool imports only the first certificate of a file.
+        content = b"".join([*sorted(self._pool), *sorted(certificates - self._pool)])
+        if read_trust_file(file) != content:
+            write_atomically(file, content, _FILE_MODE)
 
     def _remove_oldest(self) -> None:
         """Make room for one bundle. A Java trust store has its bundle's hash, and is removed with it."""
@@ -103,9 +111,3 @@ def _read_certificates(name: str) -> frozenset[bytes]:
     with suppress(OSError):  # it is not a directory
         files = [file for file in Path(name).iterdir() if _HASHED_NAME.fullmatch(file.name)]
     return _certificates_in(b"".join(map(read_trust_file, files)))
-
-
-def _write_if_changed(file: Path, certificates: frozenset[bytes]) -> None:
-    content = b"".join(sorted(certificates))
-    if read_trust_file(file) != content:
-        write_atomically(file, content, _FILE_MODE)

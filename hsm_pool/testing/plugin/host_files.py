@@ -39,7 +39,7 @@ def read_trust(variables: Mapping[str, str]) -> dict[str, bytes]:
     """Return the certificates or the Java trust store that each trust variable names."""
     names = ("SSL_CERT_DIR", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "NODE_EXTRA_CA_CERTS")
     files = {name: _read_certificates(variables.get(name, "")) for name in names}
-    # The container's bundles also need this machine's default CAs, and retain their own.
+    # The server adds SSL_CERT_DIR to every bundle, whereas SSL_CERT_FILE would replace the image's CAs.
     files["SSL_CERT_DIR"] += _read_certificates(ssl.get_default_verify_paths().cafile or "")
     for name in ("JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS", "_JAVA_OPTIONS"):
         for option in _JAVA_OPTION.findall(variables.get(name, "")):

@@ -45,7 +45,7 @@ def shell(tmp_path_factory):
         }
 
         def shell(script):
-            command = ["sh", "-ec", script.replace("mhsm", MHSM).replace("PROGRAM", program)]
+            command = ["sh", "-ec", script.replace("mhsm ", f"{MHSM} ").replace("PROGRAM", program)]
             ended = subprocess.run(
                 command, env=variables, capture_output=True, text=True, timeout=200, check=False
             )
@@ -84,3 +84,11 @@ def test_a_program_reaches_the_pool_and_its_other_services(shell, script):
 @pytest.mark.parametrize("form", ["", "--json", "--dotenv"])
 def test_env_does_not_print_the_credentials_of_the_proxy(shell, form):
     assert "developer:" not in shell(f"mhsm env --proxy {form}")
+
+
+@pytest.mark.full
+def test_the_program_of_a_chaos_run_retains_its_settings(shell, tmp_path):
+    program = tmp_path / "program.sh"
+    program.write_text('case "$no_proxy" in *azure*) exit 1; esac; exec "$@"')
+    options = f'--data-dir "$MHSM_DATA_DIR" --faults none --time 5 --output {tmp_path}/report --json'
+    assert '"valid"' in shell(f'mhsm chaos {options} --program "sh {program} PROGRAM"')

@@ -43,11 +43,11 @@ def trusted(file):
     [
         ({}, {}),
         ({REQUESTS: "absent", SSL: ""}, {}),
-        ({REQUESTS: "own", NODE: "other"}, {REQUESTS: "own pool system", NODE: "other pool system"}),
-        ({REQUESTS: "hashed"}, {REQUESTS: "own pool system"}),
-        ({CURL: "own"}, dict.fromkeys((CURL, REQUESTS), "own pool system")),
-        ({SSL: "own"}, dict.fromkeys((SSL, CURL, NODE), "own pool") | {REQUESTS: "own pool system"}),
-        ({"SSL_CERT_DIR": "absent:hashed"}, dict.fromkeys(ca_bundles.VARIABLES, "own pool system")),
+        ({REQUESTS: "own", NODE: "other"}, {REQUESTS: "pool own system", NODE: "pool other system"}),
+        ({REQUESTS: "hashed"}, {REQUESTS: "pool own system"}),
+        ({CURL: "own"}, dict.fromkeys((CURL, REQUESTS), "pool own system")),
+        ({SSL: "own"}, dict.fromkeys((SSL, CURL, NODE), "pool own") | {REQUESTS: "pool own system"}),
+        ({"SSL_CERT_DIR": "absent:hashed"}, dict.fromkeys(ca_bundles.VARIABLES, "pool own system")),
     ],
 )
 def test_each_variable_retains_its_cas(inherited, changed):
@@ -60,7 +60,7 @@ def test_each_variable_retains_its_cas(inherited, changed):
 
 
 def test_a_nested_pool_adds_its_ca():
-    assert trusted(variables(variables({NODE: "own"}), "second")[NODE]) == "own pool second system"
+    assert trusted(variables(variables({NODE: "own"}), "second")[NODE]) == "second own pool system"
 
 
 def test_only_certificates_are_copied():
@@ -83,5 +83,5 @@ def test_a_container_gets_the_trust_of_its_host(tmp_path):
     sent = host_files.read_trust({REQUESTS: "hashed", **options})
     Path("system").write_text(pem("image"))
     inside = in_container.store_trust(tmp_path, sent, options)
-    assert trusted(variables(inside)[REQUESTS]) == "image own pool system"
+    assert trusted(variables(inside)[REQUESTS]) == "pool image own system"
     assert trusted(inside["JAVA_TOOL_OPTIONS"].rpartition("=")[2]) == "other"
