@@ -269,7 +269,7 @@ KINDS: Final = (
         Recovery.GENERATED,
         (
             *("connection.json", "last-version", "starting", "trusted-cas.crt"),
-            *("*.log", "*.lock", "*.new", "*.damaged-*", "pki/all-authorities.crt"),
+            *("*.log", "*.lock", "*.new", "*.damaged-*", "pki/*all-authorities.crt"),
             *_in("policy", "firewall.json", "firewall.json.spare", "azure-policy.json"),
             *_in("nodes/N", "admission.json", "store-member.json", "enable-purge-protection", "*.replaced-*"),
             *_in("nodes/N", "partition/lock", "partition/platform-seal", "pki/cloud*", "firmware/waiting"),

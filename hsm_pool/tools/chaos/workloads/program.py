@@ -11,13 +11,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from hsm_pool.client import azure_environment
+from hsm_pool.client import azure_environment, ca_bundles, proxy_settings
 from hsm_pool.node.supervision.processes import with_parent_death_signal
 from hsm_pool.tools.chaos.workloads.workload import Workload, WorkloadContext
 
 _EXIT_SECONDS: Final = 30.0
-_CA_BUNDLES: Final = ("REQUESTS_CA_BUNDLE", "SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS")
-"""The bundle that ``mhsm run`` names in these variables adds the gateway's CAs to those of ``mhsm env``."""
+_NETWORK_VARIABLES: Final = (*ca_bundles.VARIABLES, *proxy_settings.NO_PROXY_VARIABLES)
+"""The values of ``mhsm run`` apply, because those of ``mhsm env`` do not account for the gateway."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class Program(Workload):
         if connection.gateway:
             run = [sys.executable, "-P", "-m", "hsm_pool.cli", "run", f"--data-dir={context.pool.directory}"]
             command = [*run, *context.run_options, "--", *command]
-            for name in _CA_BUNDLES:
+            for name in _NETWORK_VARIABLES:
                 self._changes.pop(name, None)
         self._runner = subprocess.Popen(
             with_parent_death_signal(command),
