@@ -55,6 +55,7 @@ nav:
       - Azure programs:
           - guides/azure/run.md
           - guides/azure/isolation.md
+          - guides/azure/company-network.md
           - guides/azure/kubernetes.md
           - guides/azure/vaults.md
           - guides/azure/secrets.md
