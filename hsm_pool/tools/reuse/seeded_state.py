@@ -24,6 +24,7 @@ from hsm_pool.client import (
     audit_calls,
     calls,
     development_client,
+    real_clock,
     region_findings,
     region_pair,
     testing_calls,
@@ -108,7 +109,7 @@ def _save(slot: Slot, pool: Pool) -> _Snapshot:
     report = pool.compat_report()
     findings = [{name: getattr(entry, name) for name in _FINDING_FIELDS} for entry in report.findings]
     _reset(pool)  # so that the first run sees the same state as later ones
-    snapshot = _Snapshot(time.time(), files, _baseline_digest(pool.connection), findings)
+    snapshot = _Snapshot(real_clock.time(), files, _baseline_digest(pool.connection), findings)
     for region, name in zip(_regions(pool), _POSITIONS_FILES, strict=False):
         (slot.path / name).write_text(json.dumps(_log_sizes(region)))
     write_atomically(slot.snapshot, json.dumps(asdict(snapshot)).encode())
@@ -117,7 +118,7 @@ def _save(slot: Slot, pool: Pool) -> _Snapshot:
 
 def _restore(slot: Slot, pool: Pool) -> _Snapshot:
     snapshot = _Snapshot(**json.loads(slot.snapshot.read_bytes()))
-    if not 0 <= time.time() - snapshot.seeded_at <= limits.REUSE_AGE_SECONDS_MAX:
+    if not 0 <= real_clock.time() - snapshot.seeded_at <= limits.REUSE_AGE_SECONDS_MAX:
         raise _NotReusable(f"the idle pool was seeded over {limits.REUSE_AGE_SECONDS_MAX // 60} minutes ago")
     _check_services(slot.pool)
     _check_processes(slot.pool)
@@ -174,9 +175,9 @@ def _await_writes(pool: Pool) -> None:
     if not any(map(_is_writing, connections)):
         return
     _reset(pool)  # ends injected delays
-    deadline = time.monotonic() + _TIMEOUT_SECONDS
+    deadline = real_clock.monotonic() + _TIMEOUT_SECONDS
     while any(map(_is_writing, connections)):
-        if time.monotonic() > deadline:
+        if real_clock.monotonic() > deadline:
             raise _NotReusable("the idle pool is still serving writes")
         time.sleep(_POLL_SECONDS)
 
