@@ -36,7 +36,7 @@ from hsm_pool.client.data_directory import (
     record_version,
 )
 from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common import logs
+from hsm_pool.common import logs, process_environment
 from hsm_pool.common.atomic_write import remove_durably, write_atomically
 from hsm_pool.common.settings import (
     ISSUER_TENANT,
@@ -51,7 +51,7 @@ from hsm_pool.node.files import damage, inventory, repair
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings, single_port_settings
 from hsm_pool.node.provisioning.machines import Machines, remote_entry
-from hsm_pool.node.supervision import ownership, region_state
+from hsm_pool.node.supervision import installation, ownership, region_state
 from hsm_pool.node.supervision import users as users_module
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
 from hsm_pool.node.supervision.local_cloud import LocalCloud
@@ -67,6 +67,7 @@ from hsm_pool.node.supervision.sandbox import NoSandbox, wrap_in_sandbox
 from hsm_pool.node.supervision.shared_port import CHECK_SECONDS, SharedPort
 from hsm_pool.node.supervision.start_order import StartOrder
 from hsm_pool.node.supervision.users import NotSeparated, Users
+from hsm_pool.partition.crypto import secret_memory
 from hsm_pool.pkcs11 import pins
 
 fast_imports.finish_imports()
@@ -167,6 +168,7 @@ class Supervisor:
         trusting = _pass_on_trusted_cas(directory / "trusted-cas.crt") if cloud_file.is_file() else []
         self._users, self._not_separated = self._separate()
         users = self._users
+        secret_memory.check_limit(drops_privileges=users is not None)
         if self._cloud and users:
             self._cloud.run_gateway_as(users.gateway)
         # On three machines each partition has its own address, so no port is shared.
@@ -225,6 +227,7 @@ class Supervisor:
         member = node_settings.agent(self._directory, self._indexes[0]).store_member
         first = self._pool.get("first_user_id", limits.FIRST_USER_ID)
         binary = etcd_binary.configured_or_fallback(member.binary) if member else ""
+        installation.export_paths(binary)  # before the mounts, which must include these paths
         try:
             return users_module.separate(self._directory, first, binary, self._partitions), ""
         except NotSeparated as why:
@@ -635,6 +638,7 @@ class Supervisor:
             "supervisor": {"process_id": os.getpid()},
             "failures": self._failures(),
             "users": {"separated": self._users is not None, "reason": self._not_separated},
+            "disabled_hardening": process_environment.disabled_measures(),
         }
 
 

@@ -11,6 +11,8 @@ import sys
 import sysconfig
 from pathlib import Path
 
+import pytest
+
 from tests.support.running_pool import ROOT
 
 _PACKAGES = sysconfig.get_path("purelib")
@@ -74,11 +76,13 @@ class Layout:
 
     def module_library(self) -> None:
         """Like Homebrew. A partition imports this standard module, but its node agent does not."""
+        if "_decimal" in sys.builtin_module_names:
+            pytest.skip("this Python has no separate _decimal module to modify")
         modules = self.directory / "modules"
         modules.mkdir()
         module = shutil.copy(importlib.util.find_spec("_decimal").origin, modules)
         self._add_library(module, "libmodule.so.1")
-        _patchelf("--add-rpath", self.prefix, module)
+        _patchelf("--add-rpath", f"{self.prefix}:{sys.base_prefix}/lib", module)
         (modules / "_pydecimal.py").write_text("import _decimal")  # the fallback would hide a failure
         self.variables["PYTHONPATH"] = str(modules)
 

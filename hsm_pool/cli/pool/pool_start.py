@@ -13,7 +13,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hsm_pool.cli.pool import start_failures
+from hsm_pool.cli.pool import bytecode, start_failures
 from hsm_pool.client import region_files
 from hsm_pool.client.command_failures import STILL_STARTING
 from hsm_pool.client.connection import NoConnection, load_connection
@@ -99,6 +99,8 @@ class PoolStart:
             self._check_not_attached()
             return
         check_disk_space(self._directory, _STORED_POOL_BYTES)
+        _make_paths_absolute()
+        bytecode.ensure_compiled(self.on_progress)
         self._await_ports()
         with defer_signals():  # otherwise an interruption could leave an untracked process
             self.joined = self._is_supervised()
@@ -312,11 +314,23 @@ class PoolStart:
         check_disk_space(self._directory, _MEBIBYTE)  # a full disk would be the cause of any logged error
         if not all(entry.is_here for entry in connection.partitions):
             # Keep one machine of three running, so that its partition can be replaced from the first one.
-            raise NotStarted(why, "mhsm status", permanent=False)
+            hint = start_failures.hardening_hint(connection, why)
+            raise NotStarted(why, hint or "mhsm status", permanent=False)
         if len(failed) > 1:
-            raise NotStarted(why, "")
+            raise NotStarted(why, start_failures.hardening_hint(connection, why))
         self.failed_node = failed[0]
         self.node_failure = why
+
+
+def _make_paths_absolute() -> None:
+    """Let Python find its libraries from the working directory of the pool's processes too."""
+    for name in ("LD_LIBRARY_PATH", "PYTHONHOME"):
+        if value := os.environ.get(name):
+            os.environ[name] = os.pathsep.join(
+                # The loader expands tokens such as $ORIGIN.
+                entry if not entry or entry.startswith("$") else str(Path(entry).absolute())
+                for entry in value.split(os.pathsep)
+            )
 
 
 def check_disk_space(directory: Path, needed_bytes: int) -> None:

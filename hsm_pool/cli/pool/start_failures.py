@@ -29,6 +29,8 @@ _START_FAILED = "cannot start process"
 """The warning in the parent's log for a process that never ran, and so logged nothing itself."""
 _DETAILS = ("endpoint", "error", "reason", "cause", "kind", "file")
 """Log fields that add detail to an error."""
+_ACCESS_ERRORS = ("Permission denied", "shared librar", "ImportError", "ModuleNotFoundError", "does not run")
+"""Parts of the errors with which a process fails if its sandbox hides a file."""
 PROCESSES = {
     "store_member": ("store member", "store"),
     "partition": ("process", "partition"),
@@ -115,6 +117,22 @@ def process_failure(connection: Connection) -> str | None:
                 reason = reason or _logged_reason(file, supervisor_log if file == agent_log else agent_log)
                 return f"partition {entry.index}: its {what} does not stay up: {reason}"
     return None
+
+
+def hardening_hint(connection: Connection, failure: str) -> str:
+    """Name the active measures that can cause this failure, and how to turn them off; or return ""."""
+    measures = []
+    if any("landlock" in entry.node_agent_hardening for entry in connection.partitions):
+        measures.append("landlock")
+    if connection.users.get("separated"):
+        measures.append("separate-users")
+    if not measures or not any(text in failure for text in _ACCESS_ERRORS):
+        return ""
+    return (
+        f"the hardening measure {' or '.join(measures)} may deny access to a file (mhsm help hardening)\n"
+        f"to start without {measures[0]}: mhsm up --disable-hardening "
+        + ",".join([*connection.disabled_hardening, measures[0]])
+    )
 
 
 def _logged_reason(log: Path, parent_log: Path) -> str:

@@ -31,6 +31,7 @@ from hsm_pool.cli.pool import (
     apply_command,
     cloud_options,
     damaged_files,
+    hardening_option,
     pool_settings,
     pool_start,
     prerequisites,
@@ -79,6 +80,7 @@ def up(
     export_ca: Path | None,
     accept_loss: tuple[Path, ...],
     start_timeout: int,
+    disable_hardening: list[str],
     foreground: bool,
     activate: bool,
     seed_file: Path | None,
@@ -105,6 +107,7 @@ def up(
     if export_ca:
         _check_export_directory(export_ca)
     programs.require_setpriv()
+    hardening_option.apply(directory, disable_hardening)
     with interruptible(), ExitStack() as stack:
         is_new = not data_directory.is_pool(directory)
         generated = _generate_officers() if is_new and activate else None

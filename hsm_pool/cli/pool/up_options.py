@@ -16,7 +16,7 @@ import click
 from click.core import ParameterSource
 
 from hsm_pool.cli.common.options import EXISTING_FILE, collect, combine
-from hsm_pool.cli.pool import cloud_options, rest_format_options, strict_options
+from hsm_pool.cli.pool import cloud_options, hardening_option, rest_format_options, strict_options
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.limits import (
     FIRST_USER_ID,
@@ -32,8 +32,10 @@ from hsm_pool.limits import (
 from hsm_pool.node.provisioning import ports
 
 SECRET_VARIABLE: Final = "MHSM_CLIENT_SECRET"  # noqa: S105 - a name
-_WITHOUT_VARIABLE: Final = frozenset({"accept_loss", "as_json", "data_dir", "ignore_env", "start_timeout"})
-"""Options for which this module reads no variable. --data-dir and --start-timeout read their own."""
+_WITHOUT_VARIABLE: Final = frozenset(
+    {"accept_loss", "as_json", "data_dir", "disable_hardening", "ignore_env", "start_timeout"}
+)
+"""Options for which this module reads no variable. Some read their own, even with --ignore-env."""
 _IGNORED: Final = f"{__name__}.ignored"
 _SERVICE_LINK: Final = "tcp://"
 """Values with this prefix are ignored, because Kubernetes sets them and the user does not.
@@ -390,6 +392,7 @@ options: Final = combine(
         help="How long to wait for the pool to become ready. The variable also applies to the temporary "
         "pools of other commands and of pytest.",
     ),
+    hardening_option.option,
     click.option(
         "--foreground",
         is_flag=True,
@@ -414,7 +417,8 @@ options: Final = combine(
         is_eager=True,
         expose_value=False,
         callback=_read_variables,
-        help="Do not read options from MHSM_* variables, except MHSM_DATA_DIR and MHSM_START_TIMEOUT.",
+        help="Do not read options from MHSM_* variables, except MHSM_DATA_DIR, MHSM_START_TIMEOUT "
+        "and MHSM_DISABLE_HARDENING.",
     ),
     collect("pool", PoolOptions),
     collect("cloud", CloudOptions),

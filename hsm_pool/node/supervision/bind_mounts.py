@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import ctypes
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
@@ -77,9 +77,9 @@ def expose_paths(needed: Iterable[Path]) -> None:
         _check(path)
     closed: dict[Path, list[Path]] = {}
     for path in paths:
-        above = next((up for up in reversed(path.parents) if not up.stat().st_mode & _OTHERS_SEARCH), None)
-        if above is not None:
+        if above := _closed_parent(path):
             closed.setdefault(above, []).append(path)
+    links = {link: link.readlink() for path in needed if path.exists() for link in _links_to(path)}
     if not closed:
         return
     if _mount_state is None:
@@ -90,6 +90,22 @@ def expose_paths(needed: Iterable[Path]) -> None:
         raise PathNotReachable(f"{first} ({os.strerror(ctypes.get_errno())})")
     for above, below in closed.items():
         _cover(above, _outermost(below))
+    for link, target in links.items():
+        if not link.is_symlink():  # a cover hides it
+            link.parent.mkdir(mode=0o711, parents=True, exist_ok=True)
+            link.symlink_to(target)
+
+
+def _closed_parent(path: Path) -> Path | None:
+    return next((up for up in reversed(path.parents) if not up.stat().st_mode & _OTHERS_SEARCH), None)
+
+
+def _links_to(path: Path) -> Iterator[Path]:
+    """Yield the symbolic links that are followed to reach an existing path, such as a library's soname."""
+    for part in filter(Path.is_symlink, (path, *path.parents)):
+        link = part.parent.resolve() / part.name
+        yield link
+        yield from _links_to(link.parent / link.readlink())
 
 
 def _check(path: Path) -> None:

@@ -68,6 +68,8 @@ def signal_own(process_id: int, number: signal.Signals, connection: Connection) 
 
 def signal_descendant(process_id: int, number: signal.Signals, supervisor: int | None) -> bool:
     """Like :func:`signal_own`, for a caller that has the supervisor's process id."""
+    if supervisor is None:
+        return False
     return pidfd.signal_if(process_id, number, lambda: supervisor in _ancestors(process_id))
 
 

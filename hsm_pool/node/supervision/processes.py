@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from pathlib import Path
 
-from hsm_pool.common import logs
+from hsm_pool.common import logs, process_environment
 from hsm_pool.common.regular_files import open_own_file
 from hsm_pool.common.settings import REST_SOCKET
 
@@ -48,7 +48,7 @@ def is_running(process_id: int) -> bool:
 
 
 def minimal_environment() -> dict[str, str]:
-    inherited = ("PATH", "HOME", "XDG_DATA_HOME", "LANG", "PYTHONPATH", "GOMAXPROCS", "GOGC")
+    inherited = ("XDG_DATA_HOME", "GOMAXPROCS", "GOGC", process_environment.ETCD_COMMAND)
     defaults = {
         # Otherwise glibc retains freed memory separately for each of a partition's many threads.
         "MALLOC_ARENA_MAX": "2",
@@ -57,7 +57,7 @@ def minimal_environment() -> dict[str, str]:
         # With more, each of etcd's timers and messages also wakes a second thread that finds no work.
         "GOMAXPROCS": "1",
     }
-    return defaults | {name: os.environ[name] for name in inherited if name in os.environ}
+    return defaults | process_environment.inherited(*inherited)
 
 
 def use_batch_scheduling() -> None:

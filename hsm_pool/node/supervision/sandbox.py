@@ -17,7 +17,9 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from hsm_pool.node.supervision import installation
 from hsm_pool.node.supervision.processes import RunAs, minimal_environment, with_parent_death_signal
+from hsm_pool.partition.sandbox import confinement
 
 _PACKAGES = ("fabric_controller", "mhsm")
 _SYSTEM = ("/usr", "/bin", "/lib", "/lib64", "/sbin")
@@ -86,8 +88,13 @@ def _options(data_directory: Path) -> list[str]:
             # In a source checkout, the controller's Landlock and seccomp modules are links.
             links = filter(Path.is_symlink, Path(location).glob("*.py"))
             readable += [location, *(str(link.resolve()) for link in links)]
-    for path in readable:
-        options += ["--ro-bind-try", path, path]
+    # bwrap cannot mount on a link, so a path that is already visible contributes only its target.
+    for path in installation.paths_to_mount():
+        visible = tuple(f"{directory}/" for directory in (*_SYSTEM, *readable))
+        names = (os.path.normpath(path), os.path.realpath(path))
+        readable += (name for name in names if not f"{name}/".startswith(visible))
+    for name in map(str, confinement.without_pool(map(Path, readable), data_directory)):
+        options += ["--ro-bind-try", name, name]
     return [*options, "--bind", str(data_directory), str(data_directory)]
 
 

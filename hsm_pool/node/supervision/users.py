@@ -20,9 +20,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from hsm_pool.common.process_environment import disabled_measures
 from hsm_pool.common.regular_files import set_directory_owner, set_file_owner
 from hsm_pool.common.settings import PartitionSettings
-from hsm_pool.node.supervision import ownership
+from hsm_pool.node.supervision import installation, ownership
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, expose_paths
 from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.node.supervision.processes import RunAs, with_parent_death_signal
@@ -74,6 +75,8 @@ def separate(directory: Path, first: int, etcd: str, partitions: Sequence[Partit
     """
     if os.geteuid() != 0:
         raise NotSeparated("not root")
+    if "separate-users" in disabled_measures():
+        raise NotSeparated("disabled by --disable-hardening")
     users = Users.beginning_at(first)
     if conflict := _find_id_conflict(users):
         raise NotSeparated(conflict)
@@ -112,8 +115,9 @@ def recreate_log_directory(node: Path, users: Users | None) -> None:
 
 
 def _code_paths() -> Iterator[Path]:
-    """Yield the paths of the interpreter and of this project's packages."""
+    """Yield the paths of the interpreter, of what it and etcd load, and of this project's packages."""
     yield from (Path(sys.prefix), Path(sys.base_prefix), Path(sys.executable))
+    yield from installation.paths_to_mount()
     yield from map(Path, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
     for package in ("hsm_pool", "security_domain", "fabric_controller", "mhsm"):
         spec = importlib.util.find_spec(package)

@@ -5,12 +5,12 @@ Commands are sent one at a time, and each has a timeout.
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 import threading
 from contextlib import suppress
 
+from hsm_pool.common import process_environment
 from hsm_pool.errors import CeremonyState, InvalidField, MHSMError, ShareRefused
 from hsm_pool.partition.ceremony.frames import read_frame, write_frame
 from mhsm.ceremony.v1 import ceremony_pb2
@@ -25,14 +25,11 @@ class CeremonyChild:
     """
 
     def __init__(self) -> None:
-        environment = {
-            name: os.environ[name] for name in ("PATH", "HOME", "LANG", "PYTHONPATH") if name in os.environ
-        }
         self._process = subprocess.Popen(
             [sys.executable, "-m", "hsm_pool.partition.ceremony.child"],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
-            env=environment,
+            env=process_environment.inherited(),
             close_fds=True,
         )
         self.responded = False

@@ -18,6 +18,7 @@ import os
 import shutil
 import sys
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -34,7 +35,9 @@ _SYSTEM_FILES: Final = (
     "/proc",  # access to other processes is still limited by their owner and Landlock domain
     "/usr/share/zoneinfo",
 )
-_SYSTEM_PROGRAMS: Final = ("/lib", "/lib64", "/usr/lib")
+HELPER_PROGRAMS: Final = ("setpriv", "/bin/sh", "env")
+"""The programs through which a node agent starts its children."""
+SYSTEM_LIBRARIES: Final = (Path("/lib"), Path("/lib64"), Path("/usr/lib"))
 """Library directories. They must be executable because they contain the dynamic loader."""
 _PROGRAM_DIRECTORIES: Final = ("bin", "sbin", ".etcd")
 """Names of directories that contain only executables. scripts/setup creates the last one."""
@@ -83,6 +86,43 @@ def programs_at(program: Path) -> Path:
     return directory if directory.name in _PROGRAM_DIRECTORIES else program
 
 
+def without_pool(paths: Iterable[Path], own_directory: Path) -> list[Path]:
+    """Narrow the paths of code so that they cover no part of the pool except ``own_directory``.
+
+    A data directory can be inside a directory of code, such as a project on PYTHONPATH. That directory is
+    replaced by its modules, libraries and other subdirectories.
+    """
+    own = own_directory.resolve()
+    # The outermost one, because a pool contains those of its other regions and Managed HSMs.
+    pool = next(filter(_is_pool, reversed(own_directory.parents)), own).resolve()
+    allowed = []
+    split = set()
+    remaining = list(dict.fromkeys(paths))
+    while remaining:
+        path = remaining.pop(0)
+        real = Path(os.path.realpath(path))
+        if real in pool.parents:
+            if real not in split:  # a link can lead back to it
+                split.add(real)
+                with suppress(PermissionError):
+                    remaining += filter(_may_be_code, sorted(path.iterdir()))
+        elif real.is_relative_to(own) or not real.is_relative_to(pool):
+            allowed.append(path)
+    return allowed
+
+
+def _is_pool(directory: Path) -> bool:
+    return os.access(directory / "pool.json", os.F_OK) and os.access(directory / "nodes", os.F_OK)
+
+
+def _may_be_code(path: Path) -> bool:
+    if path.name.startswith(".") or not os.access(path, os.F_OK):
+        return False
+    if path.is_dir():
+        return not _is_pool(path)
+    return ".py" in path.suffixes or ".so" in path.suffixes
+
+
 def confine_partition(settings: PartitionSettings) -> bool:
     """Sandbox this partition and its child processes, and return whether that succeeded.
 
@@ -90,6 +130,7 @@ def confine_partition(settings: PartitionSettings) -> bool:
     """
     firmware = Path(locations.settings_of(settings).directory)
     held = _confine(
+        own_directory=firmware,
         readable=_read_by_partition(settings),
         executable=[],
         writable=[Path(settings.data_directory), Path(settings.audit_directory), firmware],
@@ -111,9 +152,10 @@ def confine_agent(settings: NodeSettings, partition: PartitionSettings) -> HeldF
     node = Path(settings.data_directory)
     member_urls = [member.client_url, member.peer_url] if member else []
     return _confine(
+        own_directory=node,
         # Skip paths in the node's directory: the agent cannot open all of them to create rules.
         readable=[path for path in _read_by_partition(partition) if not path.is_relative_to(node)],
-        executable=[Path(found) for name in ("setpriv", "/bin/sh", "env") if (found := shutil.which(name))]
+        executable=[Path(found) for name in HELPER_PROGRAMS if (found := shutil.which(name))]
         + ([Path(member.binary)] if member else []),
         writable=[node],
         connect_ports=[
@@ -128,6 +170,7 @@ def confine_agent(settings: NodeSettings, partition: PartitionSettings) -> HeldF
 
 def _confine(
     *,
+    own_directory: Path,
     readable: Iterable[Path],
     executable: Iterable[Path],
     writable: Iterable[Path],
@@ -140,10 +183,15 @@ def _confine(
     python += landlock.python_directories(*PACKAGES)
     # Child processes search the PYTHONPATH that the pool was started with.
     python += map(Path, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep)))
-    programs = {programs_at(path) for path in (Path(sys.executable), *executable)}
-    executable = [*sorted(programs), *map(Path, _SYSTEM_PROGRAMS)]
-    readable = [*python, *map(Path, _SYSTEM_FILES), *landlock.system_configuration(), *readable]
-    listable = list(_package_parents())
+    programs = [Path(sys.executable), *executable]
+    installed = [*map(programs_at, programs), *SYSTEM_LIBRARIES, *landlock.installation_paths()]
+    executable = without_pool(installed, own_directory)
+    executable += [program for program in programs if programs_at(program) not in executable]
+    code = without_pool(python, own_directory)
+    readable = [*code, *map(Path, _SYSTEM_FILES), *landlock.system_configuration(), *readable]
+    # Python lists a directory of its import path before it opens a module there.
+    parents = {str(path.parent) for path in code} - {"/"}
+    listable = [*_package_parents(), *(Path(name) for name in sys.path if name in parents)]
     writable = [Path("/dev/null"), *writable]
     held = HeldFiles([*readable, *listable, *executable, *writable])
     try:

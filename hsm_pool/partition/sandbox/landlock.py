@@ -54,11 +54,15 @@ _UNSUPPORTED_FILE_SYSTEM: Final = "fakeowner"
 """Docker Desktop mounts host directories with this type. Landlock denies access there despite a rule."""
 _MOUNTS: Final = Path("/proc/self/mounts")
 
+# hsm_pool/common/process_environment.py describes these variables.
+_DISABLE_HARDENING: Final = "MHSM_DISABLE_HARDENING"
+_INSTALLATION_PATHS: Final = "_MHSM_INSTALLATION_PATHS"
+
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class LandlockUnavailable(Exception):
-    """The kernel lacks Landlock, or a file system does not support it. Nothing was restricted."""
+    """Landlock is disabled, or the kernel or a file system lacks it. Nothing was restricted."""
 
 
 def check_file_systems(paths: Iterable[Path]) -> None:
@@ -158,6 +162,16 @@ class _Port(ctypes.Structure):
     _fields_ = (("allowed", ctypes.c_uint64), ("port", ctypes.c_uint64))
 
 
+def installation_paths() -> list[Path]:
+    """Return the programs, libraries and packages that the supervisor found outside the usual directories."""
+    return [Path(name) for name in os.environ.get(_INSTALLATION_PATHS, "").split(os.pathsep) if name]
+
+
+def site_directories() -> list[Path]:
+    """Return the import path's directories of installed packages, including the user's and the system's."""
+    return [Path(name) for name in sys.path if name.endswith(("/site-packages", "/dist-packages"))]
+
+
 def python_directories(*packages: str) -> list[Path]:
     """Return the directories that later imports need: Python's own, installed libraries and ``packages``.
 
@@ -168,11 +182,11 @@ def python_directories(*packages: str) -> list[Path]:
     for package in packages:
         spec = importlib.util.find_spec(package)
         installed += spec.submodule_search_locations or () if spec else ()
-    directories = [Path(directory) for directory in installed]
-    for name, module in sorted(sys.modules.copy().items()):
-        for location in map(Path, () if "." in name else getattr(module, "__path__", ())):
-            if not any(map(location.is_relative_to, directories)):
-                directories.append(location)
+    directories = list(dict.fromkeys([*map(Path, installed), *site_directories(), *installation_paths()]))
+    covered = tuple(f"{directory}/" for directory in directories)  # much faster than Path.is_relative_to
+    for name, module in sys.modules.copy().items():
+        locations = () if "." in name else getattr(module, "__path__", ())
+        directories += (Path(location) for location in locations if not f"{location}/".startswith(covered))
     return directories
 
 
@@ -197,6 +211,8 @@ def restrict(
         LandlockUnavailable: The rules were not applied; nothing was restricted.
         RuntimeError: There is more than one thread.
     """
+    if "landlock" in os.environ.get(_DISABLE_HARDENING, "").replace(",", " ").split():
+        raise LandlockUnavailable(f"it is disabled by {_DISABLE_HARDENING}")
     abi = _libc.syscall(_CREATE_RULESET, None, ctypes.c_size_t(0), _GET_VERSION)
     if abi < 1:
         raise LandlockUnavailable(os.strerror(ctypes.get_errno()))
@@ -239,11 +255,10 @@ def _allow_path(ruleset: int, path: Path, rights: int) -> None:
         parent = os.open(path, os.O_PATH | os.O_CLOEXEC)
     except FileNotFoundError:
         return
-    try:
-        rule = _PathBeneath(rights if path.is_dir() else rights & _REGULAR_FILE_RIGHTS, parent)
-        _checked(_libc.syscall(_ADD_RULE, ruleset, _RULE_PATH_BENEATH, ctypes.byref(rule), 0))
-    finally:
-        os.close(parent)
+    # The descriptor stays open. Otherwise 9p, which WSL 2 uses for Windows drives, creates a new inode at the
+    # next lookup, and the rule does not apply to that one. An O_PATH descriptor grants no access by itself.
+    rule = _PathBeneath(rights if path.is_dir() else rights & _REGULAR_FILE_RIGHTS, parent)
+    _checked(_libc.syscall(_ADD_RULE, ruleset, _RULE_PATH_BENEATH, ctypes.byref(rule), 0))
 
 
 def _checked(result: int) -> int:

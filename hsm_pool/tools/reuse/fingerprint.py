@@ -13,11 +13,12 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.common.process_environment import DISABLE_HARDENING, INTERPRETER
 from hsm_pool.seed.model import Certificate, Seed
 
 _PACKAGES: Final = ("hsm_pool", "security_domain", "fabric_controller", "mhsm")
-_VARIABLES: Final = ("PATH", "HOME", "XDG_DATA_HOME", "PYTHONPATH")
-"""The variables with which a pool finds its programs and modules."""
+_VARIABLES: Final = (*INTERPRETER, "XDG_DATA_HOME", DISABLE_HARDENING)
+"""The variables with which a pool finds its programs and modules, and chooses its hardening."""
 _MESSAGE_FIELDS: Final = ("where", "warnings")
 """The fields of a seed that contain its path and line numbers, which do not affect the pool."""
 
