@@ -6,6 +6,7 @@ import socket
 import subprocess
 from contextlib import ExitStack, closing
 from dataclasses import replace
+from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import pytest
@@ -14,6 +15,7 @@ from hsm_pool.cli.pool.network_options import own_gateway
 from hsm_pool.client.proxy_settings import DIRECT_HOSTS, Proxy, ProxySettings
 from hsm_pool.cloud import java, network_variables, rejections, routes
 from hsm_pool.cloud.environment import Environment
+from hsm_pool.cloud.gateway import Gateway
 from tests.support.company_proxy import INTERNAL_HOST, OUTSIDE_HOST, company_network, without_network_settings
 
 GATEWAY = "http://127.0.0.1:1"
@@ -113,6 +115,13 @@ def test_responses_of_the_proxy(gateway, response, expected):
 def test_a_gateway_that_was_set_by_hand_does_not_restrict_the_allowed_hosts(company, gateway):
     inner = gateway(ProxySettings(gateway(None)), INTERNAL_HOST)
     assert status(inner, "CONNECT", urlsplit(company.internal_url).netloc) == 200
+
+
+@pytest.mark.parametrize(("own_port", "expected"), [(8080, None), (8081, Proxy("localhost", 8080))])
+def test_a_gateway_is_not_its_own_proxy(own_port, expected):
+    gateway = Gateway(Mock(), proxies=ProxySettings("http://localhost:8080"))
+    client = Mock(get_extra_info=lambda _: ("127.0.0.1", own_port))
+    assert gateway._proxy_for(client, "a.test", 443) == expected
 
 
 def test_a_restarted_gateway_reads_the_same_settings():
