@@ -8,18 +8,21 @@ import os
 import shutil
 import signal
 import ssl
+import subprocess
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from hsm_pool.cli.common.exit_codes import Failure
+from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import routes
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.cloud.documents import DocumentStore
 from hsm_pool.cloud.resource_manager import state
 from hsm_pool.common import settings
 from hsm_pool.identity.issuer_files import load_or_create_key
+from hsm_pool.node import extension_pool
 from hsm_pool.node.etcd.store_disk import StoreDisk
 from hsm_pool.node.files import table
 from hsm_pool.node.files.table import Recovery
@@ -31,8 +34,10 @@ from hsm_pool.partition.audit.witness import Witness
 from hsm_pool.partition.runtime.command_counter import CommandCounter
 from hsm_pool.partition.store.state_file import StateDirectory
 from hsm_pool.tools import development_firmware
+from tests.support.extended_pool import store_extension
 from tests.support.fabric_access import drain_now, replace_now
 from tests.support.file_damage import WAYS, damage, start_without_processes
+from tests.support.firmware import release
 from tests.support.gateway_client import GatewayClient
 from tests.support.running_pool import mhsm, until
 
@@ -182,21 +187,32 @@ def test_a_file_that_the_pool_requires(stopped):
 
 
 @pytest.mark.full
-def test_a_lost_region(filled):
-    filled.up()
-    run(filled, "region", "add", "uksouth")
-    filled.down()
-    region = filled.directory / "regions/mhsm"
-    shutil.rmtree(region)
-    up = run(filled, "up", check=False)
+def test_a_lost_region(stopped):
+    files = RegionFiles(stopped.directory, "mhsm")
+    store_extension(files, state.Extension("uksouth", "first"))
+    extension_pool.prepare(files, "uksouth", "local")
+    shutil.rmtree(files.extension)
+    up = run(stopped, "up", check=False)
     assert up.returncode == 1
-    assert f"next: mhsm up --accept-loss {region}" in up.stderr
-    run(filled, "up", "--accept-loss", str(region))
-    assert_serves_with_its_data_and_restrictions(filled)
-    assert not region.exists()
-    run(filled, "region", "add", "uksouth")
-    run(filled, "region", "remove", "--yes")
-    assert "damaged_files" not in json.loads(run(filled, "status", "--json").stdout)
+    assert f"next: mhsm up --accept-loss {files.extension}" in up.stderr
+    run(stopped, "up", "--accept-loss", str(files.extension))
+    assert_serves_with_its_data_and_restrictions(stopped)
+    assert not files.record_file.exists()
+
+
+@pytest.mark.full
+def test_a_damaged_firmware_image(make_pool):
+    pool = make_pool(attended=False, options=("--activate", "--testing"))
+    run(pool, "fabric", "patch", str(release(pool.directory)))
+    pool.down()
+    image = pool.directory / "nodes/1/firmware/images/1"
+    damage(image / "hsm_pool/limits.py", "truncated")
+    up = run(pool, "up", check=False)
+    assert f"does not stay up: {image} is damaged" in up.stderr
+    assert "the same name on another node" in up.stderr
+    shutil.rmtree(image)
+    subprocess.run(["cp", "-a", pool.directory / "nodes/0/firmware/images/1", image], check=True)
+    pool.await_states(["SERVING"] * 3)
 
 
 @pytest.mark.full
