@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
@@ -16,7 +15,7 @@ from typing import Final, TypeVar
 
 import grpc
 
-from hsm_pool.client import channels, real_clock, region_files, stubs, testing_calls
+from hsm_pool.client import channels, hsm_routes, real_clock, region_files, stubs, testing_calls
 from hsm_pool.client.calls import ATTEMPT_SECONDS, Call, partition_status
 from hsm_pool.client.connection import Connection, NoConnection, load_running
 from hsm_pool.client.data_directory import is_pool
@@ -312,10 +311,8 @@ class RegionPair:
         return ""
 
     def _routing_obstacle(self, name: str) -> str:
-        """Read the table of ``hsm_pool.cloud.routes``, which this package cannot import."""
-        table = json.loads((self._files.first_pool / "gateway/routes.json").read_bytes())
-        for route in table["hsms"][self._files.hsm_name.lower()].get("regions", ()):
-            if route["name"] == name and not route["accepts_requests"]:
+        for route in hsm_routes.read(self._files.first_pool)[self._files.hsm_name.lower()].regions:
+            if route.name == name and not route.accepts_requests:
                 return f"the gateway does not send requests to {name}"
         return ""
 
@@ -375,8 +372,9 @@ def is_region(directory: Path | str) -> bool:
 def before_reset(connection: Connection) -> None:
     """Undo the controls of an extended testing pool. Any other pool will reject the reset."""
     if is_region(connection.data_directory):
-        settings = json.loads(Path(connection.data_directory, "nodes/0/partition.json").read_bytes())
-        if settings.get("testing"):
+        from hsm_pool.client import node_settings  # slow to import
+
+        if node_settings.partition(Path(connection.data_directory), 0).testing:
             RegionPair(connection.data_directory).heal()
 
 

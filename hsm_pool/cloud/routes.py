@@ -14,17 +14,22 @@ from dataclasses import asdict, dataclass, field
 from fnmatch import fnmatchcase
 from itertools import chain
 from pathlib import Path
-from typing import Final, Literal, NamedTuple
+from typing import Final
 
+from hsm_pool.client import hsm_routes
 from hsm_pool.cloud.private_network import Origin
 from hsm_pool.cloud.settings import BLOB_DOMAIN, PROBE_DOMAINS
 from hsm_pool.common import azure_hosts
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.firewall import Firewall
 
-DIRECTORY: Final = "gateway"
-FILE: Final = f"{DIRECTORY}/routes.json"
-"""The routing table's path in the data directory. It holds no secret."""
+# Clients read this part of the table too, and cannot import this package.
+DIRECTORY: Final = hsm_routes.DIRECTORY
+FILE: Final = hsm_routes.FILE
+Status = hsm_routes.Status
+PartitionPorts = hsm_routes.PartitionPorts
+RegionRoute = hsm_routes.RegionRoute
+HsmRoute = hsm_routes.HsmRoute
+
 REJECTIONS_PATH: Final = "/rejections"
 """The gateway's URL path that streams one line for each rejected connection."""
 ERROR_PREFIX: Final = "mhsm gateway: "
@@ -64,57 +69,9 @@ _OTHER_AZURE_DOMAINS: Final = {
 }
 """The sovereign clouds' names and the aliases of each simulated service. Allowing one would reach Azure."""
 
-Status = Literal["starting", "inactive", "active", "failed", "stopping", "stopped", "purged"]
-
 
 class Rejected(Exception):
     """The gateway refuses to connect to a host. The message tells the user why."""
-
-
-class PartitionPorts(NamedTuple):
-    rest: int
-    grpc: int
-
-
-@dataclass(frozen=True, slots=True)
-class RegionRoute:
-    """One region of an extended Managed HSM."""
-
-    name: str
-    provisioning_state: Literal["Provisioning", "Succeeded", "Failed", "Deleting"]
-    port: int = 0
-    """The port of its pool's REST URL; 0 while it is not known."""
-    partitions: tuple[PartitionPorts, ...] = ()
-    accepts_requests: bool = False
-    """False while it is being added, refilled or removed, or is stopped. True does not prove it is up."""
-    is_starting: bool = False
-    """Whether the extension has been added, but has not come up since the supervisor started."""
-    reason: str = ""
-    """Why the addition failed, or what the removal waits for."""
-    extension_id: str = ""
-    """The id of the addition; "" for the primary."""
-
-
-@dataclass(frozen=True, slots=True)
-class HsmRoute:
-    """The status and port of one Managed HSM, as last observed by the supervisor."""
-
-    status: Status
-    port: int = 0
-    """The port of its pool's REST URL; 0 while it is not known."""
-    instance_id: str = ""
-    """A unique id that distinguishes this Managed HSM from a purged one that had the same name."""
-    firewall: Firewall = field(default_factory=Firewall)
-    """The network rules that the supervisor has given to its pool."""
-    purge_protection: bool = False
-    """Whether its partitions have been told to enforce purge protection."""
-    partitions: tuple[PartitionPorts, ...] = ()
-    policy_revision: int = 0
-    """The revision of the Azure Policy assignments that the supervisor has given to its pool."""
-    regions: tuple[RegionRoute, ...] = ()
-    """The primary and then the extension, until that has been removed; empty without an extension."""
-    lost_changes: int = 0
-    """How many changes were lost with the last extension that was removed, until another is added."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -251,14 +208,7 @@ def read(file: Path) -> Routes:
     for name in ("allowed_hosts", "webhook_hosts", "pool_ports"):
         stored[name] = tuple(stored.get(name, ()))
     stored["first_pool"] = FirstPool(**stored["first_pool"])
-    for route in stored["hsms"].values():
-        route.pop("public", None)  # written by release 1.1
-        if "firewall" in route:
-            route["firewall"] = Firewall.from_fields(route["firewall"])
-        for pool in (route, *route.get("regions", ())):
-            pool["partitions"] = tuple(PartitionPorts(*ports) for ports in pool.get("partitions", ()))
-        route["regions"] = tuple(RegionRoute(**region) for region in route.get("regions", ()))
-    stored["hsms"] = {name: HsmRoute(**route) for name, route in stored["hsms"].items()}
+    stored["hsms"] = hsm_routes.decode(stored)
     return Routes(**stored)
 
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from hsm_pool.cli.common import programs
 from hsm_pool.cli.common.exit_codes import fail
+from hsm_pool.client import node_settings
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.common import settings
 from hsm_pool.node.etcd import etcd_binary
@@ -26,7 +27,7 @@ def check_temporary_pool(*other_programs: str) -> None:
 
 def check_stored_pool(directory: Path) -> None:
     """Exit if a program that the settings in a pool's data directory call for is not installed."""
-    for file in directory.glob("nodes/*/node.json"):
+    for file in directory.glob(f"nodes/*/{node_settings.AGENT_FILE}"):
         try:
             member = settings.load(settings.NodeSettings, file).store_member
         except (OSError, ValueError):

@@ -24,6 +24,7 @@ from hsm_pool.client.data_directory import (
     DirectoryRefused,
 )
 from hsm_pool.client.development_client import object_id
+from hsm_pool.client.node_settings import AGENT_FILE, PARTITION_FILE
 from hsm_pool.common import development_authority, region, rest_formats
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.regular_files import read_own_file
@@ -437,7 +438,7 @@ class _Builder:
             strict_except=self._new.strict_except,
         )
         self._partitions.append(partition)
-        settings_file = self._write(f"{base}/partition.json", settings_module.dump(partition).encode())
+        settings_file = self._write(f"{base}/{PARTITION_FILE}", settings_module.dump(partition).encode())
         node = NodeSettings(
             pool_id=self._pool_id,
             index=index,
@@ -451,7 +452,7 @@ class _Builder:
             store_member=None if self._new.external_store else self._member(index),
             firmware=partition.firmware,
         )
-        self._write(f"{base}/node.json", settings_module.dump(node).encode())
+        self._write(f"{base}/{AGENT_FILE}", settings_module.dump(node).encode())
 
     def _firmware(self, base: str) -> FirmwareSettings | None:
         repository = self._new.firmware_repository

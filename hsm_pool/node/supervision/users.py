@@ -20,6 +20,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from hsm_pool.client.data_directory import node_directory
+from hsm_pool.client.node_settings import PARTITION_FILE
 from hsm_pool.common.process_environment import disabled_measures
 from hsm_pool.common.regular_files import set_directory_owner, set_file_owner
 from hsm_pool.common.settings import PartitionSettings
@@ -158,7 +160,7 @@ def _assign(directory: Path, users: Users, nodes: Iterable[int]) -> None:
     for public in (*(directory / "pki").glob("*.crt"), *(directory / "policy").glob("admission-policy.json")):
         public.chmod(0o644)
     for index in nodes:
-        _assign_node(directory / "nodes" / str(index), users)
+        _assign_node(node_directory(directory, index), users)
     for name, user in (("fabric", users.fabric_controller), ("token-issuer", users.token_issuer)):
         if (directory / name).is_dir():
             chown_tree(directory / name, user)
@@ -183,7 +185,7 @@ def _assign_node(node: Path, users: Users) -> None:
     os.chown(node, users.node_agent, users.node_agent)
     node.chmod(_SEARCHABLE)
     # The agent reads its children's ports and paths from this file, which contains no secret.
-    set_file_owner(node / "partition.json", 0o640, users.partition, users.node_agent)
+    set_file_owner(node / PARTITION_FILE, 0o640, users.partition, users.node_agent)
     ownership.assign_partition_directory(node / "partition", users.node)
     if (node / "firmware").is_dir():
         # The agent records each image's start count in this directory.

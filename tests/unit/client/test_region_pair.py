@@ -37,7 +37,8 @@ class Hsm:
         self.regions = RegionPair(self.files.extension, timeout_seconds=0)
 
     def route(self, **fields):
-        table = {"hsms": {"bank": {"regions": [{"name": "uksouth", **fields}]}}}
+        region = {"name": "uksouth", "provisioning_state": "Succeeded", **fields}
+        table = {"hsms": {"bank": {"status": "active", "regions": [region]}}}
         (self.files.first_pool / "gateway/routes.json").write_text(json.dumps(table))
 
     def send(self, directory, *_):
