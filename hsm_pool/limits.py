@@ -501,6 +501,15 @@ FAULT_COUNT_MAX: Final = 1_000_000
 FAULT_SEED_MAX: Final = 2**64 - 1
 """The maximum values of an injected fault's latency, Retry-After header, count and seed."""
 
+CHAOS_PROGRAM_SECONDS: Final = 300
+"""The time limit of one run of a program in a chaos test, and by default of a sweep's runs without faults."""
+SWEEP_CASES_DEFAULT: Final = 200
+SWEEP_CASES_MAX: Final = 10_000
+SWEEP_REPEATS_DEFAULT: Final = 10
+SWEEP_REQUESTS_MAX: Final = 50_000
+SWEEP_TIMEOUT_SECONDS_MAX: Final = 86_400
+"""A sweep's cases, the equal requests that are not yet a loop, and the requests and duration of one run."""
+
 CRYPTO_SECONDS_MAX: Final = 10.0
 """How long a cryptographic call may take, regardless of the caller's deadline."""
 STAGE_SECONDS_MAX: Final = 60.0

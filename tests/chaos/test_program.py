@@ -93,7 +93,7 @@ def chaos(machine, *arguments, code=0):
 )
 def test_the_readmes_command_fails_if_a_write_is_lost(machine, mutate, mutant):
     """test_readme.py runs the same command on a sound pool."""
-    (command,) = re.findall(r"^mhsm chaos .*", (ROOT / "README.md").read_text(), re.MULTILINE)
+    (command,) = re.findall(r"^mhsm chaos .* --time .*", (ROOT / "README.md").read_text(), re.MULTILINE)
     mutate(mutant)
     output = machine.run("sh", "-c", command, code=1).stdout
     (lost,) = re.findall(r"^acknowledged writes lost: (\d+)$", output, re.MULTILINE)
@@ -106,6 +106,14 @@ def test_the_documented_pytest_test_fails_only_if_a_write_is_lost(machine, mutat
     mutate(mutant)
     output = machine.run("pytest", "--mhsm-proxy", "test_chaos.py", code=int(bool(mutant))).stdout
     assert ("AssertionError: acknowledged writes lost" in output) == bool(mutant), output
+
+
+def test_the_guides_corrected_app_passes_a_sweep(machine, tmp_path):
+    """test_readme.py sweeps the original."""
+    (tmp_path / "app.py").write_text(documented_program("guides/testing/chaos.md", "## A sweep"))
+    output = machine.run(*MHSM, "chaos", "--program", "python app.py", "--sweep").stdout
+    guide = (ROOT / "docs/guides/testing/chaos.md").read_text()
+    assert re.search(r"```text\n(.*?)```", guide, re.DOTALL)[1] in output
 
 
 def test_the_readmes_app_reaches_the_pool_at_its_production_url(machine):

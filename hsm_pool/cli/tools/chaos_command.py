@@ -9,12 +9,15 @@ import random
 import sys
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import click
+from click.core import ParameterSource
 
+from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, NO_VERDICT, UNKNOWN, USAGE, Failure, fail
 from hsm_pool.cli.common.options import EXISTING_FILE, json_option
 from hsm_pool.cli.common.runner import failure_of, typed_errors
@@ -25,7 +28,20 @@ from hsm_pool.client.data_directory import DirectoryRefused
 if TYPE_CHECKING:
     from hsm_pool.tools.chaos.plan import Plan
     from hsm_pool.tools.chaos.result import Result
+    from hsm_pool.tools.sweep.plan import SweepPlan
 
+_SWEEP_OPTIONS: Final = ("request", "max_cases", "max_repeats", "timeout")
+_RANDOM_OPTIONS: Final = (
+    "workloads",
+    "seconds",
+    "every",
+    "rate",
+    "idle",
+    "seed",
+    "data_dir",
+    "hosts",
+    "judge",
+)
 _EXIT_CODES: Final = {"valid": 0, "invalid": FAILED, "unknown": UNKNOWN}
 
 
@@ -65,6 +81,34 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
     "--workload", "workloads", multiple=True, metavar="NAME", help="Client workload to run; repeatable."
 )
 @click.option("--program", default="", metavar="COMMAND", help="Run a program of yours as the workload.")
+@click.option(
+    "--sweep",
+    is_flag=True,
+    help="Run the program once for each of its requests and each fault (mhsm help sweep).",
+)
+@click.option("--request", default="", metavar="LABEL", help="Sweep only this row of the table.")
+@click.option(
+    "--max-cases",
+    type=click.IntRange(1, limits.SWEEP_CASES_MAX),
+    default=limits.SWEEP_CASES_DEFAULT,
+    show_default=True,
+    metavar="N",
+    help="Number of cases after which a sweep skips the rest.",
+)
+@click.option(
+    "--max-repeats",
+    type=click.IntRange(1, limits.SWEEP_CASES_MAX),
+    default=limits.SWEEP_REPEATS_DEFAULT,
+    show_default=True,
+    metavar="N",
+    help="More equal requests than this are a loop, of which a sweep tests only the first three.",
+)
+@click.option(
+    "--timeout",
+    type=click.IntRange(1, limits.SWEEP_TIMEOUT_SECONDS_MAX),
+    metavar="SECONDS",
+    help="Time limit for each run in a sweep. By default, it follows from the runs without faults.",
+)
 @click.option(
     "--faults",
     multiple=True,
@@ -125,6 +169,11 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
 def chaos(
     workloads: tuple[str, ...],
     program: str,
+    sweep: bool,
+    request: str,
+    max_cases: int,
+    max_repeats: int,
+    timeout: int | None,
     faults: tuple[str, ...],
     seconds: float,
     every: float,
@@ -160,6 +209,7 @@ def chaos(
     if listed:
         _list(as_json=as_json)
         return
+    _check_mode(sweep=sweep, program=program)
     if judge:
         _judge(judge, as_json=as_json)
         return
@@ -169,7 +219,7 @@ def chaos(
     clients += ("program",) if program and "program" not in clients else ()
     if "regions" in clients and not _split_names(faults):
         wanted = (*REGION_FAULTS, *wanted)
-    named = () if wanted == ("none",) else wanted
+    named = () if sweep or wanted == ("none",) else wanted
     try:
         plan = Plan(
             workloads=clients,
@@ -187,6 +237,11 @@ def chaos(
             isolate=isolate,
             allowed_hosts=allowed_hosts,
         )
+        if sweep:
+            from hsm_pool.tools.sweep.plan import SweepPlan, fault_names
+
+            chosen = fault_names(_split_names(faults))
+            _sweep(SweepPlan(plan, chosen, request, max_cases, max_repeats, timeout), output, as_json=as_json)
         if data_dir is None:
             prerequisites.check_temporary_pool()
         if hosts:
@@ -204,6 +259,24 @@ def chaos(
     click.get_current_context().exit(_EXIT_CODES[document["verdict"]])
 
 
+def _check_mode(*, sweep: bool, program: str) -> None:
+    """Reject the options of the other mode."""
+    context = click.get_current_context()
+    if sweep and not program:
+        raise click.UsageError("--sweep needs --program")
+    for option in context.command.params:
+        if context.get_parameter_source(str(option.name)) is not ParameterSource.COMMANDLINE:
+            continue
+        if sweep and option.name == "data_dir":
+            raise click.UsageError(
+                "a sweep resets its pool, so it starts its own; use --seed-file instead of --data-dir"
+            )
+        if sweep and option.name in _RANDOM_OPTIONS:
+            raise click.UsageError(f"--sweep and {option.opts[0]} cannot be combined")
+        if not sweep and option.name in _SWEEP_OPTIONS:
+            raise click.UsageError(f"{option.opts[0]} needs --sweep")
+
+
 def _become_root() -> None:
     """Unless this process is root, execute the command again in a new user namespace, where it is root."""
     from hsm_pool.tools.chaos.hosts import as_root
@@ -214,28 +287,61 @@ def _become_root() -> None:
 
 def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: bool) -> Result:
     from hsm_pool.tools.chaos.run import run
-    from hsm_pool.tools.interruption import interruptible
 
-    directory = _new_directory(output, plan.seed)
+    directory = _new_directory(output, f"chaos-{plan.seed}")
     began = time.monotonic()
+    log = _progress_log(began, as_json=as_json)
+    log(f"seed {plan.seed}; the report will be in {directory}")
+    with _running(plan, data_dir, directory, plan.command(data_dir)):
+        result = run(plan, data_dir, directory, log, began)
+    result.files[:] = [str(directory / name) for name in result.files]
+    return result
 
+
+def _sweep(plan: SweepPlan, output: Path | None, *, as_json: bool) -> NoReturn:
+    from hsm_pool.cli.tools.sweep_summary import quoted, summary_lines
+    from hsm_pool.tools.sweep import report
+    from hsm_pool.tools.sweep.run import UnsuitableProgram, run
+
+    prerequisites.check_temporary_pool("rm")
+    directory = _new_directory(output, "chaos-sweep")
+    log = _progress_log(time.monotonic(), as_json=as_json)
+    log(f"starting a temporary pool; the report will be in {directory}")
+    with _running(plan.chaos, None, directory, plan.command()):
+        try:
+            result = run(plan, log)
+        except UnsuitableProgram as error:
+            echo(*quoted(error.output.splitlines()), err=True)
+            fail(str(error), "mhsm help sweep")
+        files = [str(directory / name) for name in report.write(result, directory)]
+    if as_json:
+        click.echo(json.dumps({**result.as_document(), "files": files}))
+    else:
+        echo(*summary_lines(result), *(f"wrote {name}" for name in files))
+    click.get_current_context().exit(_EXIT_CODES[result.verdict.value])
+
+
+def _progress_log(began: float, *, as_json: bool) -> Callable[[str], None]:
     def log(text: str) -> None:
         if text.startswith("warning: "):
             echo(text, err=True)
         elif not as_json:
             echo(f"[{time.monotonic() - began:6.1f} s] {text}")
 
-    log(f"seed {plan.seed}; the report will be in {directory}")
+    return log
+
+
+@contextmanager
+def _running(plan: Plan, data_dir: Path | None, directory: Path, replay: str) -> Iterator[None]:
+    """Turn an interruption or a failed start into an error, and remove ``directory`` if it stays empty."""
+    from hsm_pool.tools.interruption import interruptible
+
     try:
         with interruptible():
-            result = run(plan, data_dir, directory, log, began)
+            yield
     except KeyboardInterrupt:
         cleanup = "the injected faults were undone" if data_dir else "the temporary pool was removed"
-        raise Failure(
-            f"interrupted; {cleanup}",
-            plan.command(data_dir),
-            INTERRUPTED,
-        ) from None
+        raise Failure(f"interrupted; {cleanup}", replay, INTERRUPTED) from None
     except ChildProcessError as error:
         fail(str(error))
     except RuntimeError as error:
@@ -245,12 +351,10 @@ def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: boo
     finally:
         if not any(directory.iterdir()):
             directory.rmdir()
-    result.files[:] = [str(directory / name) for name in result.files]
-    return result
 
 
-def _new_directory(given: Path | None, seed: int) -> Path:
-    """Create and return the report directory. By default, its name contains the run's random seed."""
+def _new_directory(given: Path | None, default: str) -> Path:
+    """Create and return the report directory. If the default name is taken, add a number."""
     if given:
         try:
             given.mkdir(parents=True)
@@ -259,7 +363,7 @@ def _new_directory(given: Path | None, seed: int) -> Path:
         return given
     number = 1
     while True:
-        directory = Path(f"chaos-{seed}" + (f"-{number}" if number > 1 else ""))
+        directory = Path(default + (f"-{number}" if number > 1 else ""))
         try:
             directory.mkdir()
         except FileExistsError:
@@ -288,18 +392,20 @@ def _list(*, as_json: bool) -> None:
     from hsm_pool.tools.chaos.faults import FAULTS
     from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, DEFAULT_WORKLOADS
     from hsm_pool.tools.chaos.workloads import WORKLOADS
+    from hsm_pool.tools.sweep import plan as sweep
 
     descriptions = {
         "workloads": {name: kind.description for name, kind in WORKLOADS.items()},
         "faults": {name: fault.description for name, fault in FAULTS.items()},
+        "sweep_faults": {name: fault.description for name, fault in sweep.FAULTS.items()},
     }
     if as_json:
         click.echo(json.dumps(descriptions))
         return
     for title, texts in descriptions.items():
-        echo(f"{title} (* by default)")
+        echo(f"{title.replace('_', ' ')} (* by default)")
         for name, what in texts.items():
-            mark = "*" if name in {*DEFAULT_FAULTS, *DEFAULT_WORKLOADS} else " "
+            mark = "*" if name in {*DEFAULT_FAULTS, *DEFAULT_WORKLOADS, *sweep.DEFAULT_FAULTS} else " "
             echo(f" {mark} {name:20} {what}")
 
 

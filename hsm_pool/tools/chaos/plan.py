@@ -131,13 +131,19 @@ class Plan:
         return options
 
     def program_options(self) -> list[str]:
-        """Return the options that are passed to ``mhsm run``."""
+        """Return the user's options for ``mhsm run``."""
         options = [f"--allow-host={pattern}" for pattern in self.allowed_hosts]
         if self.principal:
             options.append(f"--as={self.principal}")
         if self.isolate:
             options.append("--isolate")
         return options
+
+    def run_options(self) -> list[str]:
+        """Return all options for ``mhsm run``. Unless the program is isolated, it reaches any host."""
+        if self.isolate:
+            return self.program_options()
+        return [*self.program_options(), "--allow-host=*"]
 
     def command(self, pool: Path | None = None) -> str:
         """Return the command that repeats the run, on the pool in the data directory ``pool`` if given."""

@@ -2,27 +2,19 @@
 
 from __future__ import annotations
 
-import json
 import math
 from html import escape
-from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
-from hsm_pool.common.atomic_write import write_new_file
+from hsm_pool.tools.chaos import report_page
 from hsm_pool.tools.chaos.observations import GAP_KINDS
+from hsm_pool.tools.chaos.report_page import TONES, card
 from hsm_pool.tools.chaos.result import FaultRecord, IdleRecord, Result, count_text, others_not_checked
 from hsm_pool.tools.chaos.timeline import timeline
 
-PAGE: Final = "report.html"
-DOCUMENT: Final = "report.json"
-
-_TONES: Final = {"valid": "good", "invalid": "bad", "unknown": "warn"}
 _FIGURES: Final = ("acknowledged_writes_lost", "stale_operations", "wrong_answers")
 _STYLE: Final = """
-main { display: grid; grid-template-columns: minmax(0, 1fr); gap: 1rem }
-main { max-width: 70rem; margin: 0 auto; padding: 1.5rem 1rem }
-h1 .badge { font-size: 0.9rem; vertical-align: middle }
 pre.reason { color: var(--tone) }
 svg { display: block; width: 100%; min-width: 46rem }
 svg text { fill: var(--muted); font-size: 11px }
@@ -47,9 +39,7 @@ def write(result: Result, directory: Path) -> list[str]:
         "idle": [_idle_document(period) for period in result.idle_periods],
         "samples": _samples(result),
     }
-    write_new_file(directory / DOCUMENT, (json.dumps(document, indent=1) + "\n").encode(), 0o666)
-    write_new_file(directory / PAGE, page(result).encode(), 0o666)
-    return [PAGE, DOCUMENT]
+    return report_page.write(directory, page(result), document)
 
 
 def _fault_document(fault: FaultRecord) -> dict[str, Any]:
@@ -89,16 +79,13 @@ def page(result: Result) -> str:
     """Return the report as a self-contained HTML page, with the look of the web console."""
     document = result.as_document()
     title, verdict = f"Chaos: {result.counted}", document["verdict"]
-    reasons = "".join(
-        f'<pre class="reason {_TONES[verdict]}">{escape(text)}</pre>' for text in result.reasons
-    )
+    reasons = "".join(f'<pre class="reason {TONES[verdict]}">{escape(text)}</pre>' for text in result.reasons)
     not_checked = escape(others_not_checked(document, _FIGURES))
     parts = [
-        f'<h1>{title} <span class="badge {_TONES[verdict]}">{verdict}</span></h1>',
         _figures(document),
-        _card("Findings", f'<div class="body">{reasons}</div>') if reasons else "",
-        _card("Not checked", f'<div class="body">{not_checked}</div>') if not_checked else "",
-        _card(
+        card("Findings", f'<div class="body">{reasons}</div>') if reasons else "",
+        card("Not checked", f'<div class="body">{not_checked}</div>') if not_checked else "",
+        card(
             "Timeline",
             f'<div class="body scroll" tabindex="0">{timeline(result)}</div>',
             "Times are seconds since the command started, as in the terminal. A band lasts from a fault "
@@ -107,20 +94,8 @@ def page(result: Result) -> str:
         _fault_table(result),
         _idle_table(result),
         _latency_table(document),
-        _card("Repeat this run", f'<div class="body"><pre>{escape(document["replay"])}</pre></div>'),
     ]
-    theme = resources.files("hsm_pool.tools").joinpath("theme.css").read_text()
-    head = (
-        '<meta charset="utf-8"><meta name="viewport" content="width=device-width, initial-scale=1">'
-        f"<title>{title}</title><style>{theme}{_STYLE}</style>"
-    )
-    body = f"<main>{''.join(parts)}</main>"
-    return f'<!doctype html><html lang="en"><head>{head}</head><body>{body}</body></html>\n'
-
-
-def _card(title: str, content: str, note: str = "") -> str:
-    footer = f"<footer>{note}</footer>" if note else ""
-    return f'<section class="card"><header><h2>{title}</h2></header>{content}{footer}</section>'
+    return report_page.render(title, verdict, parts, document["replay"], _STYLE)
 
 
 def _figures(document: dict[str, Any]) -> str:
@@ -176,7 +151,7 @@ def _latency_table(document: dict[str, Any]) -> str:
         "Availability is the share of seconds under load in which at least one did."
     )
     headings = ["Kind", "Count", "Median", "p99", "Longest", "Longest gap", "Available"]
-    return _card("Operations", _table(headings, rows, 1), note)
+    return card("Operations", _table(headings, rows, 1), note)
 
 
 def _idle_table(result: Result) -> str:
@@ -188,7 +163,7 @@ def _idle_table(result: Result) -> str:
         "Idle periods are gray in the timeline. The pool is not polled during them, so its recovery from "
         "their faults is seen only afterwards."
     )
-    return _card("Idle periods", _table(["Period", "Began", "Ended"], rows, 1), note) if rows else ""
+    return card("Idle periods", _table(["Period", "Began", "Ended"], rows, 1), note) if rows else ""
 
 
 def _fault_table(result: Result) -> str:
@@ -223,4 +198,4 @@ def _fault_table(result: Result) -> str:
         "No write",
     ]
     note = "Times are in seconds. The terminal reports a fault when the pool has recovered."
-    return _card("Faults", _table(headings, rows, 3), note) if rows else ""
+    return card("Faults", _table(headings, rows, 3), note) if rows else ""

@@ -152,9 +152,6 @@ class _Run:
         """The pool's data directory, unless the pool is temporary."""
         self._is_program_only = plan.workloads == ("program",)
         """Whether the program has the pool to itself, and so must not see any object of a checker."""
-        run_options = plan.program_options()
-        if not plan.isolate:
-            run_options.append("--allow-host=*")
         self._stop = threading.Event()
         self._observations, self._findings = Observations(), Findings(self._stop)
         self._context = WorkloadContext(
@@ -166,7 +163,7 @@ class _Run:
             program=plan.program,
             stop=self._stop,
             principal=plan.principal,
-            run_options=run_options,
+            run_options=plan.run_options(),
         )
         self._workloads = [WORKLOADS[name](self._context) for name in plan.workloads]
         self._names = list(plan.workloads)

@@ -11,7 +11,6 @@ import json
 import re
 import shutil
 import sys
-import time
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from fnmatch import fnmatchcase
@@ -37,8 +36,8 @@ from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.common.audited_operations import Effect
 from hsm_pool.errors import MHSMError
-from hsm_pool.node.readiness import read_metrics
 from hsm_pool.node.supervision.process_facts import process_files, suspended_process_id
+from hsm_pool.tools import pending_writes
 from hsm_pool.tools.reuse.slots import Slot
 from mhsm.audit.v1 import audit_pb2
 from mhsm.enclave.v1 import enclave_pb2
@@ -65,12 +64,6 @@ _FINDING_FIELDS: Final = ("rule", "message", "azure", "remedy", "count", "vault"
 _POSITIONS_FILES: Final = ("audit-positions.json", "extension-audit-positions.json")
 """The number of records in each partition's log that have been checked."""
 _TIMEOUT_SECONDS: Final = 10.0
-_POLL_SECONDS: Final = 0.05
-_NO_WRITES: Final = {
-    f'mhsm_calls_{state}{{kind="{kind}"}} 0.0'
-    for state in ("running", "waiting")
-    for kind in ("mutation", "rsa_key")
-}
 
 
 class _NotReusable(Exception):
@@ -170,21 +163,12 @@ def _check_processes(directory: Path) -> None:
 
 
 def _await_writes(pool: Pool) -> None:
-    """Wait for a killed run's requests, such as a slow RSA key creation, which could outlast the reset."""
     connections = [region.connection for region in _regions(pool)]
-    if not any(map(_is_writing, connections)):
+    if not any(map(pending_writes.is_writing, connections)):
         return
     _reset(pool)  # ends injected delays
-    deadline = real_clock.monotonic() + _TIMEOUT_SECONDS
-    while any(map(_is_writing, connections)):
-        if real_clock.monotonic() > deadline:
-            raise _NotReusable("the idle pool is still serving writes")
-        time.sleep(_POLL_SECONDS)
-
-
-def _is_writing(connection: Connection) -> bool:
-    endpoints = filter(None, (partition.metrics_endpoint for partition in connection.partitions))
-    return not all(_NO_WRITES.issubset(read_metrics(endpoint).splitlines()) for endpoint in endpoints)
+    if not pending_writes.await_writes(connections):
+        raise _NotReusable("the idle pool is still serving writes")
 
 
 def _check_partitions(pool: Pool) -> None:

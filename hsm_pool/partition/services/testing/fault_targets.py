@@ -31,6 +31,9 @@ This allow list excludes the test controls, ceremonies, the audit log, streams, 
 and all calls between the pool's own processes.
 """
 
+ALL_OPERATIONS: Final = frozenset(OPERATIONS[method].audit_name for method in METHODS)
+"""Their names in the audit log."""
+
 OBJECT_OPERATIONS: Final = frozenset(
     OPERATIONS[method].audit_name for method in METHODS if method.startswith(_OBJECT_PACKAGES)
 )

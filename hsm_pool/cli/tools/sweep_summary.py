@@ -1,0 +1,48 @@
+"""Prints the result of ``mhsm chaos --sweep``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from hsm_pool.tools.sweep.outcomes import Outcome
+from hsm_pool.tools.sweep.result import FAILURES, SweepResult
+
+_OUTPUT_LINES: Final = 5
+_SKIPPED_LINES: Final = 10
+
+
+def summary_lines(result: SweepResult) -> Iterator[str]:
+    """The table and the verdict come last, so that they stay on the screen."""
+    for case in result.with_outcome(*FAILURES, Outcome.NOT_REACHED):
+        yield ""
+        yield f"{case}: {case.judgment.reason}"
+        lines = case.output.splitlines()
+        if len(result.cases) > 1:
+            lines = lines[-_OUTPUT_LINES:]
+        yield from quoted(lines)
+        yield f"to reproduce: {result.replay(case)}"
+    if result.cases:
+        yield ""
+        yield from _aligned([["request", *result.plan.faults], *result.table()])
+        yield ""
+    for case in result.cases:
+        if case.judgment.warning:
+            yield f"warning: {case}: {case.judgment.warning}"
+    skipped = list(result.skipped.values())
+    yield from (f"skipped: {each}" for each in skipped[:_SKIPPED_LINES])
+    if len(skipped) > _SKIPPED_LINES:
+        yield f"skipped: {len(skipped) - _SKIPPED_LINES} more requests, which the report lists"
+    yield f"{result.verdict.value}: {result.counted}"
+    yield from result.gaps()
+
+
+def quoted(output: list[str]) -> Iterator[str]:
+    return (f"  | {line.expandtabs(4)}" for line in output)
+
+
+def _aligned(rows: list[list[str]]) -> Iterator[str]:
+    """Labels are never wrapped or shortened, because --request takes them."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()

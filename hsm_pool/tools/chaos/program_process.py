@@ -1,0 +1,79 @@
+"""Starts :mod:`hsm_pool.tools.program_runner` under ``mhsm run``, and sends it commands."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import Final
+
+from hsm_pool.client import azure_environment, ca_bundles, proxy_settings
+from hsm_pool.client.connection import Connection
+from hsm_pool.node.supervision.processes import with_parent_death_signal
+
+_EXIT_SECONDS: Final = 30.0
+_NETWORK_VARIABLES: Final = (*ca_bundles.VARIABLES, *proxy_settings.NO_PROXY_VARIABLES)
+"""The values of ``mhsm run`` apply, because those of ``mhsm env`` do not account for the gateway."""
+
+
+class ProgramProcess:
+    """The process is killed when the thread that created this object exits.
+
+    Unless a principal is chosen, the variables of ``mhsm env`` take precedence. They name the pool's own
+    URLs, so a client that reads them reaches the pool even if it ignores the proxy.
+
+    Raises:
+        ChildProcessError: The process has exited. The cause is on standard error.
+    """
+
+    def __init__(self, connection: Connection, principal: str, run_options: Sequence[str]) -> None:
+        directory = connection.data_directory
+        self._changes: dict[str, str | None] = {"MHSM_DATA_DIR": directory}
+        if connection.rest and not principal:
+            self._changes.update(azure_environment.variables(connection, connection.rest))
+            self._changes["AZURE_FEDERATED_TOKEN_FILE"] = None  # the pool's own authority rejects that token
+        command = [sys.executable, "-P", "-m", "hsm_pool.tools.program_runner"]
+        if connection.gateway:
+            run = [sys.executable, "-P", "-m", "hsm_pool.cli", "run", f"--data-dir={directory}"]
+            command = [*run, *run_options, "--", *command]
+            for name in _NETWORK_VARIABLES:
+                self._changes.pop(name, None)
+        self._runner = subprocess.Popen(
+            with_parent_death_signal(command),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+            process_group=0,  # the caller decides what Ctrl-C does to the current run
+        )
+        self._read_response()
+
+    def run(self, command: str, timeout_seconds: float, *, kill_leftovers: bool) -> tuple[int | None, str]:
+        """Return a shell command's exit code, or None after a timeout, and the end of its output."""
+        request = [command, self._changes, timeout_seconds, kill_leftovers]
+        with suppress(BrokenPipeError):  # reading the response reports it
+            print(json.dumps(request), file=self._runner.stdin, flush=True)
+        exit_code, output = json.loads(self._read_response())
+        return exit_code, output
+
+    def close(self) -> None:
+        """End the runner. ``mhsm run`` then prints its findings and hints to standard error."""
+        if self._runner.returncode is None:
+            with suppress(subprocess.TimeoutExpired):
+                self._runner.communicate(timeout=_EXIT_SECONDS)
+            self._runner.kill()
+            self._runner.wait()
+
+    def _read_response(self) -> str:
+        assert self._runner.stdout
+        try:
+            response: str = self._runner.stdout.readline()
+        except KeyboardInterrupt:
+            self._runner.terminate()
+            self.close()
+            raise
+        if not response:
+            self.close()
+            raise ChildProcessError("the program could not be run")
+        return response

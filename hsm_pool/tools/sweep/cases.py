@@ -1,0 +1,115 @@
+"""Turns the requests of two runs without faults into the rows of a sweep. Does no I/O.
+
+The second run shows which names and requests vary by themselves, and so say nothing about a fault.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass
+from enum import Enum
+from functools import cached_property
+from typing import Final
+
+from hsm_pool.client.testing_calls import FaultFields
+from hsm_pool.partition.services.testing import fault_targets
+from hsm_pool.tools.sweep.requests import ANY_NAME, Request, Run
+
+_TESTED_OF_LOOP: Final = 3
+
+
+class Skip(Enum):
+    """Why a case does not run."""
+
+    REPEAT = "it repeats a tested request (see --max-repeats)"
+    UNSUPPORTED = "the fault cannot be injected into this request"
+    VARIES = "only one of the two runs without faults sent it"
+    LIMIT = "the sweep reached --max-cases"
+
+
+@dataclass(frozen=True)
+class CleanRuns:
+    first: Run
+    second: Run
+
+    @cached_property
+    def fixed_names(self) -> frozenset[str]:
+        return self.first.names & self.second.names
+
+    def count(self, run: Run) -> Counter[Request]:
+        return Counter(request.pattern(self.fixed_names) for request in run.requests)
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """One request of the program."""
+
+    request: Request
+    pattern: Request
+    occurrence: int
+    """Its position among the requests with the same pattern, from 1."""
+    selectors: tuple[FaultFields, ...]
+    """The filters of a fault for this request, to be tried in order."""
+    skip: Skip | None
+
+    @property
+    def label(self) -> str:
+        if self.occurrence == 1:
+            return str(self.pattern)
+        return f"{self.pattern} #{self.occurrence}"
+
+
+def rows_of(clean: CleanRuns, repeats_max: int) -> list[Row]:
+    in_both = clean.count(clean.first) & clean.count(clean.second)
+    rows: dict[str, Row] = {}
+    for run in (clean.first, clean.second):
+        occurrences: Counter[Request] = Counter()
+        earlier: Counter[Request] = Counter()
+        for request in run.requests:
+            pattern = request.pattern(clean.fixed_names)
+            occurrences[pattern] += 1
+            skip = _why_skipped(request, occurrences[pattern], in_both[pattern], repeats_max)
+            row = Row(request, pattern, occurrences[pattern], _selectors(pattern, earlier), skip)
+            rows.setdefault(row.label, row)
+            if request.injectable:
+                earlier.update(_filters_matching(request))
+    return list(rows.values())
+
+
+def _why_skipped(request: Request, occurrence: int, repeats: int, repeats_max: int) -> Skip | None:
+    if not request.injectable:
+        return Skip.UNSUPPORTED
+    if not repeats:
+        return Skip.VARIES
+    if repeats > repeats_max:
+        repeats = min(_TESTED_OF_LOOP, repeats_max)
+    if occurrence > repeats:
+        return Skip.REPEAT
+    return None
+
+
+def _filters_matching(request: Request) -> set[Request]:
+    """As in a fault, an empty vault or name matches any."""
+    return {
+        Request(request.operation, vault, name)
+        for vault in ("", request.vault)
+        for name in ("", request.name)
+    }
+
+
+def _selectors(pattern: Request, earlier: Counter[Request]) -> tuple[FaultFields, ...]:
+    """Select by name if possible, because concurrent requests arrive in any order.
+
+    The fallback is the position among the requests of the operation. It is needed if the name is only in the
+    request's body, as in a restore, or has changed since the runs without faults, as a time of day does.
+    """
+    filters = [Request(pattern.operation)]
+    if pattern.operation in fault_targets.OBJECT_OPERATIONS:
+        vault = pattern.vault.removeprefix(ANY_NAME)
+        name = pattern.name.removeprefix(ANY_NAME)
+        if vault or name:
+            filters.insert(0, Request(pattern.operation, vault, name))
+    return tuple(
+        FaultFields(operations=each.operation, vault=each.vault, name=each.name, skip=earlier[each])
+        for each in filters
+    )

@@ -1,0 +1,207 @@
+"""Runs the cases of a sweep on a temporary pool, which it resets before each run of the program."""
+
+from __future__ import annotations
+
+import difflib
+import time
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from hsm_pool import limits
+from hsm_pool.client import audit_calls, region_pair, testing_calls
+from hsm_pool.client.audit_records import read_records
+from hsm_pool.client.pool import Pool
+from hsm_pool.client.testing_calls import FaultFields
+from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.seed.policies import follow_reset
+from hsm_pool.tools.chaos.plan import PlanRefused
+from hsm_pool.tools.chaos.program_process import ProgramProcess
+from hsm_pool.tools.chaos.under_test import PoolUnderTest
+from hsm_pool.tools.operator_command import mhsm
+from hsm_pool.tools.pending_writes import await_writes
+from hsm_pool.tools.sweep import outcomes, requests
+from hsm_pool.tools.sweep.cases import CleanRuns, Row, Skip, rows_of
+from hsm_pool.tools.sweep.outcomes import Outcome
+from hsm_pool.tools.sweep.plan import FAULTS, LOST_RESPONSE, OUTAGE, SweepPlan
+from hsm_pool.tools.sweep.requests import Request, Run
+from hsm_pool.tools.sweep.result import FAILURES, Case, SweepResult
+from hsm_pool.tools.temporary_data import temporary_data_directory
+
+Say = Callable[[str], None]
+
+_BACKOFF_SECONDS: Final = 60.0
+"""How long a program may wait before it retries. Azure's older Go libraries wait for 30 s."""
+_SLOWDOWN: Final = 3
+_KEEPS_STATE: Final = (
+    "it may depend on files of an earlier run, or on something that a reset keeps (mhsm help reset)"
+)
+
+
+class UnsuitableProgram(Exception):
+    """The program fails without faults, or sends too many requests."""
+
+    def __init__(self, message: str, output: str = "") -> None:
+        super().__init__(message)
+        self.output = output
+
+
+def run(plan: SweepPlan, say: Say) -> SweepResult:
+    """Start a temporary pool, and sweep the program. ``say`` receives the progress.
+
+    Raises:
+        ChildProcessError: ``mhsm run`` failed, and has printed the cause.
+        PlanRefused: The program does not send the request that the plan names.
+        RuntimeError: The pool did not start.
+        UnsuitableProgram: There is no verdict.
+    """
+    with temporary_data_directory("mhsm-sweep-") as directory:
+        options = ["--ignore-env", "--activate", "--testing", *plan.chaos.pool_options()]
+        mhsm("up", f"--data-dir={directory}", *options, warn=say)
+        say("a new pool serves")
+        return run_on(directory, plan, say)
+
+
+def run_on(directory: Path, plan: SweepPlan, say: Say) -> SweepResult:
+    """Sweep on a running testing pool, and destroy everything in it that was not seeded."""
+    with Pool.connect(directory, "administrator") as pool:
+        process = ProgramProcess(pool.connection, plan.chaos.principal, plan.chaos.run_options())
+        with closing(process):
+            return _Sweep(plan, pool, process, say).run()
+
+
+class _Sweep:
+    def __init__(self, plan: SweepPlan, pool: Pool, process: ProgramProcess, say: Say) -> None:
+        self._plan = plan
+        self._pool = pool
+        self._nodes = PoolUnderTest(Path(pool.connection.data_directory))
+        self._process = process
+        self._say = say
+        self._result = SweepResult(plan)
+        self._timeout_seconds: float = plan.timeout_seconds or limits.CHAOS_PROGRAM_SECONDS
+
+    def run(self) -> SweepResult:
+        result = self._result
+        clean = CleanRuns(
+            self._run_clean("a sweep needs a program that succeeds"),
+            self._run_clean(f"its first run succeeded, so {_KEEPS_STATE}"),
+        )
+        if self._plan.timeout_seconds is None:
+            self._timeout_seconds = _BACKOFF_SECONDS + _SLOWDOWN * max(result.run_seconds)
+        rows = rows_of(clean, self._plan.repeats_max)
+        result.requests = len(rows)
+        planned = self._choose_cases(rows)
+        for number, (row, fault) in enumerate(planned, start=1):
+            case = self._run_case(clean, row, fault)
+            result.cases.append(case)
+            self._say(f"case {number} of {len(planned)}: {case}: {case.cell}")
+        # One failure may have caused the others, for example by leaving a lock file.
+        if len(result.with_outcome(*FAILURES)) > 1 and self._run_program().exit_code != 0:
+            result.doubts.append(
+                f"the program now fails without faults too, so trust only the first failure; {_KEEPS_STATE}"
+            )
+        if any(self._nodes.directory.glob("hsms/*")):
+            result.doubts.append("the requests to additional Managed HSMs were not tested")
+        return result
+
+    def _run_clean(self, advice: str) -> Run:
+        run = self._run_program()
+        if run.exit_code is None:
+            advice = "raise --timeout if it needs longer"
+        if run.exit_code != 0:
+            raise UnsuitableProgram(f"without faults, {outcomes.describe_exit(run)}; {advice}", run.output)
+        self._say(f"the program ran without faults in {run.seconds:.1f} s; requests: {len(run.requests)}")
+        return run
+
+    def _choose_cases(self, rows: list[Row]) -> list[tuple[Row, str]]:
+        """Return the cases to run, and record the others as skipped."""
+        if self._plan.request:
+            rows = [_find(self._plan.request, rows)]
+        planned: list[tuple[Row, str]] = []
+        for row in rows:
+            for fault in self._plan.faults:
+                if row.skip:
+                    self._result.skip(row, row.skip)
+                elif fault == LOST_RESPONSE and not (row.request.succeeded or row.request.over_rest):
+                    self._result.skip(row, Skip.UNSUPPORTED)  # gRPC delivers an error despite this fault
+                elif len(planned) == self._plan.cases_max:
+                    self._result.skip(row, Skip.LIMIT)
+                else:
+                    planned.append((row, fault))
+        return planned
+
+    def _run_case(self, clean: CleanRuns, row: Row, fault: str) -> Case:
+        for selector in row.selectors:
+            run = self._run_program({"count": 1, **FAULTS[fault].fields, **selector})
+            if run.faulted or run.exit_code != 0:
+                break
+        judgment = outcomes.judge(clean, row, run, may_give_up=fault == OUTAGE)
+        if judgment.outcome is Outcome.COPED:
+            return Case(row, fault, judgment, run.exit_code)
+        return Case(row, fault, judgment, run.exit_code, run.output)
+
+    def _run_program(self, fault: FaultFields | None = None) -> Run:
+        pool = self._pool
+        self._reset()
+        if fault:
+            pool.add_fault(**fault)
+        starts = self._nodes.retry_while_unavailable(self._log_sizes)
+        began = time.monotonic()
+        exit_code, output = self._process.run(
+            self._plan.chaos.program, self._timeout_seconds, kill_leftovers=True
+        )
+        seconds = time.monotonic() - began
+        self._result.run_seconds.append(seconds)
+        # The program may have left a request in flight, which must not change the state of the next run.
+        if not await_writes([pool.connection]):
+            self._nodes.wait_until_healthy()  # a partition that is down also looks busy
+            if not await_writes([pool.connection]):
+                raise UnsuitableProgram(
+                    "the program has exited, but one of its processes keeps writing", output
+                )
+        read = partial(self._read_requests, starts, may_truncate=exit_code != 0)
+        return Run(self._nodes.retry_while_unavailable(read), exit_code, output, seconds)
+
+    def _log_sizes(self) -> list[int]:
+        return [
+            self._pool.call(audit_calls.get_checkpoint(), index).size for index in range(limits.PARTITIONS)
+        ]
+
+    def _reset(self) -> None:
+        # Otherwise a program with fixed request IDs would get stored responses instead of new writes.
+        calls = 0
+        while self._pool.call(testing_calls.reset(forget_request_ids=True)):
+            calls += 1
+            testing_calls.check_reset_progress(calls)
+        region_pair.settle(self._pool.connection)
+        follow_reset(self._pool.connection)
+
+    def _read_requests(self, starts: list[int], *, may_truncate: bool) -> tuple[Request, ...]:
+        """A failed run is not compared, so an endless retry loop need not end the sweep."""
+        records: list[AuditRecord] = []
+        for index, start in enumerate(starts):
+            for record in read_records(self._pool, index, start):
+                # A write is in every partition's log.
+                if record.partition != index or not requests.is_from_program(record):
+                    continue
+                if len(records) < limits.SWEEP_REQUESTS_MAX or "injectedFault" in record.properties:
+                    records.append(record)
+                elif not may_truncate:
+                    raise UnsuitableProgram(
+                        f"a run sent more than {limits.SWEEP_REQUESTS_MAX:,} requests; sweep only a part"
+                    )
+        return requests.in_order(records)
+
+
+def _find(label: str, rows: list[Row]) -> Row:
+    for row in rows:
+        if row.label.lower() == label.lower().removesuffix(" #1"):
+            if row.skip is Skip.UNSUPPORTED:
+                return row
+            return replace(row, skip=None)
+    similar = difflib.get_close_matches(label, [row.label for row in rows], cutoff=0)
+    known = ", ".join(map(repr, similar)) or "none"
+    raise PlanRefused(f"the program did not send the request {label!r}; its closest requests are: {known}")

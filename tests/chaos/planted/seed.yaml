@@ -1,0 +1,3 @@
+vaults:
+  kv1:
+    secrets: {password: original, obsolete: unused}

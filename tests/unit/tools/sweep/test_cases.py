@@ -1,0 +1,157 @@
+"""Which requests a sweep tests, and how it judges a run."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from hsm_pool.cli.tools.sweep_summary import summary_lines
+from hsm_pool.tools.chaos import Plan, Verdict
+from hsm_pool.tools.sweep import report
+from hsm_pool.tools.sweep.cases import CleanRuns, Skip, rows_of
+from hsm_pool.tools.sweep.outcomes import Judgment, Outcome, judge
+from hsm_pool.tools.sweep.plan import SweepPlan
+from hsm_pool.tools.sweep.requests import Request, Run
+from hsm_pool.tools.sweep.result import Case, SweepResult
+
+
+def run_of(text, exit_code=0):
+    """Parse requests such as "Set:a". The suffix ! means rejected, and ? a lost response."""
+    requests = []
+    for word in text.split():
+        operation, name = word.rstrip("!?").split(":")
+        committed = operation != "Get" and not word.endswith("!")
+        faulted = word.endswith(("!", "?"))
+        requests.append(Request(f"Secret{operation}", "kv", name, committed=committed, faulted=faulted))
+    return Run(tuple(requests), exit_code)
+
+
+def clean_of(text):
+    """A bar separates two runs that differ."""
+    first, _, second = text.partition("|")
+    return CleanRuns(run_of(first), run_of(second or first))
+
+
+def judged(clean_text, text, exit_code=0, **options):
+    clean = clean_of(clean_text)
+    run = run_of(text, exit_code)
+    position = run.requests.index(run.faulted) if run.faulted else 0
+    return judge(clean, rows_of(clean, 10)[position], run, **options)
+
+
+@pytest.mark.parametrize(
+    ("clean", "run", "reason"),
+    [
+        ("Set:a Set:b", "Set:a! Set:b", "missing: SecretSet kv/a"),
+        ("Set:a Set:a", "Set:a! Set:a", "missing: SecretSet kv/a"),
+        ("Get:a Set:b", "Get:a!", "missing: SecretSet kv/b"),
+        ("Get:a Set:b", "Get:a! Set:fallback", "missing: SecretSet kv/b"),
+        ("Set:p Set:q | Set:r Set:s", "Set:t? Set:t", "missing: SecretSet kv/*"),
+        ("Get:a Set:b | Get:a Set:b Set:b", "Get:a!", "missing: SecretSet kv/b"),
+        ("Get:a", "Get:a! Set:a", "could not read: SecretSet kv/a"),
+        ("Set:a Get:a", "Set:a Get:a! Set:a", "could not read: SecretSet kv/a"),
+        ("Get:a Get:b", "Get:a! Get:b Delete:b", "without faults: SecretDelete kv/b"),
+    ],
+)
+def test_wrong_writes_fail_a_run_that_exits_with_0(clean, run, reason):
+    judgment = judged(clean, run)
+    assert judgment.outcome is Outcome.FAILED
+    assert judgment.reason.endswith(reason)
+
+
+@pytest.mark.parametrize(
+    ("clean", "run", "warns"),
+    [
+        ("Set:a Set:b", "Set:a! Set:b Set:a", False),
+        ("Set:a", "Set:a?", False),
+        ("Set:a", "Set:a? Set:a", True),
+        ("Set:p Update:p | Set:q Update:q", "Set:r! Set:s Update:s", False),
+        ("Set:p Update:p | Set:q Update:q", "Set:r? Set:s Update:s", True),
+        ("Set:at-0915", "Set:at-0916! Set:at-0916", False),
+        ("Set:a Get:a", "Set:a Get:a! Set:a Get:a", True),
+        ("Set:a Get:a", "Set:a Get:a! Delete:a Purge:a Set:a Get:a", True),
+        ("Set:a Set:a Set:a | Set:a Set:a", "Set:a! Set:a", False),
+    ],
+)
+def test_retries_and_varying_names_do_not_fail_a_run(clean, run, warns):
+    judgment = judged(clean, run)
+    assert judgment.outcome is Outcome.COPED
+    assert bool(judgment.warning) == warns
+
+
+@pytest.mark.parametrize(
+    ("run", "exit_code", "outcome"),
+    [
+        ("Get:a!", 1, Outcome.FAILED),
+        ("Get:a!", -9, Outcome.FAILED),
+        ("Get:a!", None, Outcome.HUNG),
+        ("Get:a", 0, Outcome.NOT_REACHED),
+        ("", 1, Outcome.NOT_REACHED),
+        ("Get:b!", 0, Outcome.NOT_REACHED),
+    ],
+)
+def test_only_a_fault_that_reached_its_request_is_judged(run, exit_code, outcome):
+    assert judged("Get:a Get:b", run, exit_code).outcome is outcome
+
+
+def test_a_program_may_give_up_in_an_outage_but_must_say_so_and_overwrite_nothing():
+    def outcome(run, exit_code):
+        return judged("Get:a Set:b", run, exit_code, may_give_up=True).outcome
+
+    assert outcome("Get:a! Get:a!", 1) is Outcome.COPED
+    assert outcome("Get:a! Get:a!", 0) is Outcome.FAILED
+    assert outcome("Get:a! Set:a", 1) is Outcome.FAILED
+
+
+def test_a_loop_costs_three_rows_and_hides_no_other_request():
+    rows = rows_of(clean_of("Get:a " * 1000 + "Get:b " * 4), 10)
+    tested = [row.label.removeprefix("SecretGet kv/") for row in rows if not row.skip]
+    assert tested == ["a", "a #2", "a #3", "b", "b #2", "b #3", "b #4"]
+    assert [selector["skip"] for selector in rows[-1].selectors] == [3, 1003]
+
+
+def test_requests_of_only_one_clean_run_are_listed():
+    rows = rows_of(clean_of("Get:a Set:a | Get:a Get:a Update:a"), 10)
+    assert [row.skip for row in rows] == [None, Skip.VARIES, Skip.REPEAT, Skip.VARIES]
+
+
+def test_a_selector_counts_what_the_fault_counts():
+    """A fault without a vault matches all vaults, and none sees a request that is denied early."""
+    in_hsm = Request("KeyGet", "", "k")
+    run = Run((replace(in_hsm, injectable=False), replace(in_hsm, vault="kv"), in_hsm))
+    denied, _, last = rows_of(CleanRuns(run, run), 10)
+    assert denied.skip is Skip.UNSUPPORTED
+    assert last.selectors[0] == {"operations": "KeyGet", "vault": "", "name": "k", "skip": 1}
+
+
+def result_of(outcome, skip=None, text="true"):
+    first, second = rows_of(clean_of("Get:a Get:b"), 10)
+    plan = SweepPlan(Plan(("program",), (), program=text))
+    result = SweepResult(plan, 2, [Case(first, "429", Judgment(outcome), 0, text)])
+    if skip:
+        result.skip(second, skip)
+    return result
+
+
+@pytest.mark.parametrize(
+    ("outcome", "skip", "verdict"),
+    [
+        (Outcome.COPED, Skip.REPEAT, Verdict.VALID),
+        (Outcome.COPED, Skip.LIMIT, Verdict.UNKNOWN),
+        (Outcome.COPED, Skip.VARIES, Verdict.UNKNOWN),
+        (Outcome.NOT_REACHED, Skip.REPEAT, Verdict.UNKNOWN),
+        (Outcome.HUNG, Skip.LIMIT, Verdict.INVALID),
+    ],
+)
+def test_skipped_cases_are_listed_and_not_counted_as_passed(outcome, skip, verdict):
+    result = result_of(outcome, skip)
+    lines = list(summary_lines(result))
+    assert f"{verdict.value}: 2 cases, 1 {outcome}, 1 skipped" in lines
+    assert f"skipped: SecretGet kv/b (1 case): {skip.value}" in lines
+
+
+def test_the_page_escapes_the_command_and_its_output():
+    page = report.page(result_of(Outcome.FAILED, text="<script>"))
+    assert "<script>" not in page
+    assert page.count("&lt;script&gt;") == 3
