@@ -37,7 +37,8 @@ class OwnDisk:
         image = self._parent / f"{_IMAGE}-0"
         with image.open("xb") as file:
             file.truncate(SIZE_BYTES)
-        _run("mkfs.ext4", "-q", "-F", str(image))
+        # Reserve no blocks for root, or a pool that runs as root would never find the disk full.
+        _run("mkfs.ext4", "-q", "-F", "-m", "0", str(image))
         self._mount(image)
 
     def lose_power(self) -> None:

@@ -10,6 +10,7 @@ import signal
 import subprocess
 import tempfile
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -176,7 +177,8 @@ def _full_disk(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     """Fill the pool's dedicated disk until the fault ends."""
     filler = pool.directory.parent / "filler"
     free = os.statvfs(pool.directory)
-    with filler.open("wb") as file:
+    # The pool may use some of the space meanwhile. The allocation then fails, but keeps what it got.
+    with filler.open("wb") as file, suppress(OSError):
         os.posix_fallocate(file.fileno(), 0, max(4096, free.f_bavail * free.f_frsize - _FREE_BYTES))
 
     def end() -> None:
@@ -184,15 +186,8 @@ def _full_disk(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
         os.sync()  # otherwise a later power cut would restore the file
 
     left = os.statvfs(pool.directory)
-
-    def was_full() -> bool:
-        blocks = left.f_bavail
-        owner = Path(pool.connection.partitions[0].data_directory, "audit").stat().st_uid
-        if owner == 0:  # root may also use the reserved blocks
-            blocks = left.f_bfree
-        return blocks * left.f_frsize < _FULL_BELOW_BYTES
-
-    return ActiveFault("the disk of all partitions", end, was_observed=was_full)
+    is_full = left.f_bavail * left.f_frsize < _FULL_BELOW_BYTES
+    return ActiveFault("the disk of all partitions", end, was_observed=lambda: is_full)
 
 
 def _power_cut(pool: PoolUnderTest, _: random.Random) -> ActiveFault:

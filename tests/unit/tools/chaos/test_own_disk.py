@@ -36,6 +36,9 @@ def test_a_disk_that_was_full_has_room_after_a_power_cut(disk: OwnDisk) -> None:
     data.mkdir()
     active = FAULTS["full-disk"].inject(PoolUnderTest(data), random.Random(1))
     assert _free_bytes(disk) < 1024**2
+    assert active.was_observed()
+    with pytest.raises(OSError, match="No space left"):  # even for root
+        (data / "file").write_bytes(bytes(2 * 1024**2))
     os.sync()  # the pool does so all the time
     assert active.revert
     active.revert()
