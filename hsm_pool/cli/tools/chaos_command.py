@@ -377,6 +377,8 @@ def _summary_lines(document: dict[str, object], result: Result) -> list[str]:
 
     shown = ("acknowledged_writes_lost", "stale_operations")
     counts = [f"{name.replace('_', ' ')}: {count_text(document, name)}" for name in shown]
+    if result.arrivals:
+        counts.append(f"the program's requests: {result.arrivals.summary}")
     if others := others_not_checked(document, shown):
         counts.append(f"not checked: {others}")
     return [

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import pytest
 
+from hsm_pool.cli.tools.chaos_command import _summary_lines
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import timestamps
 from hsm_pool.errors import DisallowedByPolicy, InternalError, KeyNotFound
@@ -57,6 +58,7 @@ def test_the_requests_are_in_the_text_the_json_and_the_page(run_once):
     document = result.as_document()
     assert result.verdict is Verdict.VALID
     assert document["program_requests"] == {"arrived": 1, "during_faults": 0, "gaps": []}
+    assert "the program's requests: 1 arrived, 0 during a fault" in _summary_lines(document, result)
     assert "<dt>Requests during a fault</dt><dd>0 of 1</dd>" in page(result)
     result.faults = [FaultRecord("kill-node", "node agent 0", 1), FaultRecord("cut-link", NO_VICTIMS, 2)]
     assert {"the program's requests during a fault", "recovery from cut-link"} <= set(result.not_checked)
