@@ -212,7 +212,7 @@ class _Server(PersistentServer):
         host, _, port = listened_on(issuer.settings.endpoint).rpartition(":")
         self.issuer, self.courier, self.pool_url = issuer, courier, pool_url
         connections_max = min(_CONNECTIONS_MAX, open_files.limit() // 6)
-        self._threads = ThreadPoolExecutor(connections_max)
+        self._workers = ThreadPoolExecutor(connections_max)  # socketserver uses the name _threads
         super().__init__((host, int(port)), _Handler, connections_max, _REQUESTS_MAX)
         identity = issuer.settings.identity
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=identity.ca_file)
@@ -226,7 +226,7 @@ class _Server(PersistentServer):
 
     def process_request(self, request: Any, client_address: Any) -> None:
         request.settimeout(_CONNECTION_SECONDS)
-        self._threads.submit(self._serve_in_turn, request, client_address)
+        self._workers.submit(self._serve_in_turn, request, client_address)
 
     def _serve_in_turn(self, request: Any, client_address: Any) -> None:
         try:
@@ -265,7 +265,7 @@ class _Server(PersistentServer):
 
     def server_close(self) -> None:
         super().server_close()
-        self._threads.shutdown()
+        self._workers.shutdown()
 
 
 class _Handler(PersistentHandler):

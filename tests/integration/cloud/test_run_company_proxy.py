@@ -59,6 +59,7 @@ def shell(tmp_path_factory):
             yield shell
         finally:
             shell("mhsm down")
+        assert "Traceback" not in (directory / "pool/token-issuer/token-issuer.log").read_text()
         search = ["grep", "-rlF", "--exclude-dir=store", company.password, directory / "pool"]
         assert subprocess.run(search, check=False).returncode == 1
 

@@ -153,6 +153,17 @@ def test_the_issuer_keeps_more_connections_open_than_it_serves_at_once(servers) 
             assert json.load(connection.getresponse())["keys"] and connection.sock
 
 
+def test_the_issuer_stops_cleanly_while_a_connection_is_idle(make_api_pool) -> None:
+    pool = make_api_pool()
+    context = ssl.create_default_context(cafile=pool.connection.client_ca_file)
+    with Server(pool.connection.token_issuer["issuer"], context).connect() as connection:
+        connection.request("GET", "/keys")
+        connection.getresponse().read()
+        pool._cloud.terminate()
+        pool._cloud.join(30)
+        assert pool._cloud.exitcode == 0
+
+
 def test_several_spaces_may_follow_bearer(servers) -> None:
     rest = servers["rest"]
     spaced = rest.headers["Authorization"].replace(" ", "   ") + " "
