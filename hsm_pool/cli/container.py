@@ -65,11 +65,12 @@ def _check_programs() -> None:
     """Exit if a program is missing that is needed before, or instead of, the checks of ``mhsm up``."""
     from hsm_pool.cli.common import programs
     from hsm_pool.cli.common.exit_codes import Failure
-    from hsm_pool.cli.pool import prerequisites
+    from hsm_pool.cli.pool import etcd_change, prerequisites
 
     try:
         programs.require_setpriv()
         prerequisites.check_stored_pool(DEPLOYED)
+        etcd_change.check(DEPLOYED)
     except Failure as failure:
         failure.show()
         sys.exit(failure.exit_code)

@@ -11,15 +11,14 @@ from typing import TYPE_CHECKING, Any, Literal
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.suggestions import command_line_with
-from hsm_pool.cli.common.terminal import echo
-from hsm_pool.cli.pool import rest_format_options, start_failures, strict_options
+from hsm_pool.cli.pool import etcd_change, rest_format_options, start_failures, strict_options
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
 from hsm_pool.cli.pool.up_options import PaymentOptions, PoolOptions
 from hsm_pool.client import data_directory, node_settings
 from hsm_pool.client.command_failures import ETCD_UNUSABLE
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import settings as cloud_settings
-from hsm_pool.common import etcd_versions, rest_formats, settings
+from hsm_pool.common import rest_formats, settings
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import (
     AttestationAuthority,
@@ -29,7 +28,7 @@ from hsm_pool.common.settings import (
 )
 from hsm_pool.limits import ATTESTATION_AUTHORITIES_MAX
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.files import inventory
+from hsm_pool.node.files import inventory, table
 from hsm_pool.node.provisioning import ports, stored_rest_formats
 from hsm_pool.node.supervision.process_facts import supervisor_process_id
 
@@ -87,11 +86,16 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
             f"{directory} is an operator directory: start each machine from its own directory", "mhsm status"
         )
     if pool["format"] == data_directory.MACHINE_FORMAT and "etcd_binary" not in explicit:
-        usable_etcd(None)  # the machine that created the directory may have had another etcd, or none
+        _find_etcd(None)  # the machine that created the directory may have had another etcd, or none
     _check_settings(directory, nodes)
     rest_port = _changed_rest_port(directory, options.rest_port)
     if options.rest_formats is None:
         rest_format_options.notify_if_unset(directory)
+    chosen_etcd = ""
+    if "etcd_binary" in explicit:
+        chosen_etcd = _find_etcd(options.etcd_binary)
+    if supervisor_process_id(directory) is None:
+        etcd_change.check(directory, chosen_etcd)
     if not explicit:
         return
     from hsm_pool.node.provisioning import (  # slow: they import the X.509 library
@@ -99,9 +103,9 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
         stored_options,
     )
 
-    wanted = new_pool(options, find_etcd="etcd_binary" in explicit)
+    wanted = replace(new_pool(options, find_etcd=False), etcd_binary=chosen_etcd)
     try:
-        files = stored_options.changed_files(directory, wanted, explicit)
+        files = stored_options.changed_files(directory, wanted, explicit, table.nested_pools(directory))
     except stored_options.ImmutableOption as fixed:
         fail(str(fixed), "omit the option, or choose another --data-dir")
     if options.rest_formats and options.rest_formats != stored_rest_formats.load(directory):
@@ -252,13 +256,17 @@ def store_credentials(directory: Path, chosen: dict[str, str]) -> None:
 
 
 def usable_etcd(configured: str | None) -> str:
+    """Return the binary for a new pool, and print its version."""
+    binary = _find_etcd(configured)
+    etcd_change.announce(etcd_change.version_of(binary))
+    return binary
+
+
+def _find_etcd(configured: str | None) -> str:
     try:
-        binary = find_or_fetch_etcd(configured)
-        version, _ = etcd_binary.check_version(binary)
+        return find_or_fetch_etcd(configured)
     except etcd_binary.EtcdUnusable as error:
         fail(str(error), f"mhsm setup\n{command_line_with('--etcd PATH')}", reason=ETCD_UNUSABLE)
-    echo(etcd_versions.describe(version), err=True)
-    return binary
 
 
 def require_stopped(directory: Path, changed: str = "settings") -> None:

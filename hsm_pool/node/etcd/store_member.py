@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from hsm_pool import limits
 from hsm_pool.common.etcd_versions import Version
 from hsm_pool.common.settings import NodeSettings, StoreMemberSettings, listened_on
-from hsm_pool.node.etcd import etcd_binary, etcd_wrapper
+from hsm_pool.node.etcd import etcd_binary, etcd_wrapper, version_record
 
 _CIPHERS = ",".join(
     (
@@ -81,16 +81,19 @@ def has_log(data_directory: Path) -> bool:
         return False
 
 
-def command(settings: StoreMemberSettings, *, joining: bool) -> list[str]:
+def command(settings: StoreMemberSettings, *, joining: bool, node: Path | None = None) -> list[str]:
     """Return a member's command line for the currently installed etcd binary.
 
     Call this before each start, because the binary may have been replaced. If the binary is unusable, the
-    returned command writes the reason to the member's log and fails.
+    returned command writes the reason to the member's log and fails. Otherwise its version is recorded in the
+    directory ``node``.
     """
     try:
         version = etcd_binary.usable_version(settings.binary, _VERSION_SECONDS)
     except etcd_binary.EtcdUnusable as error:
         return [sys.executable, "-c", "import sys; sys.exit(sys.argv[1])", str(error)]
+    if node:
+        version_record.update(node, version)
     return command_of(settings, version, joining=joining, comparing=other_members_listen(settings))
 
 
@@ -101,15 +104,15 @@ def other_members_listen(settings: StoreMemberSettings, timeout_seconds: float =
     up. A member does not respond to peers until its own check is done. If two members ran the check at the
     same time, they would wait 7 s for each other and verify nothing.
     """
-    return all(_listens(url, timeout_seconds) for url in _other_peer_urls(settings))
+    return all(_listens(url, timeout_seconds) for url in other_peer_urls(settings))
 
 
 def has_successor(settings: StoreMemberSettings) -> bool:
     """Return whether another etcd member is listening and could take over as leader when this one stops."""
-    return any(_listens(url, _LISTENING_SECONDS) for url in _other_peer_urls(settings))
+    return any(_listens(url, _LISTENING_SECONDS) for url in other_peer_urls(settings))
 
 
-def _other_peer_urls(settings: StoreMemberSettings) -> list[str]:
+def other_peer_urls(settings: StoreMemberSettings) -> list[str]:
     urls = [url for pair in settings.initial_cluster.split(",") for url in pair.split("=")[1:]]
     return [url for url in urls if url != settings.peer_url]
 

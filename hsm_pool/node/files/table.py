@@ -273,7 +273,7 @@ KINDS: Final = (
             *_in("policy", "firewall.json", "firewall.json.spare", "azure-policy.json"),
             *_in("nodes/N", "admission.json", "store-member.json", "enable-purge-protection", "*.replaced-*"),
             *_in("nodes/N", "partition/lock", "partition/platform-seal", "pki/cloud*", "firmware/waiting"),
-            "nodes/N/firmware/self-test.txt",
+            *_in("nodes/N", "firmware/self-test.txt", "etcd-version"),
             *_in("token-issuer", "*.pem", "azure-policy.json", "courier-credential", "private-network"),
             *("token-issuer/downloads/*", "fabric/status.json", "fabric/journal*", "link/report.json"),
             *("gateway/*", "cloud-clients/*", "azure/*", "issuer-keys/*", "principals/*", "pkcs11/*"),

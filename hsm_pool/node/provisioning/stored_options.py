@@ -28,16 +28,23 @@ class ImmutableOption(Exception):
         super().__init__(f"{option}: {conflict}; create a new pool to change that")
 
 
-def changed_files(directory: Path, wanted: NewPool, explicit: Collection[str]) -> dict[Path, Content]:
+def changed_files(
+    directory: Path, wanted: NewPool, explicit: Collection[str], nested: Collection[Path] = ()
+) -> dict[Path, Content]:
     """Return the new content of each settings file that the ``mhsm up`` options in ``wanted`` change.
 
     ``explicit`` names the fields of ``wanted`` that the user specified. All others are left unchanged.
+    ``nested`` has the directories of additional Managed HSMs and regions, to which ``--etcd`` also applies.
 
     Raises:
         ImmutableOption: An option differs from a setting that cannot be changed.
         OSError: A settings file cannot be read.
     """
     stored = _Stored(directory)
+    if "etcd_binary" in explicit:
+        for pool in nested:
+            for file in pool.glob(f"nodes/*/{node_settings.AGENT_FILE}"):
+                stored.files[file] = node_settings.read(file)
     before = copy.deepcopy(stored.files)
     for name in explicit:
         if name in _FIXED:
@@ -89,7 +96,9 @@ _FIXED: Final[dict[str, tuple[str, str, Callable[[_Stored], Any]]]] = {
 
 
 def _etcd(stored: _Stored, wanted: NewPool) -> None:
-    for agent in stored.agents:
+    for file, agent in stored.files.items():
+        if file.name != node_settings.AGENT_FILE:
+            continue
         if agent["store_member"] is None:
             raise ImmutableOption("--etcd", "this pool was created with an external store")
         agent["store_member"]["binary"] = wanted.etcd_binary

@@ -222,7 +222,9 @@ def _start_store(settings: NodeSettings, member: Child, disk: StoreDisk, users: 
         return
     # A member that lost its data stays down until the partition is replaced.
     if disk.may_start():
-        member.command = store_member.command(settings.store_member, joining=disk.joining)
+        member.command = store_member.command(
+            settings.store_member, joining=disk.joining, node=Path(settings.data_directory)
+        )
         with store_member.timer_slack():
             member.start()
 

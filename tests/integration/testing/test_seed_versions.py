@@ -13,7 +13,7 @@ from hsm_pool.client import calls, testing_calls
 from hsm_pool.errors import InvalidField, RegionState
 from hsm_pool.partition.api.grpc import convert
 from tests.in_process.regions import InProcessRegions
-from tests.integration.testing.test_seed import changed, write_files
+from tests.integration.testing.seeding import changed, write_files
 
 VERSION = "0123456789abcdef" * 2
 SUFFIX = f"/versions/{VERSION}"
