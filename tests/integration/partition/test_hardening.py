@@ -376,6 +376,7 @@ SEEN_BY = {
     "node_agent": [
         *(
             "nodes/?/admission.json",
+            "nodes/?/etcd-version",
             "nodes/?/firmware",
             "nodes/?/partition.replaced-?/incarnation",
             "nodes/?/partition.replaced-?/lock",
