@@ -20,7 +20,7 @@ from hsm_pool.testing.calls import Calls
 from hsm_pool.testing.controls import Clock, Faults
 from hsm_pool.testing.events import Events
 from hsm_pool.testing.managed_hsm import Chaos, ManagedHSM
-from hsm_pool.testing.plugin import values
+from hsm_pool.testing.plugin import records, values
 from hsm_pool.testing.plugin.channel import PROTOCOL, Channel, Message
 from hsm_pool.testing.regions import FixtureRegions
 from hsm_pool.testing.session import Session
@@ -129,9 +129,7 @@ class Server:
         if isinstance(value, AbstractContextManager):
             return ["block", self._describe(_Block(value))]
         if dataclasses.is_dataclass(value):
-            fields = {name: getattr(value, name) for name in dir(value) if not name.startswith("_")}
-            data = {name: field for name, field in fields.items() if not callable(field)}
-            return ["record", values.encode(data, self.encode)]
+            return ["record", values.encode(records.describe(value), self.encode)]
         if inspect.isroutine(value):
             return ["function", self._describe(SimpleNamespace(call=value))]
         raise TypeError(f"a value of type {type(value).__name__} cannot be returned to the plugin")

@@ -2,7 +2,7 @@
 
 It therefore uses relative imports, only pytest and the standard library of Python 3.10, and nothing that
 macOS or Windows lack. ``hooks`` has the options and fixtures, and ``running`` ties a pool to the pytest run.
-``launcher``, ``remote``, ``channel`` and ``values`` reach a simulator in another process.
+``launcher``, ``remote``, ``channel``, ``values`` and ``records`` reach a simulator in another process.
 ``image`` and ``host_files`` run that process in a container.
 """
 

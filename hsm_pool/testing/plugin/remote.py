@@ -7,17 +7,16 @@ import subprocess
 import threading
 import warnings
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
 from pathlib import Path
 from queue import Empty
-from types import SimpleNamespace
 from typing import IO, Any, Final
 
-from . import SimulatorError, host_files, values
+from . import SimulatorError, host_files, records, values
 from .channel import PROTOCOL, Channel, Message
 from .launcher import Launcher
 
@@ -96,11 +95,13 @@ class Server:
 
     def close(self) -> None:
         self._channel.close()
+        # The timeout of wait() never expires under a frozen clock, but a timer does.
+        killer = threading.Timer(_EXIT_SECONDS, self._process.kill)
+        killer.start()
         try:
-            self._process.wait(_EXIT_SECONDS)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait(_EXIT_SECONDS)
+            self._process.wait(2 * _EXIT_SECONDS)
+        finally:
+            killer.cancel()
         self._logger.join(1)
 
     def _failure(self, problem: str) -> SimulatorError:
@@ -119,7 +120,7 @@ class Server:
     def _decode(self, value: Any) -> Any:
         match value:
             case ["record", fields]:
-                return SimpleNamespace(**values.decode(fields, self._decode))
+                return records.rebuild(values.decode(fields, self._decode))
             case ["credential", content]:
                 kind, arguments, options = values.decode(content, self._decode)
                 return getattr(import_module("azure.identity"), kind)(*arguments, **options)
@@ -167,17 +168,40 @@ def _reference(value: object) -> Any:
     raise TypeError(f"a value of type {type(value).__name__} cannot be passed to the simulator")
 
 
-class _LiveList(Sequence[Any]):
-    """A list that the server may still append to."""
+def _after_refresh(method: Callable[..., Any]) -> Any:
+    def call(items: _LiveList, *arguments: Any) -> Any:
+        items.refresh()
+        return method(items, *arguments)
+
+    return call
+
+
+class _LiveList(list[Any]):  # noqa: PLW1641 - lists are unhashable
+    """A list of records, which the server may append to and update until its block ends."""
 
     def __init__(self, read: Callable[[], list[Any]]) -> None:
-        self._read = read
+        self._read: Callable[[], list[Any]] | None = read
 
-    def __len__(self) -> int:
-        return len(self._read())
+    def refresh(self, *, is_last: bool = False) -> None:
+        if read := self._read:
+            current = read()
+            known = list.copy(self)
+            for old, new in zip(known, current, strict=False):
+                vars(old).update(vars(new))  # the test may hold a reference
+            self[len(known) :] = current[len(known) :]
+        if is_last:
+            self._read = None
 
-    def __getitem__(self, index: Any) -> Any:
-        return self._read()[index]
+    __add__ = _after_refresh(list.__add__)
+    __contains__ = _after_refresh(list.__contains__)
+    __eq__ = _after_refresh(list.__eq__)
+    __getitem__ = _after_refresh(list.__getitem__)
+    __iter__ = _after_refresh(list.__iter__)
+    __len__ = _after_refresh(list.__len__)
+    __ne__ = _after_refresh(list.__ne__)
+    __repr__ = _after_refresh(list.__repr__)
+    __reversed__ = _after_refresh(list.__reversed__)
+    copy = _after_refresh(list.copy)
 
 
 @contextmanager
@@ -189,6 +213,8 @@ def _block(manager: _Remote) -> Iterator[Any]:
         manager.leave(failed=True)
         raise
     manager.leave(failed=False)
+    if isinstance(value, _LiveList):
+        value.refresh(is_last=True)
 
 
 def _respond_with_file(request: Message) -> Message:
