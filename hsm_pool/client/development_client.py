@@ -18,6 +18,8 @@ NAME: Final = "development"
 """The client's name at the issuer, from which its object id is derived."""
 PRINCIPAL_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,63}")
 """Valid names of principals and groups at the issuer."""
+SECRET: Final = re.compile(r"[!-~]{16,256}")
+SECRET_RULE: Final = "16 to 256 ASCII characters, without spaces"  # noqa: S105
 SECRET_FILE: Final = "client-secret"  # noqa: S105 - a name
 CLIENT_ID_FILE: Final = "client-id"
 _SECRET_BYTES: Final = 24

@@ -8,6 +8,7 @@ import secrets
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
@@ -57,6 +58,8 @@ class ManagedHSM:
         strict: Whether the pool rejects the requests that Azure rejects.
         strict_except: The names of Azure compatibility rules to leave unenforced even if ``strict`` is true.
         allowed_hosts: Patterns of the other hosts that the pool's gateway may connect to.
+        client_id: A GUID that the pool also accepts as the development client's ID.
+        client_secret: The development client's secret. By default it is random.
         start: If false, use the pool that is already running in ``directory``.
         create_credential: Replaces :func:`azure_credential`, for tests that run in another process.
 
@@ -71,6 +74,8 @@ class ManagedHSM:
         strict: bool = False,
         strict_except: Sequence[str] = (),
         allowed_hosts: Sequence[str] = (),
+        client_id: str = "",
+        client_secret: str = "",
         start: bool = True,
         create_credential: Callable[..., Any] = azure_credential,
     ) -> None:
@@ -82,9 +87,16 @@ class ManagedHSM:
         self._options = ["--strict"] if strict else []
         self._options += [f"--strict-except={rule}" for rule in strict_except]
         self._options += [f"--allow-host={pattern}" for pattern in allowed_hosts]
+        if client_id:
+            self._options.append(f"--client-id={client_id}")
         self._administrator: Pool | None = None
         try:
-            if start:
+            if start and client_secret:
+                with tempfile.NamedTemporaryFile(buffering=0) as file:  # other users can see arguments
+                    file.write(client_secret.encode())
+                    self._options.append(f"--client-secret-file={file.name}")
+                    self._start()
+            elif start:
                 self._start()
         except BaseException:
             self.__exit__()  # a pool that timed out is still starting, and nothing else would stop it

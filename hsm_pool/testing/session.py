@@ -6,17 +6,18 @@ import os
 import warnings
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool import seed
-from hsm_pool.client import real_clock
+from hsm_pool.client import development_client, real_clock
 from hsm_pool.client.proxy_settings import ProxySettings, no_proxy_with_loopback
 from hsm_pool.cloud import network_variables
 from hsm_pool.cloud.environment import OTHER_SIGN_IN
 from hsm_pool.cloud.rejections import report_rejections
+from hsm_pool.common.guids import GUID
 from hsm_pool.errors import MHSMError
 from hsm_pool.seed.policies import follow_reset
 from hsm_pool.testing import access, findings
@@ -49,10 +50,18 @@ class Settings:
     reuse: bool = False
     proxy: bool = False
     access_report: bool = False
+    client_id: str = ""
+    client_secret: str = field(default="", repr=False)
     directory: Path | None = None
     """Where a new pool keeps its data after the run. By default the data is temporary."""
     shared: Path | None = None
     """The data directory of a seeded pool that another process owns."""
+
+    def __post_init__(self) -> None:
+        if self.client_id and not GUID.fullmatch(self.client_id):
+            raise RuntimeError("mhsm_client_id must be a GUID")
+        if self.client_secret and not development_client.SECRET.fullmatch(self.client_secret):
+            raise RuntimeError(f"mhsm_client_secret must have {development_client.SECRET_RULE}")
 
     def load_seeds(self) -> list[seed.Seed]:
         seeds = [seed.load(path) for path in self.seed_files]
@@ -102,6 +111,8 @@ class Session:
             strict=settings.strict,
             strict_except=settings.strict_except,
             allowed_hosts=settings.allowed_hosts,
+            client_id=settings.client_id,
+            client_secret=settings.client_secret,
             create_credential=self._create_credential,
         )
         if settings.shared:
@@ -121,6 +132,7 @@ class Session:
             proxies = ProxySettings.inherit(os.environ)
             if settings.allowed_hosts and proxies.https_url:  # a gateway retains the proxy of its start
                 options += astuple(proxies)
+            options.append(f"client={settings.client_id} {settings.client_secret}")  # only a hash is stored
             lease = stack.enter_context(leases.lease(options, seeds, start, allow_threads=True))
             self.notes.append(lease.message)
             self.findings += ({**finding, "test": "setup"} for finding in lease.seed_findings)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import importlib
 import json
 import os
-import re
 import sys
 import threading
 import time
@@ -53,7 +52,6 @@ if TYPE_CHECKING:
     from hsm_pool.tools.new_officers import NewOfficers
     from mhsm.enclave.v1.enclave_pb2 import PartitionState
 
-_SECRET: Final = re.compile(r"[!-~]{16,256}")
 _SECRET_FILE_BYTES_MAX: Final = 4096
 _PUBLIC_MODE: Final = 0o644
 _LOG_POLL_SECONDS: Final = 0.25
@@ -178,10 +176,8 @@ def _chosen_credentials(
         if secret:
             raise click.UsageError(f"--client-secret-file and {SECRET_VARIABLE} cannot be combined")
         source, secret = str(secret_file), read_token(secret_file, _SECRET_FILE_BYTES_MAX)
-    if (secret or secret_file) and not _SECRET.fullmatch(secret):
-        raise click.UsageError(
-            f"{source}: the client secret must have 16 to 256 ASCII characters, without spaces"
-        )
+    if (secret or secret_file) and not development_client.SECRET.fullmatch(secret):
+        raise click.UsageError(f"{source}: the client secret must have {development_client.SECRET_RULE}")
     files = {development_client.CLIENT_ID_FILE: str(client_id or ""), development_client.SECRET_FILE: secret}
     return {name: value for name, value in files.items() if value}
 

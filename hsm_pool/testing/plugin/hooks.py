@@ -39,7 +39,7 @@ _WATCHED_EVENTS: pytest.StashKey[set[str]] = pytest.StashKey()
 _LOOKUP_EVENTS = frozenset({"socket.getaddrinfo", "socket.gethostbyname"})
 _INI_OPTIONS = (
     *("mhsm_strict", "mhsm_strict_except", "mhsm_seed_files", "mhsm_azure_policy"),
-    *("mhsm_reuse", "mhsm_proxy", "mhsm_allow_hosts"),
+    *("mhsm_reuse", "mhsm_proxy", "mhsm_allow_hosts", "mhsm_client_id", "mhsm_client_secret"),
 )
 
 
@@ -66,6 +66,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     hosts = "other hosts that tests may reach through the proxy, such as *.example.com"
     group.addoption("--mhsm-allow-host", action="append", default=[], metavar="PATTERN", help=hosts)
     parser.addini("mhsm_allow_hosts", hosts, type="args")
+    parser.addini("mhsm_client_id", "a GUID that the pool accepts as the development client's ID")
+    parser.addini("mhsm_client_secret", "the development client's secret; by default, a random one")
     group.addoption("--mhsm-access-report", action="store_true", help="show the roles that the tests need")
     output = "save the access report in a new file: .json, .sh (az), .bicep, .yaml (a seed), or else text"
     group.addoption("--mhsm-access-output", metavar="FILE", help=output)
