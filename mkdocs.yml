@@ -78,6 +78,7 @@ nav:
           - guides/testing/seed.md
           - guides/testing/reset.md
           - guides/testing/reuse.md
+          - guides/testing/test-tools.md
           - guides/testing/testcontainers.md
           - guides/testing/test-controls.md
           - guides/testing/compatibility.md
