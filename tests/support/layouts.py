@@ -49,10 +49,11 @@ class Layout:
         self.prefix = directory / "prefix"
         self.prefix.mkdir()
         self.etcd = Path(shutil.which("etcd"))
+        self.enter: list[str] = []  # the prefix of every command
         self.variables = {"PATH": os.environ["PATH"], "HOME": str(directory)}
 
     def run(self, *arguments, prefix=(), code=0) -> subprocess.CompletedProcess[str]:
-        command = [*prefix, self.python, "-P", *arguments]
+        command = [*self.enter, *prefix, self.python, "-P", *arguments]
         options = {"env": self.variables, "cwd": self.directory, "timeout": 200}
         ended = subprocess.run(command, capture_output=True, text=True, check=False, **options)
         assert ended.returncode == code, ended.stdout + ended.stderr

@@ -30,6 +30,8 @@ _LINK_MAP: Final = 2
 """RTLD_DI_LINKMAP of dlinfo(3)."""
 _LATE_LIBRARIES: Final = ("libgcc_s.so.1", "libseccomp.so.2", "libstdc++.so.6")
 """Libraries that are loaded when a thread exits, for the system-call filter, and by gRPC."""
+_LATE_MODULES: Final = ("cbor2", "cwt", "google.rpc.error_details_pb2", "grpc_status.rpc_status", "yaml")
+"""Modules that the pool imports only inside functions."""
 
 
 class _LinkMap(ctypes.Structure):
@@ -106,6 +108,8 @@ def _loaded_modules() -> Iterator[Path]:
 
 
 def main() -> None:
+    from hsm_pool.partition.sandbox import system_calls  # only the trial's own process needs it
+
     gc.disable()
     paths = {Path("/proc/self/exe").readlink()}  # sys.executable may be a wrapper
 
@@ -117,6 +121,10 @@ def main() -> None:
     sys.addaudithook(record_metadata)
     for name in sys.argv[1:]:
         _import_all(name)
+    for name in _LATE_MODULES:
+        importlib.import_module(name)
+    with suppress(system_calls.FilterUnavailable):
+        system_calls.deny(())  # imports pyseccomp, as a partition does inside its sandbox
     paths.update(_loaded_modules(), loaded_libraries())
     print(json.dumps([str(path) for path in paths if path.is_absolute() and path.exists()]))
 

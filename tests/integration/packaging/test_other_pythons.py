@@ -10,6 +10,7 @@ import pytest
 from tests.support.kernel import needs_landlock, needs_seccomp
 from tests.support.layouts import LAYOUTS, Layout, refusing
 from tests.support.running_pool import ROOT, until
+from tests.support.unprivileged_machine import unprivileged_machine
 
 pytestmark = [
     pytest.mark.pool,
@@ -63,7 +64,7 @@ def check_hardened_pool(layout):
     for row in status["partitions"]:
         assert {"landlock", "system_call_filter"} <= {*row["hardening"]} & {*row["node_agent_hardening"]}
     assert "landlock" in status["fabric_controller"]["hardening"]
-    assert status["users"]["separated"] == (os.geteuid() == 0), status["users"]
+    assert status["users"]["separated"] == (os.geteuid() == 0 and not layout.enter), status["users"]
     assert "disabled_hardening" not in status
 
 
@@ -71,6 +72,18 @@ def check_hardened_pool(layout):
 def test_an_imitated_layout_runs_a_hardened_pool(layout, name):
     getattr(layout, name)()
     check_hardened_pool(layout)
+
+
+def test_all_layouts_together_run_a_hardened_pool_without_root(layout):
+    for name in LAYOUTS:
+        getattr(layout, name)()
+    layout.variables["LD_LIBRARY_PATH"] = layout.prefix.name  # a relative path
+    with unprivileged_machine() as enter:
+        layout.enter = [*enter, f"--wd={layout.directory}"]
+        try:
+            check_hardened_pool(layout)
+        finally:
+            layout.enter = []
 
 
 @pytest.mark.needs("newest-python")

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
+import sys
 
 import pytest
 
 from hsm_pool.common.process_environment import ETCD_COMMAND
 from hsm_pool.node.etcd import etcd_wrapper
+from hsm_pool.node.supervision import trial_import
 from tests.support.kernel import needs_bubblewrap, needs_landlock, needs_mounts
 from tests.support.layouts import LAYOUTS, Layout
+from tests.support.running_pool import ROOT
 
 pytestmark = [pytest.mark.needs("test"), pytest.mark.slow, needs_landlock]
 
@@ -74,6 +78,20 @@ def test_a_pool_is_excluded_from_the_import_path_and_from_the_directory_of_etcd(
         "import os, importlib.util; importlib.util.find_spec('own_module') or os._exit(1)"
     )
     assert readable_keys(layout, project) == ["pool/nodes/0/key"]
+
+
+def test_the_trial_loads_the_libraries_that_a_partition_imports_inside_functions():
+    loaded = trial_import.run(trial_import.PARTITION_CODE)
+    names = {
+        name
+        for package in trial_import.PARTITION_CODE
+        for file in (ROOT / package.replace(".", "/")).rglob("*.py")
+        for name in re.findall(
+            r"(?m)^ +(?:import (?=[\w.]+(?:$|  #))|from (?=\S+ import ))(\w+)", file.read_text()
+        )
+    }
+    assert "pyseccomp" in names
+    assert names - sys.stdlib_module_names <= {part for path in loaded for part in path.with_suffix("").parts}
 
 
 def test_an_ordinary_installation_needs_no_trial_and_no_further_rule(tmp_path):
