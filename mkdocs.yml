@@ -85,6 +85,7 @@ nav:
           - guides/testing/access-report.md
           - guides/testing/regions.md
           - guides/testing/chaos.md
+          - guides/testing/sweep.md
           - guides/testing/demo.md
       - Keys and access:
           - guides/keys/keys.md
