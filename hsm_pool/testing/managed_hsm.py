@@ -281,7 +281,7 @@ class Chaos:
 
     def kill(self, partition: int) -> None:
         """Kill a partition (SIGKILL). It restarts automatically."""
-        self._pool.send_signal(partition, "partition", signal.SIGKILL)
+        self._signal(partition, "partition", signal.SIGKILL)
 
     def pause(self, partition: int) -> None:
         """Suspend a partition (SIGSTOP) until :meth:`heal` resumes it."""
@@ -291,9 +291,17 @@ class Chaos:
         """Suspend a partition and its etcd member, as if their machine's network cable were unplugged."""
         self._stop(partition, "partition", "store_member")
 
+    def _signal(self, partition: int, part: str, number: signal.Signals) -> int | None:
+        process_id = self._pool.send_signal(partition, part, number)
+        if process_id is None:
+            self._note(
+                f"chaos: {number.name} was not sent: {part.replace('_', ' ')} {partition} is not running"
+            )
+        return process_id
+
     def _stop(self, partition: int, *parts: str) -> None:
         for part in parts:
-            if process_id := self._pool.send_signal(partition, part, signal.SIGSTOP):
+            if process_id := self._signal(partition, part, signal.SIGSTOP):
                 self._stopped.append((partition, process_id))
 
     @contextmanager

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 
 from hsm_pool.node.supervision.processes import state_of
+from hsm_pool.testing.managed_hsm import Chaos
 from hsm_pool.tools.chaos import Plan, Verdict
 from hsm_pool.tools.chaos.faults import FAULTS, effects
 from hsm_pool.tools.chaos.injector import FaultInjector
@@ -85,6 +86,15 @@ def test_a_process_that_had_already_exited_does_not_count(pool, child, name):
     child.send_signal(signal.SIGKILL)
     child.wait()
     assert not inject(pool, name).had_victims
+
+
+def test_the_fixture_reports_a_signal_that_was_not_sent(pool, child):
+    notes = []
+    chaos = Chaos(pool, notes.append)
+    chaos.kill(0)
+    child.wait()
+    chaos.pause(0)
+    assert notes == ["chaos: SIGSTOP was not sent: partition 0 is not running"]
 
 
 def test_a_failing_sync_counts_only_after_a_sync_has_failed(pool, child):
