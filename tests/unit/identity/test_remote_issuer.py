@@ -8,11 +8,12 @@ from typing import Any
 
 import pytest
 
+from hsm_pool.client import node_settings
 from hsm_pool.common import settings
 from hsm_pool.identity.issuer_key_cache import KeySource, stored_source
 from hsm_pool.node.provisioning.layout import ExternalIssuer, NewPool, provision
 from hsm_pool.node.provisioning.machines import Machines
-from hsm_pool.node.provisioning.stored_options import changed_files, store
+from hsm_pool.node.provisioning.stored_options import changed_files
 
 REMOTE = ExternalIssuer("https://issuer.example/tenant/", "audience", "https://keys.example/jwks")
 SOURCE = KeySource(REMOTE.issuer, REMOTE.keys, "", 300)
@@ -35,11 +36,11 @@ def test_a_stored_pool_switches_between_a_file_and_a_url(tmp_path: Path) -> None
     local = replace(NEW, tokens=replace(REMOTE, keys="/keys.json"))
     provision(tmp_path / "first", local)
     pool = (tmp_path / "first").rename(tmp_path / "second")
-    store(changed_files(pool, NEW, {"tokens"}))
+    node_settings.write(changed_files(pool, NEW, {"tokens"}))
     assert not changed_files(pool, NEW, {"tokens"})
     pool = pool.rename(tmp_path / "third")
     assert (keys_of(pool, 2), stored_source(pool)) == (str(pool / "issuer-keys/keys.json"), SOURCE)
-    store(changed_files(pool, local, {"tokens"}))
+    node_settings.write(changed_files(pool, local, {"tokens"}))
     assert (keys_of(pool, 2), stored_source(pool)) == ("/keys.json", None)
 
 
