@@ -161,10 +161,10 @@ def test_any_order_of_commands_keeps_the_rules(orders: list[str]) -> None:
         "commit": CommitRestore("r"),
         "cancel": CancelRestore("r"),
         "advance": AdvanceRestore("r"),
-        "create": create("made"),
     }
     furthest = RestorePhase.STAGING
-    for order in orders:
+    for number, order in enumerate(orders):
+        commands["create"] = create("made", f"{number:032x}")
         record = state.get(RESTORE)
         in_progress = isinstance(record, RestoreRecord) and not record.phase.over
         restarted = order == "start" and not in_progress
