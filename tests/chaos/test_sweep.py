@@ -70,3 +70,11 @@ def test_the_printed_command_repeats_one_case(machine, tmp_path):
     assert "ResourceNotFoundError" in printed
     assert "ResourceNotFoundError" in (tmp_path / "chaos-sweep-2/report.html").read_text()
     assert list(machine.temporary.glob("mhsm-sweep-*")) == []
+
+
+@pytest.mark.full
+def test_a_sweep_waits_for_a_killed_partition(machine):
+    mhsm = shlex.join(map(str, MHSM))
+    program = f"{mhsm} key list && if mkdir killed; then {mhsm} kill 0; fi"
+    printed = machine.run(*MHSM, "chaos", "--sweep", "--program", program, "--faults=503").stdout
+    assert "valid: 1 case, 1 coped" in printed

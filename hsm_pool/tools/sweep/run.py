@@ -5,9 +5,10 @@ from __future__ import annotations
 import difflib
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from functools import partial
+from http.client import HTTPException
 from pathlib import Path
 from typing import Final
 
@@ -155,15 +156,18 @@ class _Sweep:
         )
         seconds = time.monotonic() - began
         self._result.run_seconds.append(seconds)
-        # The program may have left a request in flight, which must not change the state of the next run.
-        if not await_writes([pool.connection]):
-            self._nodes.wait_until_healthy()  # a partition that is down also looks busy
-            if not await_writes([pool.connection]):
-                raise UnsuitableProgram(
-                    "the program has exited, but one of its processes keeps writing", output
-                )
+        if not self._await_writes():
+            raise UnsuitableProgram("the program has exited, but one of its processes keeps writing", output)
         read = partial(self._read_requests, starts, may_truncate=exit_code != 0)
         return Run(self._nodes.retry_while_unavailable(read), exit_code, output, seconds)
+
+    def _await_writes(self) -> bool:
+        """The program may have left a request in flight, which must not change the state of the next run."""
+        with suppress(OSError, HTTPException):  # a partition is down
+            if await_writes([self._pool.connection]):
+                return True
+        self._nodes.wait_until_healthy()
+        return await_writes([self._nodes.connection])
 
     def _log_sizes(self) -> list[int]:
         return [
