@@ -7,6 +7,7 @@ Without a valid copy, the readers raise OSError or ValueError, which name the fi
 
 from __future__ import annotations
 
+import codecs
 import json
 import os
 from collections.abc import Mapping
@@ -79,8 +80,12 @@ def write(files: Mapping[Path, Content]) -> None:
 
 def error_in(file: Path) -> str:
     """Return why a node's settings file is invalid, or "". Raise OSError if it cannot be read."""
+    content = _read_bytes(file)
+    # Older firmware reads the same file, so these encodings cannot be accepted.
+    if content.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return "it starts with a byte order mark (BOM); save it as UTF-8 without one"
     try:
-        settings.parse(FILES[file.name], _read_bytes(file), file)
+        settings.parse(FILES[file.name], content, file)
     except ValueError as error:
         return str(error.__cause__)
     return ""

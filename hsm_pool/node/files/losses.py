@@ -36,6 +36,8 @@ def accept(directory: Path, name: str) -> None:
     if name.startswith(("hsms/", "regions/")):
         _give_up_pool(directory, path)
         return
+    if name == table.RESOURCES:
+        _find_resources(directory, state.Resources())  # fails before anything is changed
     _set_aside(path)
     if name == table.RESOURCES:
         with state.Store(path).transaction() as resources:
@@ -124,8 +126,14 @@ def _extension(directory: Path, hsm_name: str) -> state.Extension | None:
 
 
 def _network(pool: Path) -> dict[str, Any]:
-    file = pool / "policy" / firewall.FILE
-    stored = _read(spare_files.find(file) or file)
+    stored: dict[str, Any] = {}
+    for file in filter(Path.exists, spare_files.copies(pool / "policy" / firewall.FILE)):
+        try:
+            stored = _read(file)
+            break
+        except DirectoryRefused:
+            # The file exists only if there are rules, so deny all networks unless the other copy is intact.
+            stored = {"networks": [], "trusted_services": False}
     if stored.get("networks") is None:
         return {}
     rules = {

@@ -121,6 +121,24 @@ def test_a_lost_file_stops_the_start_until_its_loss_is_accepted(directory, origi
     assert stored.hsms["second"].purge_protection
 
 
+@pytest.mark.parametrize(("suffixes", "rules"), [([""], 1), (["", ".spare"], 0)])
+def test_a_damaged_firewall_stays_closed_when_the_resources_are_lost_too(directory, suffixes, rules):
+    for name in (table.RESOURCES, *(f"policy/firewall.json{suffix}" for suffix in suffixes)):
+        damage(directory / name, "empty")
+    start(directory, table.RESOURCES)
+    network = state.read(directory / table.RESOURCES).first_pool_network["networkAcls"]
+    assert network["defaultAction"] == "Deny"
+    assert len(network["ipRules"]) == rules
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_settings_from_a_windows_editor_name_their_encoding(directory, encoding):
+    file = directory / "nodes/0/node.json"
+    file.write_text(file.read_text(), encoding)
+    (found,) = find_in_all_pools(directory)
+    assert "save it as UTF-8" in found.error
+
+
 def test_the_loss_of_an_intact_file_cannot_be_accepted(directory):
     with pytest.raises(Failure, match="is not a missing or damaged file"):
         start(directory, table.DOCUMENTS)
