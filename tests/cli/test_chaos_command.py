@@ -54,6 +54,7 @@ def chaos(*arguments: str, cwd: Path) -> subprocess.CompletedProcess[str]:
         (("--seed-file", "there/text", "--data-dir", "there"), "need a temporary pool"),
         (("--program", "true", "--isolate", "--hosts"), "cannot be combined with --hosts"),
         (("--list", "--name", "contoso"), "omit --list and --judge"),
+        (("--faults", "429"), "the fault 429 needs --sweep"),
         (("--sweep",), "--sweep needs --program"),
         (("--sweep", "--program", "true", "--data-dir", "there"), "a sweep resets its pool"),
         (("--sweep", "--program", "true", "--time", "60"), "--sweep and --time cannot be combined"),

@@ -113,7 +113,7 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
     "--faults",
     multiple=True,
     metavar="NAME",
-    help="Faults to inject: all, none, or names from --list, separated by commas.",
+    help="Faults to inject: all, none (not in a sweep), or names from --list, separated by commas.",
 )
 @click.option(
     "--time",
@@ -209,7 +209,7 @@ def chaos(
     if listed:
         _list(as_json=as_json)
         return
-    _check_mode(sweep=sweep, program=program)
+    _check_mode(sweep=sweep, program=program, faults=_split_names(faults))
     if judge:
         _judge(judge, as_json=as_json)
         return
@@ -259,8 +259,13 @@ def chaos(
     click.get_current_context().exit(_EXIT_CODES[document["verdict"]])
 
 
-def _check_mode(*, sweep: bool, program: str) -> None:
+def _check_mode(*, sweep: bool, program: str, faults: tuple[str, ...]) -> None:
     """Reject the options of the other mode."""
+    from hsm_pool.tools.sweep.plan import FAULTS
+
+    for name in faults:
+        if name in FAULTS and not sweep:
+            raise click.UsageError(f"the fault {name} needs --sweep")
     context = click.get_current_context()
     if sweep and not program:
         raise click.UsageError("--sweep needs --program")
@@ -318,6 +323,8 @@ def _sweep(plan: SweepPlan, output: Path | None, *, as_json: bool) -> NoReturn:
         click.echo(json.dumps({**result.as_document(), "files": files}))
     else:
         echo(*summary_lines(result), *(f"wrote {name}" for name in files))
+    if result.was_interrupted:
+        raise Failure("interrupted; the temporary pool was removed", plan.command(), INTERRUPTED)
     click.get_current_context().exit(_EXIT_CODES[result.verdict.value])
 
 

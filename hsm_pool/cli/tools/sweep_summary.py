@@ -18,7 +18,8 @@ def summary_lines(result: SweepResult) -> Iterator[str]:
         yield ""
         yield f"{case}: {case.judgment.reason}"
         lines = case.output.splitlines()
-        if len(result.cases) > 1:
+        if len(result.cases) > 1 and len(lines) > _OUTPUT_LINES:
+            yield "  ... (the report, and the command below, show more output)"
             lines = lines[-_OUTPUT_LINES:]
         yield from quoted(lines)
         yield f"to reproduce: {result.replay(case)}"

@@ -25,6 +25,7 @@ class Skip(Enum):
     UNSUPPORTED = "the fault cannot be injected into this request"
     VARIES = "only one of the two runs without faults sent it"
     LIMIT = "the sweep reached --max-cases"
+    INTERRUPTED = "the sweep was interrupted"
 
 
 @dataclass(frozen=True)

@@ -29,6 +29,8 @@ class Case:
 
     @property
     def cell(self) -> str:
+        if self.judgment.outcome is Outcome.COPED and self.exit_code:
+            return "coped (gave up)"
         if self.judgment.warning:
             return "coped (warning)"
         return self.judgment.outcome
@@ -57,6 +59,7 @@ class Skipped:
 class SweepResult:
     plan: SweepPlan
     requests: int = 0
+    was_interrupted: bool = False
     cases: list[Case] = field(default_factory=list)
     skipped: dict[tuple[Request, Skip], Skipped] = field(default_factory=dict)
     doubts: list[str] = field(default_factory=list)
@@ -87,6 +90,8 @@ class SweepResult:
     def gaps(self) -> Iterator[str]:
         """Yield the reasons why the sweep proves less than it should."""
         yield from self.doubts
+        if self.was_interrupted:
+            yield Skip.INTERRUPTED.value
         if not self.requests:
             yield (
                 "no request of the program reached the pool: check that its tests are not skipped or mocked, "

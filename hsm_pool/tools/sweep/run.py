@@ -95,6 +95,18 @@ class _Sweep:
         rows = rows_of(clean, self._plan.repeats_max)
         result.requests = len(rows)
         planned = self._choose_cases(rows)
+        try:
+            self._run_cases(clean, planned)
+        except KeyboardInterrupt:
+            result.was_interrupted = True
+            for row, _ in planned[len(result.cases) :]:
+                result.skip(row, Skip.INTERRUPTED)
+        if any(self._nodes.directory.glob("hsms/*")):
+            result.doubts.append("the requests to additional Managed HSMs were not tested")
+        return result
+
+    def _run_cases(self, clean: CleanRuns, planned: list[tuple[Row, str]]) -> None:
+        result = self._result
         for number, (row, fault) in enumerate(planned, start=1):
             case = self._run_case(clean, row, fault)
             result.cases.append(case)
@@ -104,9 +116,6 @@ class _Sweep:
             result.doubts.append(
                 f"the program now fails without faults too, so trust only the first failure; {_KEEPS_STATE}"
             )
-        if any(self._nodes.directory.glob("hsms/*")):
-            result.doubts.append("the requests to additional Managed HSMs were not tested")
-        return result
 
     def _run_clean(self, advice: str) -> Run:
         run = self._run_program()
@@ -140,7 +149,7 @@ class _Sweep:
             if run.faulted or run.exit_code != 0:
                 break
         judgment = outcomes.judge(clean, row, run, may_give_up=fault == OUTAGE)
-        if judgment.outcome is Outcome.COPED:
+        if judgment.outcome is Outcome.COPED and run.exit_code == 0:
             return Case(row, fault, judgment, run.exit_code)
         return Case(row, fault, judgment, run.exit_code, run.output)
 

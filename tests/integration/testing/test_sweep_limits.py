@@ -40,10 +40,10 @@ def sweep(pool, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     token = development_token(pool.connection, "development")["access_token"]
 
-    def run(script, faults=("503",), **options):
+    def run(script, faults=("503",), say=print, **options):
         program = f"token={shlex.quote(token)}{FUNCTIONS}{script}"
         plan = SweepPlan(Plan(("program",), (), program=program), faults, **options)
-        return run_on(pool.directory, plan, print).as_document()
+        return run_on(pool.directory, plan, say).as_document()
 
     return run
 
@@ -89,6 +89,17 @@ def test_cases_past_the_limit_make_the_verdict_unknown(sweep):
     result = sweep("create a || create a; create b", cases_max=1)
     assert result["verdict"] == "unknown"
     assert [each["request"] for each in result["skipped"]] == ["KeyCreate b"]
+
+
+def test_an_interrupted_sweep_keeps_its_results_but_is_not_valid(sweep):
+    def interrupt(progress):
+        if progress.startswith("case 1"):
+            raise KeyboardInterrupt
+
+    result = sweep("create a || create a; create b", say=interrupt)
+    assert result["verdict"] == "unknown"
+    assert outcomes(result) == {"KeyCreate a": "coped"}
+    assert result["counts"]["skipped"] == 1
 
 
 def test_a_program_that_never_calls_the_pool_proves_nothing(sweep):
