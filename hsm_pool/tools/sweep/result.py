@@ -59,13 +59,13 @@ class Skipped:
 class SweepResult:
     plan: SweepPlan
     requests: int = 0
-    was_interrupted: bool = False
     cases: list[Case] = field(default_factory=list)
     skipped: dict[tuple[Request, Skip], Skipped] = field(default_factory=dict)
     doubts: list[str] = field(default_factory=list)
     """Reasons to distrust the sweep, other than its cases' outcomes."""
     run_seconds: list[float] = field(default_factory=list)
     """The duration of each run of the program, including those without faults."""
+    was_interrupted: bool = False
 
     def skip(self, row: Row, reason: Skip) -> None:
         skipped = self.skipped.setdefault((row.pattern, reason), Skipped(row, row, reason))
