@@ -49,7 +49,7 @@ class Store:
     """An in-memory etcd that fails a share of transactions, either before or after committing them."""
 
     def __init__(self, first: Mapping[str, bytes], lost: float) -> None:
-        self.lock = threading.Lock()
+        self.lock = threading.RLock()
         self.values = dict(first)
         self.history = [Revision(1, tuple(KeyValue(key, value) for key, value in first.items()))]
         self.watches: list[queue.Queue[Revision | None]] = []
@@ -103,7 +103,8 @@ class Store:
         watch: queue.Queue[Revision | None] = queue.Queue()
         with self.lock:
             for revision in self.history[start_revision - 1 :]:
-                watch.put(revision)
+                if revision.changes:  # as in etcd, the revisions of other keys cause no event
+                    watch.put(revision)
             self.watches.append(watch)
         while not stop.is_set():
             with suppress(queue.Empty):
@@ -120,7 +121,7 @@ class Store:
             for watch in self.watches:
                 watch.put(None)
             self.watches.clear()
-        self.values = self.load()[1]
+            self.values = self.load()[1]
 
     def watch_stalled(self) -> None:
         """Do nothing: there is no other member to switch to."""
