@@ -44,6 +44,9 @@ def check_before_start(directory: Path, accepted: Sequence[Path]) -> None:
         _accept(directory, accepted, found)
         found = damage.find_in_all_pools(directory)
     if fatal := [each for each in found if each.stops == "pool" and each.directory == directory]:
+        # Name the other files too, so that one restore is enough.
+        if others := [each for each in found if each not in fatal and not each.is_reissued]:
+            echo(f"warning: {damage.describe(others)}", err=True)
         fail(damage.describe(fatal), damage.remedies(fatal), reason=REASON)
     if reissued := [each for each in found if each.is_reissued]:
         echo(f"warning: {damage.describe(reissued)}; reissuing", err=True)

@@ -76,7 +76,7 @@ def _pairs(*names: str) -> tuple[str, ...]:
     return tuple(f"{name}.{suffix}" for name in names for suffix in ("crt", "key"))
 
 
-_NEW_POOL: Final = "back up the pool, and recover it in a new one (mhsm help recovery)"
+_NEW_POOL: Final = "restore a backup in a new pool; take one now if this pool serves (mhsm help recovery)"
 _DOCUMENTS_LOSS: Final = (
     "deletes Resource Manager's locks, policy assignments, identities and other resources; "
     "vaults and Managed HSMs remain"

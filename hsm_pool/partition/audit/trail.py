@@ -103,7 +103,10 @@ class AuditTrail:
         """Return the reason that the log cannot be written or cosigned, or "" if it is healthy."""
         if self.log.failure:
             return f"the audit log cannot be written: {self.log.failure}"
-        return "; ".join(f"partition {index}: {text}" for index, text in sorted(self._peer_errors.items()))
+        errors = [f"partition {index}: {text}" for index, text in sorted(self._peer_errors.items())]
+        if errors:
+            return f"the audit log is not cosigned (mhsm help trouble): {'; '.join(errors)}"
+        return ""
 
     def newest_checkpoints(self) -> Sequence[str]:
         """Return the newest cosigned checkpoint of each partition's audit log, as known to this partition.
