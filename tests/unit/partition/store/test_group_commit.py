@@ -155,11 +155,12 @@ class Partitions:
     def write(self, indices: Sequence[int], count: int) -> list[str]:
         """Run one writer per given partition, each creating keys in sequence, and return all key names."""
         written: list[str] = []
+        version = len(self.store.history)  # a second call adds versions to the same keys
 
         def run(writer: int, index: int) -> None:
             for number in range(count):
                 name = f"k-{writer}-{number}"
-                self.committers[index].submit(Mutation(create(name, 1)), Deadline.after(120))
+                self.committers[index].submit(Mutation(create(name, version)), Deadline.after(120))
                 written.append(name)
 
         writers = [threading.Thread(target=run, args=pair) for pair in enumerate(indices)]
