@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.client import audit_calls, real_clock
-from hsm_pool.client.errors import PoolUnreachable
+from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
 from hsm_pool.client.region_pair import region_directories
@@ -26,6 +26,7 @@ __all__ = ["AuditedCall", "Calls"]
 _WORD: Final = re.compile("[A-Z][a-z]*|[a-z]+")
 _OMITTED_PRINCIPALS: Final = ("", "client/administrator", f"client/{LINK_CLIENT}")
 """The pool itself, the client that the fixtures use, and the link between regions."""
+_PARTITION_DOWN: Final = (AvailabilityError, PoolUnreachable, CallIndefinite)
 _PAGE_RECORDS: Final = 1_000
 _RESTART_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.1
@@ -68,14 +69,14 @@ class Calls:
         self._since = real_clock.timestamp()
         for partition in self._starts:
             # If the partition is down, the time alone selects its records.
-            with suppress(AvailabilityError, PoolUnreachable):
+            with suppress(*_PARTITION_DOWN):
                 self._starts[partition] = self._pool.call(audit_calls.get_checkpoint(), partition).size
 
     def find(self, operation: str = "", *, name: str = "") -> list[AuditedCall]:
         """Return the audited calls in order, optionally filtered by ``operation`` or by object ``name``.
 
         Raises:
-            AvailabilityError: A partition is paused, or has not restarted within a minute.
+            MHSMError: A partition is paused, or has not restarted within a minute.
             ValueError: ``operation`` is not a name of the audit log, such as GetSecret for SecretGet.
                 Returning an empty list would wrongly suggest that there was no such call.
         """
@@ -120,8 +121,9 @@ class Calls:
         while True:
             try:
                 page = pool.call(audit_calls.query_records(request), partition)
-            except AvailabilityError:
+            except _PARTITION_DOWN as error:
                 if real_clock.monotonic() > deadline:
+                    error.add_note(f"the audit log of partition {partition} is needed: call heal() first")
                     raise
                 time.sleep(_POLL_SECONDS)
                 continue

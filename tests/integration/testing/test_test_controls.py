@@ -16,6 +16,7 @@ import pytest
 from cryptography import x509
 
 from hsm_pool.client import audit_calls, calls, stubs, testing_calls
+from hsm_pool.client.errors import NoResponse, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.errors import (
@@ -37,6 +38,7 @@ from hsm_pool.errors import (
 from hsm_pool.partition.api.rest import testing_routes
 from hsm_pool.partition.services.testing import clock as clock_service
 from hsm_pool.partition.store import peers
+from hsm_pool.testing.calls import Calls
 from hsm_pool.tools.access_report.usage import Usage
 from mhsm.audit.v1 import audit_pb2
 from mhsm.testing.v1 import testing_pb2
@@ -600,3 +602,18 @@ def test_a_filter_that_older_firmware_would_ignore_is_rejected(administrator, mo
     with pytest.raises(VersionsDiffer, match="the pool does not support"):
         administrator.add_fault(status=500, **field)
     assert administrator.list_faults() == []
+
+
+def test_the_calls_fixture_waits_for_a_restarting_partition(administrator, user, monkeypatch):
+    audited_calls = Calls(administrator)
+    user.get_key("keys/target")
+    errors = [PoolUnreachable("nothing was sent"), NoResponse("the connection broke")]
+    send = administrator.call
+
+    def call(*arguments):
+        if errors:
+            raise errors.pop()
+        return send(*arguments)
+
+    monkeypatch.setattr(administrator, "call", call)
+    assert audited_calls.operations() == ["KeyGet"]
