@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Literal
 from hsm_pool.cli.common.exit_codes import fail
 from hsm_pool.cli.common.input_files import errors_for_file, read_value
 from hsm_pool.cli.common.suggestions import command_line_with
-from hsm_pool.cli.pool import etcd_change, rest_format_options, start_failures, strict_options
+from hsm_pool.cli.pool import rest_format_options, start_failures, strict_options
 from hsm_pool.cli.pool.setup_command import find_or_fetch_etcd
 from hsm_pool.cli.pool.up_options import PaymentOptions, PoolOptions
 from hsm_pool.client import data_directory, node_settings
@@ -95,6 +95,8 @@ def store_options(directory: Path, options: PoolOptions, explicit: Collection[st
     if "etcd_binary" in explicit:
         chosen_etcd = _find_etcd(options.etcd_binary)
     if supervisor_process_id(directory) is None:
+        from hsm_pool.cli.pool import etcd_change  # slow: it imports protobuf
+
         etcd_change.check(directory, chosen_etcd)
     if not explicit:
         return
@@ -257,6 +259,8 @@ def store_credentials(directory: Path, chosen: dict[str, str]) -> None:
 
 def usable_etcd(configured: str | None) -> str:
     """Return the binary for a new pool, and print its version."""
+    from hsm_pool.cli.pool import etcd_change  # slow: it imports protobuf
+
     binary = _find_etcd(configured)
     etcd_change.announce(etcd_change.version_of(binary))
     return binary
