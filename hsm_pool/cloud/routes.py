@@ -170,7 +170,8 @@ def may_cover_azure(entry: str) -> bool:
     Clients match entries differently, so this follows the most lenient: Python's requests accepts any suffix
     of the host or of HOST:PORT, httpx accepts a scheme, and Java accepts wildcards.
     """
-    pattern = re.sub(r"^\w+://|(:[0-9]*)?(/.*)?$", "", entry.strip().lower()).rstrip(".")
+    authority = re.sub(r"^\w+://", "", entry.strip().lower()).partition("/")[0]
+    pattern = re.sub(r":[0-9]*$", "", authority).rstrip(".")
     if re.fullmatch(r"[0-9]+\.[0-9.*]+", pattern):
         return False
     suffix = pattern.rpartition("*")[2]
