@@ -40,8 +40,9 @@ OF_OTHERS = {
     "--numprocesses",
     "--quota-backend-bytes",
     "--publish",
+    "--ca-certificate",
 }
-"""Options of scripts/test, scripts/benchmark, pytest, etcd and Docker."""
+"""Options of scripts/test, scripts/benchmark, pytest, etcd, Docker and wget."""
 _OPTION = re.compile(r"--[a-z][a-z0-9-]*")
 
 

@@ -24,6 +24,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 from google.protobuf.json_format import MessageToDict
 
 from hsm_pool import __version__
+from hsm_pool.client import ca_bundles
 from hsm_pool.client.connection import load_connection
 from hsm_pool.client.development_client import object_id
 from hsm_pool.client.payment import PaymentHost
@@ -340,7 +341,11 @@ def test_rest_works_with_the_old_output_of_mhsm_env(stored: StoredPool, snapshot
     assert application.request("PUT", "/secrets/later", {"value": "new"}, vault="main")[0] == 200
     assert application.request("GET", "/secrets", vault="firewalled")[0] == 403, "only 10.0.0.0/8"
     (printed,) = stored.commands("mhsm env --json")
-    assert lost(environment, json.loads(printed)) == {}
+    # A trust variable may name another file, which adds the CAs of this machine's own variables.
+    pool_ca = (stored.data / "pki/client-ca.crt").read_text()
+    for name, (_, bundle) in lost(environment, json.loads(printed)).items():
+        assert name in ca_bundles.VARIABLES
+        assert pool_ca in Path(bundle).read_text()
 
 
 @pools_with_vaults
