@@ -124,8 +124,7 @@ def active_pool(make_pool: Callable[..., RunningPool]) -> RunningPool:
         full_only("drained", 0, "ACTIVE_POOL"),
         ("drained", 1, "CORE"),
         ("drained", 2, "CORE"),
-        full_only("paused", 0, "CORE"),
-        pytest.param("paused", 0, "ACTIVE_POOL", marks=pytest.mark.soak),
+        full_only("paused", 0, "ACTIVE_POOL"),
     ],
 )
 def test_operator_commands_work_without_one_partition(

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.upgrade.released import FIRST, RELEASES, NoHistory, Program, Release, unpack
+from tests.upgrade.released import RELEASES, NoHistory, Program, Release, unpack
 from tests.upgrade.stored_pool import PoolKind, StoredPool
 
 _STORED_POOLS = Path(__file__).with_name("test_stored_pools.py")
@@ -33,15 +33,8 @@ def program_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., Progra
     return program
 
 
-@pytest.fixture(
-    params=[
-        pytest.param(release, marks=[] if release in (FIRST, *RELEASES[-2:]) else [pytest.mark.soak])
-        for release in RELEASES
-    ],
-    ids=lambda release: release.commit,
-)
+@pytest.fixture(params=RELEASES, ids=lambda release: release.commit)
 def release(request: pytest.FixtureRequest) -> Release:
-    """The first release and the last two. The ones between them need --soak."""
     found: Release = request.param
     return found
 

@@ -164,8 +164,8 @@ def test_a_restore_killed_before_commit_can_be_retried_or_cancelled(
     [
         ("REMOVING", "the one that works"),
         ("PLACING", "all"),
-        pytest.param("REMOVING", "all", marks=pytest.mark.soak),
-        pytest.param("PLACING", "the one that works", marks=pytest.mark.soak),
+        ("REMOVING", "all"),
+        ("PLACING", "the one that works"),
     ],
 )
 @pytest.mark.full

@@ -147,7 +147,7 @@ def test_activation(make_pool: Callable[..., RunningPool], officers: list[TestOf
     participants.pool.down()
 
 
-@pytest.mark.parametrize("name", ["recovery", pytest.param("restore-blob", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("name", ["recovery", "restore-blob"])
 def test_recovery_in_a_new_pool(
     make_pool: Callable[..., RunningPool], officers: list[TestOfficer], name: str
 ) -> None:
@@ -164,9 +164,7 @@ def test_recovery_in_a_new_pool(
     found.down()
 
 
-@pytest.mark.parametrize(
-    "name", ["unlock", pytest.param("unlock-azure-shares", marks=pytest.mark.soak), "restore-blob"]
-)
+@pytest.mark.parametrize("name", ["unlock", "unlock-azure-shares", "restore-blob"])
 def test_unlock(participants: Participants, seed: int, name: str) -> None:
     """G1, G4: the pool stays locked until the last share; then nothing is lost."""
     draw = random.Random(seed)
@@ -219,8 +217,8 @@ class LastStep:
         ("rotate-shares", CHILD_WORKS, "partition"),
         ("rotate-shares", NO_MAJORITY, "partition"),
         ("rotate-shares", COMMITTED, "partition"),
-        pytest.param("new-generation", CHILD_WORKS, "child", marks=pytest.mark.soak),
-        pytest.param("new-generation", CHILD_WORKS, "partition", marks=pytest.mark.soak),
+        ("new-generation", CHILD_WORKS, "child"),
+        ("new-generation", CHILD_WORKS, "partition"),
         ("new-generation", PROPOSED, "partition"),
         ("new-generation", COMMITTED, "partition"),
     ],

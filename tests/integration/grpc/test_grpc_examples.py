@@ -81,7 +81,6 @@ def test_no_call_is_lost_and_no_key_is_created_twice_during_a_drain_and_a_kill(e
         drain_and_kill(patchable, await_calls)
 
 
-@pytest.mark.soak
 def test_no_call_is_lost_and_no_key_is_created_twice_during_a_rolling_patch(examples, patchable):
     """For a client, a patch is three of the previous test's drains and restarts."""
     with traffic(patchable, examples, LANGUAGES) as await_calls:

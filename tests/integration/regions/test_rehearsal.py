@@ -103,7 +103,6 @@ def test_commands_and_reports_cover_both_regions(extended_pool, tmp_path):
     assert "no extended region" in run(first, "region cut-link", 1)
 
 
-@pytest.mark.soak
 def test_an_additional_hsm_loses_its_primary(second_hsm, officers):
     second_hsm.put(initialAdminObjectIds=[second_hsm.alice.client_id])
     second_hsm.activate(officers)

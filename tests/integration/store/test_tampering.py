@@ -25,6 +25,7 @@ from hsm_pool.client import calls
 from hsm_pool.errors import AvailabilityError, KeyNotUsable, MHSMError, PartitionQuarantined, PoolLocked
 from mhsm.keys.v1 import keys_pb2
 from mhsm.record.v1 import record_pb2
+from tests.selection import full_only
 from tests.support.running_pool import RunningPool, TestOfficer, until
 from tests.support.store_access import ChainAdvanced, StoreAccess
 
@@ -234,10 +235,6 @@ def wipe(store: StoreAccess, scenario: Scenario) -> None:
     store.write({}, tuple(store.dump()))
 
 
-def names(cases: list[Case]) -> list[str]:
-    return [tamper.__name__ for tamper, _ in cases]
-
-
 Case = tuple[Callable[[StoreAccess, Scenario], None], tuple[str, ...]]
 
 CASES: list[Case] = [
@@ -250,11 +247,6 @@ CASES: list[Case] = [
     (delete_header, ("pool header",)),
     (forge_head, ("the head of the chain does not have a valid MAC of this pool",)),
     (garbage_renewal, ("renewal",)),
-]
-_TIER_OF_CASE = {swap: (), **dict.fromkeys((roll_back, delete, change_header, forge_head), pytest.mark.full)}
-"""One case of each kind of check. Every case costs two restarts of the pool, so the others need --soak."""
-
-MORE_CASES: list[Case] = [
     (copy, ("cannot be decrypted with its id", "changed")),
     (roll_back_in_steps, ("rolled back", "changed", "does not contain", "log entry")),
     (roll_back_head, ("rolled back",)),
@@ -270,7 +262,6 @@ MORE_CASES: list[Case] = [
     (delete_log, ("log entry", "does not contain the head")),
     (wipe, ("the pool header is missing", "has lost the head of the chain")),
 ]
-"""With --soak only: variants that other checks of the same code notice."""
 
 
 # -- what the pool does -------------------------------------------------------------------
@@ -378,29 +369,14 @@ def repair(scenario: Scenario) -> None:
 
 @pytest.mark.parametrize(
     ("tamper", "words"),
-    [pytest.param(*case, marks=_TIER_OF_CASE.get(case[0], pytest.mark.soak)) for case in CASES],
-    ids=names(CASES),
+    [CASES[0], *(full_only(*case) for case in CASES[1:])],
+    ids=[tamper.__name__ for tamper, _ in CASES],
 )
 @pytest.mark.guarantee("G6")
 def test_tampering_is_noticed_live_and_at_the_next_start(
     scenario: Scenario, tamper: Callable[[StoreAccess, Scenario], None], words: tuple[str, ...]
 ) -> None:
     """G6: quarantine with the reason, typed errors, and not a single wrong response."""
-    tamper_and_repair(scenario, tamper, words)
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize(("tamper", "words"), MORE_CASES, ids=names(MORE_CASES))
-def test_more_tampering_is_noticed_live_and_at_the_next_start(
-    scenario: Scenario, tamper: Callable[[StoreAccess, Scenario], None], words: tuple[str, ...]
-) -> None:
-    """G6: the same, with more ways to tamper."""
-    tamper_and_repair(scenario, tamper, words)
-
-
-def tamper_and_repair(
-    scenario: Scenario, tamper: Callable[[StoreAccess, Scenario], None], words: tuple[str, ...]
-) -> None:
     scenario.pool.await_states(["SERVING"] * 3)
     try:
         with Observers(scenario) as observers:

@@ -58,15 +58,9 @@ def machine(tmp_path_factory):
 @pytest.mark.parametrize(
     ("example", "hsm_role", "vault_role"),
     [
-        pytest.param(
-            "sops", "Crypto User", "Crypto User", marks=[pytest.mark.needs("sops"), pytest.mark.soak]
-        ),
+        pytest.param("sops", "Crypto User", "Crypto User", marks=pytest.mark.needs("sops")),
         pytest.param("cosign", "Crypto User", "Crypto Officer", marks=pytest.mark.needs("cosign")),
-        pytest.param(
-            "vault",
-            *["Crypto Service Encryption User"] * 2,
-            marks=[pytest.mark.needs("vault"), pytest.mark.soak],
-        ),
+        pytest.param("vault", *["Crypto Service Encryption User"] * 2, marks=pytest.mark.needs("vault")),
         pytest.param("python", "Crypto User", "Secrets Officer", marks=pytest.mark.needs("python-sdk")),
     ],
     ids=["sops", "cosign", "vault", "python"],
