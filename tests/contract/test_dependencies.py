@@ -1,4 +1,4 @@
-"""Every third-party module that the product imports is a declared dependency, with a true floor."""
+"""The declared dependencies, extras and dependency groups agree with the imports and the pinned versions."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ import re
 import sys
 import tomllib
 
+import pytest
+from hatchling.builders.wheel import WheelBuilder
 from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 from tests.support.running_pool import ROOT
@@ -16,6 +19,24 @@ from tests.support.source_imports import imported_names
 PACKAGES = ("hsm_pool", "fabric_controller", "security_domain")
 NOT_INSTALLED_WITH_THE_PRODUCT = ("azure.identity", "azure.keyvault", "pytest", "testcontainers")
 """Imported only by hsm_pool.testing, and declared by the extras "testing" and "testcontainers"."""
+GROUPS = tomllib.loads((ROOT / "pyproject.toml").read_text())["dependency-groups"]
+RELEASED_EXTRAS = {
+    "azure": "azure-cli",
+    "benchmark": "pycurl",
+    "browser": "playwright",
+    "coverage": "coverage",
+    "demo": "hatchling",
+    "dev": "mypy",
+    "docs": "mkdocs",
+    "fuzz": "atheris",
+    "object-store": "moto",
+    "released": "cheroot",
+    "test": "hypothesis",
+    "testcontainers": "testcontainers",
+    "testing": "azure-identity",
+    "vectors": "psec",
+}
+"""The extras of version 1.2, each with one of its packages."""
 
 
 def imports():
@@ -66,3 +87,20 @@ def test_the_floors_are_not_older_than_the_generated_code():
     (grpcio,) = re.findall(r"grpcio-tools==(\S+)", (ROOT / "requirements/protoc.txt").read_text())
     assert floor("protobuf") >= Version(protobuf)
     assert floor("grpcio") >= Version(grpcio)
+
+
+def test_the_package_offers_exactly_the_released_extras():
+    extras = WheelBuilder(str(ROOT)).metadata.core.optional_dependencies
+    assert extras.keys() == RELEASED_EXTRAS.keys()
+    for extra, package in RELEASED_EXTRAS.items():
+        assert package in {Requirement(line).name for line in extras[extra]}
+
+
+@pytest.mark.parametrize("group", GROUPS)
+def test_the_pinned_versions_satisfy_the_group(group):
+    file = ROOT / f"requirements/{group}.txt"
+    if not file.exists():
+        file = ROOT / "requirements/test.txt"
+    pins = dict(re.findall(r"(?m)^([\w-]+)==(\S+)", file.read_text()))
+    for requirement in map(Requirement, GROUPS[group]):
+        assert pins[canonicalize_name(requirement.name)] in requirement.specifier, requirement
