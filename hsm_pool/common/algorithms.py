@@ -18,7 +18,6 @@ from hsm_pool.common.key_kinds import (
     KeyType,
     contract_name,
     enum_message,
-    with_azure_names,
 )
 from hsm_pool.errors import AlgorithmNotSupported, InvalidField
 
@@ -150,9 +149,7 @@ def names(operation: KeyOperation) -> tuple[str, ...]:
 def named(name: str) -> Algorithm:
     algorithm = _BY_NAME.get(name)
     if algorithm is None:
-        raise AlgorithmNotSupported(
-            "algorithm must be the name of a supported algorithm, such as RS256", field="algorithm"
-        )
+        raise AlgorithmNotSupported("algorithm must be the name of a supported algorithm", field="algorithm")
     return algorithm
 
 
@@ -165,7 +162,11 @@ def find(name: str, key_type: KeyType, curve: Curve, size_bits: int, operation: 
         a for a in ALGORITHMS if operation in a.operations and _supports_key(a, key_type, curve, size_bits)
     )
     supported = ", ".join(a.name for a in matching) or "no algorithm"
-    key = _contract_kind(key_type, curve, size_bits)
+    key = contract_name(key_type)
+    if key_type is KeyType.EC:
+        key += f" {contract_name(curve)}"
+    else:
+        key += f" with size {_size(key_type, size_bits)}"
     text = f"the key is {key}: for {contract_name(operation)} it supports {supported}"
     if found:  # an unknown name is the caller's text, of any length
         text += f", not {name}"
@@ -182,13 +183,9 @@ def _supports_key(algorithm: Algorithm, key_type: KeyType, curve: Curve, size_bi
 
 def kind(key_type: KeyType, curve: Curve, size_bits: int) -> str:
     """Return a display name for a kind of key, such as "EC P-256" or "RSA-2048"."""
-    return with_azure_names(_contract_kind(key_type, curve, size_bits))
-
-
-def _contract_kind(key_type: KeyType, curve: Curve, size_bits: int) -> str:
     if key_type is KeyType.EC:
-        return f"{contract_name(key_type)} {contract_name(curve)}"
-    return f"{contract_name(key_type)}-{_size(key_type, size_bits)}"
+        return f"{key_type.azure_name} {curve.azure_name}"
+    return f"{key_type.azure_name}-{_size(key_type, size_bits)}"
 
 
 def _size(key_type: KeyType, size_bits: int) -> str:

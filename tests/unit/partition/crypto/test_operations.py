@@ -159,6 +159,20 @@ def test_find_accepts_what_fits_and_nothing_else() -> None:
             algorithms.find(unknown, KeyType.RSA, Curve.NONE, 2048, KeyOperation.SIGN)
 
 
+@pytest.mark.parametrize(
+    ("key", "name"),
+    [
+        ((KeyType.OCT, Curve.NONE, 256), "KEY_TYPE_OCT with size 256"),
+        ((KeyType.RSA, Curve.NONE, 2048), "KEY_TYPE_RSA with size 2048"),
+        ((KeyType.EC, Curve.P256, 256), "KEY_TYPE_EC CURVE_P256"),
+    ],
+)
+def test_grpc_error_has_only_real_enum_names(key: tuple[KeyType, Curve, int], name: str) -> None:
+    with pytest.raises(errors.AlgorithmNotSupported) as raised:
+        algorithms.find("ES384", *key, KeyOperation.SIGN)
+    assert raised.value.message.contract.startswith(f"the key is {name}: for KEY_OPERATION_SIGN ")
+
+
 def test_error_names_the_key_type_and_its_valid_options() -> None:
     """The error uses Azure's terms, so that the caller can correct the request."""
     with pytest.raises(
@@ -166,7 +180,8 @@ def test_error_names_the_key_type_and_its_valid_options() -> None:
     ):
         algorithms.find("RS256", KeyType.EC, Curve.P256, 256, KeyOperation.SIGN)
     with pytest.raises(
-        errors.AlgorithmNotSupported, match=r"oct-256: for wrapKey it supports A256KW, A256KWPAD, CKM_"
+        errors.AlgorithmNotSupported,
+        match=r"oct with size 256: for wrapKey it supports A256KW, A256KWPAD, CKM_",
     ):
         algorithms.find("A128KW", KeyType.OCT, Curve.NONE, 256, KeyOperation.WRAP_KEY)
     with pytest.raises(errors.AlgorithmNotSupported, match=r"for sign it supports ES256$"):
