@@ -27,7 +27,8 @@ _PORT_GROUPS: Final = [[first, first + 1, first + 2] for first in range(9000, 90
 _KEEP_POOLS: Final = "while sleep 30; ls -d /tmp/mhsm-reuse-*/* || ! flock -n /data true; do :; done"
 """Keeps that container running while it has a pool, or while a server holds a shared lock on /data."""
 _INHERITED: Final = re.compile(
-    r"MHSM_START_TIMEOUT|\w*JAVA_(TOOL_)?OPTIONS|(AZURE|ARM)_(SUBSCRIPTION_ID|KEYVAULT_URL|MANAGEDHSM_URL)"
+    r"MHSM_(START_TIMEOUT|DISABLE_HARDENING)"
+    r"|\w*JAVA_(TOOL_)?OPTIONS|(AZURE|ARM)_(SUBSCRIPTION_ID|KEYVAULT_URL|MANAGEDHSM_URL)"
     r"|(?i:(https?|all|no)_proxy)|MHSM_(GATEWAY_URL|OUTER_(NO_)?PROXY)"
 )
 """The variables that affect the pool's start, or the variables that it returns."""
