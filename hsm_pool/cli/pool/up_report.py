@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -12,6 +13,7 @@ from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.cli.pool import pool_start
 from hsm_pool.cli.security_domain.ceremony_progress import download_command
+from hsm_pool.client import node_settings
 from hsm_pool.client.connection import load_connection
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.limits import PARTITIONS
@@ -68,6 +70,7 @@ def report_started(
     from_outside = f"HTTPS_PROXY=http://{cloud.second_address or 'THIS-HOST'}:{cloud.proxy_port}"
     grpc_endpoint = f"{cloud.second_address or cloud_settings.LOOPBACK}:{cloud.grpc_port}"
     _warn_about_other_firmware(directory)
+    _warn_about_issuer_directories(directory)
     report(
         {
             "made": created,
@@ -115,6 +118,24 @@ def _warn_about_other_firmware(directory: Path) -> None:
                 f"warning: the pool in {pool} still runs firmware version {version}, which was not built "
                 f"from the installed mhsm {__version__}; to upgrade it, run mhsm firmware release, then "
                 "mhsm fabric patch",
+                err=True,
+            )
+
+
+def _warn_about_issuer_directories(directory: Path) -> None:
+    """Warn if the Landlock rule for an issuer's key set also covers the data directory.
+
+    The rule must allow the file's whole directory, or partitions could not read the file once it is replaced.
+    """
+    locations: set[str] = set()
+    for index in range(PARTITIONS):
+        with suppress(OSError, ValueError):  # another machine has the node, or its file is damaged
+            locations.update(issuer.keys for issuer in node_settings.partition(directory, index).issuers)
+    for location in sorted(locations):
+        if "://" not in location and directory.resolve().is_relative_to(Path(location).parent.resolve()):
+            echo(
+                f"warning: the partitions' sandboxes allow reading the directory of {location}, which "
+                "includes the pool's data; give that file its own directory (mhsm help hardening)",
                 err=True,
             )
 
