@@ -19,8 +19,9 @@ for host in contoso-vault.vault.azure.net contoso.managedhsm.azure.net; do
     for attempt in 1 2 3; do
         cosign sign-blob --key "$key" --use-signing-config=false --tlog-upload=false --bundle bundle.json release.txt
         verify --key cosign.pub release.txt
-        if verify --key "$key" release.txt; then break; fi
-        if [ "$attempt" = 3 ]; then exit 1; fi
+        if verify --key "$key" release.txt 2>&1 | tee verify.log >&2; then break; fi
+        # Another signature does not help if access was denied.
+        if [ "$attempt" = 3 ] || grep -q "RESPONSE 40[13]" verify.log; then exit 1; fi
         rm bundle.json
     done
     if verify --key "$key" other.txt 2>/dev/null; then

@@ -179,6 +179,27 @@ def test_an_example_fails_if_its_programs_succeed_without_doing_anything(
     assert (done.returncode, called.exists()) == (1, True), done.stderr
 
 
+@pytest.mark.parametrize(
+    ("error", "failures", "exit_code", "signatures"),
+    [("invalid signature", 2, 0, 4), ("invalid signature", 3, 1, 3), ("RESPONSE 403", 1, 1, 1)],
+)
+def test_the_cosign_example_retries_an_invalid_signature_but_not_a_denial(
+    tmp_path: Path, error: str, failures: int, exit_code: int, signatures: int
+) -> None:
+    log = tmp_path / "signatures"
+    body = f"""case "$*" in
+        sign-blob*) echo >>"{log}"; : >bundle.json ;;
+        *other.txt) exit 1 ;;
+        verify-blob*azurekms*) if [ "$(wc -l <"{log}")" -le {failures} ]; then echo {error} >&2; exit 1; fi ;;
+    esac"""
+    write_program(tmp_path / "bin/cosign", body)
+    variables = {"PATH": f"{tmp_path / 'bin'}:{os.defpath}", "TMPDIR": str(tmp_path)}
+    command = [ROOT / "examples/cosign/run.sh"]
+    done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=100, check=False)
+    assert (done.returncode, log.read_text().count("\n")) == (exit_code, signatures)
+    assert error in done.stderr
+
+
 def test_lint_proto_finds_changed_missing_and_extra_files(tmp_path: Path) -> None:
     for name in ("old/same.py", "new/same.py", "old/changed.pyi", "old/extra.py", "new/missing.py"):
         write_program(tmp_path / name, "")
