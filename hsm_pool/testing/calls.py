@@ -19,6 +19,7 @@ from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.common.audited_operations import TRAITS
 from hsm_pool.common.region import LINK_CLIENT
 from hsm_pool.errors import AvailabilityError
+from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX
 from mhsm.audit.v1 import audit_pb2
 
 __all__ = ["AuditedCall", "Calls"]
@@ -27,7 +28,6 @@ _WORD: Final = re.compile("[A-Z][a-z]*|[a-z]+")
 _OMITTED_PRINCIPALS: Final = ("", "client/administrator", f"client/{LINK_CLIENT}")
 """The pool itself, the client that the fixtures use, and the link between regions."""
 _PARTITION_DOWN: Final = (AvailabilityError, PoolUnreachable, CallIndefinite)
-_PAGE_RECORDS: Final = 1_000
 _RESTART_SECONDS: Final = 60.0
 _POLL_SECONDS: Final = 0.1
 
@@ -115,7 +115,7 @@ class Calls:
 
     def _read(self, pool: Pool, partition: int, start: int) -> Iterator[tuple[int, AuditRecord]]:
         request = audit_pb2.QueryRecordsRequest(
-            start_index=start, from_time=self._since, page_size=_PAGE_RECORDS
+            start_index=start, from_time=self._since, page_size=AUDIT_PAGE_RECORDS_MAX
         )
         deadline = real_clock.monotonic() + _RESTART_SECONDS
         while True:

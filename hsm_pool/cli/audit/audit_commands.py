@@ -46,14 +46,13 @@ from hsm_pool.client.outages import Outages
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit_record import TOKEN_PREFIX, AuditRecord
 from hsm_pool.errors import MHSMError
-from hsm_pool.limits import PARTITIONS
+from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX, PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Note
 from hsm_pool.partition.audit.files import parse_json
 from hsm_pool.partition.audit.verify import Report, Verifier
 from mhsm.audit.v1 import audit_pb2
 
 _POLL_SECONDS = 0.5
-_PAGE_RECORDS = 1000
 _PARTITIONS = range(PARTITIONS)
 _partition = partition_option(help="Read only this partition's log.")
 
@@ -494,7 +493,7 @@ def read_entries(pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest)
     After the last record, ``request.start_index`` is set to the end of the log, so that the caller can
     continue from there later.
     """
-    request.page_size = _PAGE_RECORDS
+    request.page_size = AUDIT_PAGE_RECORDS_MAX
     request.from_time = request.from_time or audit_calls.view_start(pool.connection)
     while True:
         page = pool.call(audit_calls.query_records(request), index)

@@ -165,6 +165,11 @@ def _serving(rows: list[dict[str, Any]]) -> list[int]:
     return [row["index"] for row in rows if row["state"] == _SERVING and row["fresh"]]
 
 
+def has_lost_all_leases(rows: list[dict[str, Any]]) -> bool:
+    """Return whether there are serving partitions, but none of them has a lease."""
+    return any(row["state"] == _SERVING for row in rows) and not _serving(rows)
+
+
 def ready_for_queries(rows: list[dict[str, Any]]) -> list[int]:
     """Return the indexes of the partitions that respond, except serving ones without a lease.
 
@@ -333,7 +338,9 @@ def next_steps(
 def _resume_commands(rows: list[dict[str, Any]]) -> list[str]:
     """Return a command for each paused process."""
     return [
-        f"mhsm kill {row['index']}{option} --signal CONT" for row in rows for _, _, option in _paused(row)
+        f"mhsm kill {row['index']}{process.kill_option} --signal CONT"
+        for row in rows
+        for process in _paused(row)
     ]
 
 
@@ -459,7 +466,7 @@ def _lines(row: dict[str, Any]) -> Iterator[str]:
 
 def outage_lines(rows: list[dict[str, Any]]) -> Iterator[str]:
     """Explain why a pool rejects all calls although the table shows its partitions as serving."""
-    if any(row["state"] == _SERVING for row in rows) and not _serving(rows):
+    if has_lost_all_leases(rows):
         yield "no partition has a lease, so calls fail: leases need two working store members"
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from hsm_pool.cli.pool.status_command import read_status_rows, ready_for_queries
+from hsm_pool.cli.pool.status_command import has_lost_all_leases, read_status_rows, ready_for_queries
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.attempts import common_name
 from hsm_pool.cli.security_domain.begin_ceremony_commands import require_no_ceremony
@@ -109,7 +109,7 @@ def _show(visit: Visit) -> Response:
     pool = visit.pool(ADMINISTRATOR, _POLL_SECONDS)
     rows = read_status_rows(pool, pool.connection)
     ready = ready_for_queries(rows)
-    if not ready and any(row["state"] == "SERVING" for row in rows):
+    if not ready and has_lost_all_leases(rows):
         raise NotFresh("no partition has a lease")
     found = ceremony_progress.active_ceremonies(pool, ready)
     if sum(isinstance(each, str) for each in found.values()) == len(ready):

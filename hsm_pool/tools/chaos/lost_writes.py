@@ -34,6 +34,7 @@ from hsm_pool.errors import (
     StateError,
     VaultNotFound,
 )
+from hsm_pool.limits import AUDIT_PAGE_RECORDS_MAX
 from hsm_pool.partition.core.access.roles import CRYPTO_AUDITOR
 from hsm_pool.tools.chaos.checkers.committed import Committed, State
 from hsm_pool.tools.chaos.gate import Gate
@@ -45,7 +46,6 @@ _PERIOD_SECONDS: Final = 0.2
 _CALL_SECONDS: Final = 5.0
 _ASSIGNMENTS_MAX: Final = 10
 _MISSING_MAX: Final = 10_000
-_PAGE_RECORDS: Final = 1_000
 _VAULT_READER: Final = "21090545-7ca7-4776-b22c-e363652d74d2"
 
 
@@ -210,7 +210,9 @@ class LostWrites:
     def _read_log(self, index: int, log: Committed) -> None:
         """Add the records that have not been read yet from a partition's audit log."""
         applied = self._client.partition_status(index).applied_sequence
-        request = audit_pb2.QueryRecordsRequest(start_index=self._next_record[index], page_size=_PAGE_RECORDS)
+        request = audit_pb2.QueryRecordsRequest(
+            start_index=self._next_record[index], page_size=AUDIT_PAGE_RECORDS_MAX
+        )
         while True:
             page = self._client.call(audit_calls.query_records(request), index)
             for record in page.records:
