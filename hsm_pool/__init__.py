@@ -4,7 +4,7 @@
 console/    The web console.
 cli/        The mhsm command.
 testing/    pytest fixtures for programs that use a Managed HSM.
-tools/      The demo, rehearsal, ceremony runner, chaos tests and firmware publishing.
+tools/      The demo, rehearsal, ceremony runner, chaos tests, sweeps and firmware publishing.
 seed/       Reads seed files and applies them as a client.
 node/       Provisioning, the supervisor and the node agent. Never sees the pool's keys or shares.
 identity/   The development token issuer and attestation authority, and backup transfer to storage.
@@ -22,6 +22,6 @@ Start reading at :mod:`hsm_pool.partition`.
 from hsm_pool.common import former_names
 
 __version__ = "1.2.0"
-"""The only definition of the version. Both pyproject.toml files and scripts/setup read this line."""
+"""The only definition of the version. All pyproject.toml files and scripts/setup read this line."""
 
 former_names.install()

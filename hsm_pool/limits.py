@@ -1,6 +1,7 @@
 """Limits that callers can observe or that several packages share, with their units and reasons.
 
-A limit that concerns only one module is defined in that module.
+A limit that concerns only one module is defined in that module. List each constant of this one in
+``tests/contract/documented_limits.py``, so that a test compares it with the manual.
 """
 
 from __future__ import annotations
@@ -870,9 +871,10 @@ POLICY_BODY_VALUES_MAX: Final = 10_000
 """Maximum number of fields and list items in a policy assignment or initiative."""
 
 START_SECONDS_DEFAULT: Final = 90
+"""How long ``mhsm up`` waits for a pool to become ready."""
 
 START_SECONDS_MAX: Final = 3600
-"""The longest such wait that a user may choose."""
+"""The longest start timeout that a user may choose."""
 
 REUSE_IDLE_SECONDS: Final = 15 * 60
 """How long a reusable pool keeps running after its last run."""

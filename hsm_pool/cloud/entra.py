@@ -55,6 +55,8 @@ class SignInHooks(Protocol):
 
 
 class Entra:
+    """Serves ``login.microsoftonline.com``. Thread-safe."""
+
     def __init__(self, principals: Principals, hooks: SignInHooks | None = None) -> None:
         self._principals = principals
         self._hooks = hooks

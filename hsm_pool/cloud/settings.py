@@ -156,4 +156,5 @@ def load(directory: Path) -> CloudSettings:
 
 
 def store(directory: Path, settings: CloudSettings) -> None:
+    """Save the settings. They take effect the next time that the pool starts."""
     write_atomically(directory / FILE, settings_module.dump(settings).encode())

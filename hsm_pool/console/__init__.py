@@ -4,6 +4,7 @@ It builds on the CLI's helpers. No other package imports it.
 
 - ``command``, ``app``: ``mhsm console``, and the web application with its routes.
 - ``sessions``, ``guard``: sign-in; the Host and Origin checks and the response headers.
+- ``connections``: closes idle browser connections at the limit.
 - ``clients``, ``processes``: the console's connections to the pool; the commands that it runs.
 - ``monitor``, ``timeline``, ``audit_feed``: the live data behind the overview and the request log.
 - ``own_reads``: recognizes the console's own reads, which the request log hides.

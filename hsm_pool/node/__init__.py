@@ -6,5 +6,6 @@
 - ``etcd/`` finds, installs and runs etcd.
 
 The entry points are ``supervisor`` (all processes of a machine), ``__main__`` (one node agent),
-``hosted_pool`` (a Managed HSM that Resource Manager created) and ``readiness`` (a probe).
+``hosted_pool`` (a Managed HSM that Resource Manager created), ``extension_pool`` (a second region),
+``link_process`` (the link between two regions) and ``readiness`` (a probe).
 """

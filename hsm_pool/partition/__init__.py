@@ -9,6 +9,7 @@
 Supporting packages:
 
 - ``ceremony/``: security domain ceremonies, and the short-lived child process that alone holds shares.
+- ``regions/``: the handover and the messages between two regions. ``core/regions/`` merges their changes.
 - ``crypto/`` and ``pki/``: key operations, X.509 certificates and PFX files.
 - ``attestation/``, ``firmware/`` and ``sandbox/``: code attestation, firmware images and process isolation.
 - ``self_test/``: the tests of every algorithm that a new firmware image must pass.

@@ -7,9 +7,9 @@
         assert secrets.set_secret("db-password", "hunter2").value == "hunter2"
 
 ``plugin`` has the options, hooks and fixtures. It calls ``session``, directly or through ``server``. No other
-module needs pytest. ``managed_hsm`` starts the pool, and ``vaults``, ``controls``, ``events`` and ``calls``
-define what the other fixtures return. ``findings`` summarizes the requests that Azure would have rejected,
-and ``access`` reports the roles that the tests need. ``container`` defines a Testcontainers class.
+module needs pytest. ``managed_hsm`` starts the pool, and ``vaults``, ``controls``, ``events``, ``calls`` and
+``regions`` define what the other fixtures return. ``findings`` summarizes the requests that Azure would have
+rejected, and ``access`` reports the roles that the tests need. ``container`` defines a Testcontainers class.
 ``in_container`` publishes a pool to the host for the option ``mhsm_image``.
 """
 

@@ -109,6 +109,7 @@ def all_vault_routes(services: Services) -> list[Route]:
 
 
 def all_routes(services: Services, hsm_name: str = "") -> list[Route]:
+    """Return the routes of the Managed HSM only, without those of vaults."""
     return [
         *KeyRoutes(services).routes(),
         *CryptoRoutes(services).routes(),

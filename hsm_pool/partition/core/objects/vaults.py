@@ -110,6 +110,7 @@ def role_removal(view: View, name: str) -> Changes:
 
 
 def all_vaults(view: View) -> list[VaultRecord]:
+    """Return all vaults, including soft-deleted ones, sorted by name."""
     records = [record for record in view.access_records() if isinstance(record, VaultRecord)]
     return sorted(records, key=lambda record: record.name)
 
