@@ -61,9 +61,7 @@ def machine(tmp_path, monkeypatch):
     """A machine whose working directory has the README's programs."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "app.py").write_text(documented_program("../README.md", "# Managed HSM pool simulator"))
-    (tmp_path / "sign.py").write_text(
-        documented_program("../README.md", "## gRPC, chaos tests and ceremonies")
-    )
+    (tmp_path / "sign.py").write_text(documented_program("../README.md", "## Call the partitions over gRPC"))
     with unprivileged_machine() as enter:
         machine = Machine([*enter, f"--wd={tmp_path}"], tmp_path)
         machine.variables["PATH"] = f"{Path(sys.executable).parent}:{machine.variables['PATH']}"
