@@ -337,11 +337,12 @@ def next_steps(
 
 def _resume_commands(rows: list[dict[str, Any]]) -> list[str]:
     """Return a command for each paused process."""
-    return [
-        f"mhsm kill {row['index']}{process.kill_option} --signal CONT"
-        for row in rows
-        for process in _paused(row)
-    ]
+    commands = []
+    for row in rows:
+        for process in _paused(row):
+            option = process.kill_option
+            commands.append(f"mhsm kill {row['index']}{option} --signal CONT")
+    return commands
 
 
 def _paused(row: dict[str, Any]) -> list[_Process]:
