@@ -117,6 +117,10 @@ def _pool_ports(directory: Path) -> set[int]:
     ):
         with suppress(NoConnection):
             ports |= _client_ports(load_connection(pool))
+    # An extension's connection file has no REST URL, and mhsm run reads the findings from each region's.
+    with suppress(OSError):
+        for hsm in routes.read(directory / routes.FILE).hsms.values():
+            ports |= {region.port for region in hsm.regions if region.port}
     return ports
 
 

@@ -68,6 +68,7 @@ def region_of_run(regions: ExtendedPool, *options: str) -> str:
     direct = ["--noproxy", "*"] if "--isolate" in options else []
     ended = run(regions, *options, "sh", "-c", PRINT_REGION, "sh", *direct)
     assert ended.returncode == 0, ended.stderr
+    assert "findings were not checked" not in ended.stderr
     return ended.stdout
 
 
