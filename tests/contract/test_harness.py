@@ -61,7 +61,7 @@ def test_only_an_assertion_of_the_test_catches_a_mutant(run, tmp_path):
         def test_teardown(broken_teardown): pass
         def test_crash(): undefined_name
         def test_assertion_of_the_harness(): mhsm("no-such-command")
-        @pytest.mark.timeout(0.01)
+        @pytest.mark.timeout(0.1, func_only=True)
         def test_timeout(): threading.Event().wait()
     """
     run({"test_failures.py": module})
