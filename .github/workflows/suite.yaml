@@ -31,8 +31,9 @@ jobs:
     timeout-minutes: ${{ inputs.tier == '' && 90 || 180 }}
     container:
       image: debian:bookworm
-      # The tests create namespaces, mount file systems and run a container engine.
-      options: --privileged --init
+      # The tests create namespaces, mount file systems and run a container engine. In a private cgroup namespace,
+      # the engine could not enable cgroup v2 controllers, because the job's processes would be in the top cgroup.
+      options: --privileged --init --cgroupns=host
     steps:
       - name: Let the tests' users without capabilities create user namespaces, which Ubuntu 24.04 restricts
         run: |

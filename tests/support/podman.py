@@ -4,6 +4,9 @@ Images are built on the machine's network, from the base images of ``scripts/set
 in .programs/container. Containers run in a separate engine that reads this cache. That engine has its own
 storage and its own network, mount and PID namespaces, so it cannot reach the machine's network, and all its
 processes end with it.
+
+The engine's storage is in .programs/container too, because Podman rejects overlayfs. In a CI job's container,
+/tmp is on overlayfs, but the checkout is a volume.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ from tests.support.running_pool import ROOT
 CACHE = ROOT / ".programs" / "container"
 COMMAND_SECONDS = 300
 _BUILD_SECONDS = 800
-_ON_DISK = "/tmp"  # noqa: S108 - TMPDIR may be a tmpfs, which overlay storage does not support on every kernel
+_SHORT_PATH = "/tmp"  # noqa: S108 - Podman limits the length of its paths, and TMPDIR may be long
 _BASE_IMAGES = {"debian:bookworm-slim": "debian.tar", "python:3.12-slim": "python.tar"}
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _BUILD_CA_FILE = "/run/build-ca.crt"
@@ -36,6 +39,8 @@ set -e
 ip link set lo up
 mount -t tmpfs none /run
 mount -t tmpfs none /var/lib/containers
+mkdir "$HOME/storage"
+mount --bind "$1" "$HOME/storage"
 echo ready
 read -r _
 """
@@ -80,7 +85,7 @@ def _configure(directory: Path, storage: Path, read_only_stores: list[str]) -> d
 
 def build(images: Mapping[str, tuple[Path, Path]]) -> None:
     """Build images into the cache. ``images`` maps each name to a Dockerfile and a build context."""
-    with tempfile.TemporaryDirectory(prefix="podman-", dir=_ON_DISK) as directory:
+    with tempfile.TemporaryDirectory(prefix="podman-", dir=_SHORT_PATH) as directory:
         variables = {name: value for name, value in os.environ.items() if name.lower().endswith("_proxy")}
         variables |= _configure(Path(directory), CACHE / "images", [])
 
@@ -175,10 +180,10 @@ class Engine:
 def running_engine(images: Mapping[str, tuple[Path, Path]]) -> Iterator[Engine]:
     """Build ``images`` as :func:`build` does, and start an engine that can run them."""
     assert all((CACHE / name).exists() for name in _BASE_IMAGES.values()), "run scripts/setup container"
-    # The directory's path must be short: Podman limits its length, and it contains sockets.
     with (
         (CACHE / "lock").open("w") as lock,
-        tempfile.TemporaryDirectory(prefix="podman-", dir=_ON_DISK) as name,
+        tempfile.TemporaryDirectory(prefix="podman-", dir=_SHORT_PATH) as name,
+        tempfile.TemporaryDirectory(prefix="storage-", dir=CACHE) as storage,
     ):
         fcntl.flock(lock, fcntl.LOCK_EX)  # another build would prune the images that this engine uses
         build(images)
@@ -188,7 +193,9 @@ def running_engine(images: Mapping[str, tuple[Path, Path]]) -> Iterator[Engine]:
         Path("/var/lib/containers").mkdir(exist_ok=True)
         unshare = ["unshare", "--net", "--mount", "--pid", "--mount-proc", "--kill-child"]
         with subprocess.Popen(  # the namespaces end when its standard input is closed
-            with_parent_death_signal([*unshare, "catatonit", "--", "sh", "-c", _NAMESPACE_SETUP]),
+            with_parent_death_signal(
+                [*unshare, "catatonit", "--", "sh", "-c", _NAMESPACE_SETUP, "sh", storage]
+            ),
             env=variables,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
