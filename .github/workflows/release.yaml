@@ -1,7 +1,5 @@
-# When a version tag is pushed, builds the source archive, the wheels and the site as artifacts of the run, and
-# publishes the container image for amd64 and arm64.
-# The repository variable REGISTRY names the registry's host; without it, nothing is published. GitHub's own registry
-# needs nothing else. Another one also needs the variable REGISTRY_USER and the secret REGISTRY_TOKEN.
+# When a version tag is pushed, builds and tests the distributions and the image, and attaches them to a release.
+# The uploads to PyPI and to an image registry are off until the owner enables them; see CONTRIBUTING.md.
 name: release
 on:
   push:
@@ -11,22 +9,22 @@ permissions:
 jobs:
   build:
     runs-on: ubuntu-24.04
-    timeout-minutes: 20
+    timeout-minutes: 30
+    container:
+      image: debian:bookworm
+      options: --privileged --init # the tests create namespaces
     steps:
+      - run: apt-get update && apt-get install --yes --no-install-recommends ca-certificates git
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - run: ./scripts/setup && ./scripts/setup docs
-      - name: Check that the tag equals the version
-        run: |
-          version=$(.venv/bin/hatchling version)
-          [ "$GITHUB_REF_NAME" = "v$version" ] || { echo "the tag must be v$version" >&2; exit 1; }
-      - name: Build the source archive, the wheel from that archive, and the wheels of the controller and pytest-mhsm
-        run: |
-          .venv/bin/hatchling build --target sdist
-          .venv/bin/pip wheel --no-deps --no-build-isolation --wheel-dir dist dist/*.tar.gz ./fabric_controller ./deploy/pytest-mhsm
+      - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
+      - run: ./scripts/release build "$GITHUB_REF_NAME"
+        env:
+          REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
+      - run: ./scripts/release test
       - name: Build the site
-        run: .programs/docs/bin/mkdocs build --strict
+        run: ./scripts/setup docs && .programs/docs/bin/mkdocs build --strict
       - uses: actions/upload-artifact@v7
         with:
           name: packages
@@ -54,16 +52,62 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - name: Build the image and run the Compose example
+      - run: ./scripts/release image
+      - name: Run the Compose example with that image
         working-directory: examples/container
         run: |
           MHSM_CLIENT_SECRET=$(openssl rand -hex 16)
           export MHSM_CLIENT_SECRET
-          docker compose build
-          [ "$(docker run --rm mhsm-pool-simulator mhsm --version)" = "mhsm, version ${GITHUB_REF_NAME#v}" ]
           docker compose run --rm app || { docker compose logs mhsm; exit 1; }
-  publish:
+      - uses: actions/upload-artifact@v7
+        with:
+          name: image-${{ runner.arch }}
+          path: dist/image
+          if-no-files-found: error
+  release:
     needs: [full, image]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          name: packages
+          path: dist
+      - uses: actions/download-artifact@v8
+        with:
+          pattern: image-*
+          merge-multiple: true
+          path: dist/image
+      - run: gh release create "$GITHUB_REF_NAME" dist/*/* --verify-tag --notes-file dist/notes.md --prerelease="$CANDIDATE"
+        env:
+          GH_TOKEN: ${{ github.token }}
+          GH_REPO: ${{ github.repository }}
+          CANDIDATE: ${{ contains(github.ref_name, 'rc') }}
+  pypi:
+    needs: release
+    if: vars.PUBLISH_TO_PYPI == 'true'
+    strategy:
+      fail-fast: false
+      matrix:
+        project: [mhsm-pool-simulator, mhsm-fabric-controller, pytest-mhsm]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    # PyPI accepts only one pending publisher for each combination of workflow and environment.
+    environment: pypi-${{ matrix.project }}
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          name: packages
+          path: dist
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          packages-dir: dist/${{ matrix.project }}
+  registry:
+    needs: release
     if: vars.REGISTRY != ''
     runs-on: ubuntu-24.04
     timeout-minutes: 60

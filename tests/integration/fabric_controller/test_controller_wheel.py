@@ -72,6 +72,7 @@ def alone(tmp_path_factory: pytest.TempPathFactory) -> Callable[..., subprocess.
         ignored = shutil.ignore_patterns("__pycache__")
         shutil.copytree(ROOT / name, source / name, symlinks=True, ignore=ignored)
     shutil.copy(ROOT / "hsm_pool/__init__.py", source / "hsm_pool")  # defines the version
+    shutil.copy(ROOT / "LICENSE", source)
     build = [*pip, "wheel", "--no-deps", "--no-index", "--no-build-isolation", "--wheel-dir", str(directory)]
     subprocess.run([*build, str(source / "fabric_controller")], check=True)
     (wheel,) = directory.glob("*.whl")

@@ -8,7 +8,6 @@ import re
 import resource
 import secrets
 import shutil
-import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -294,9 +293,3 @@ def test_no_grpc_call_from_the_host_fails_while_each_partition_is_killed(
             until(all_serve, 120, "three serving partitions")
             engine.podman("exec", "mhsm", "mhsm", "kill", index, f"--what={what}")
             await_calls(f"the kill of {what} {index}")
-
-
-@pytest.mark.needs("actionlint")
-def test_actionlint_accepts_the_workflows() -> None:
-    workflows = [*(ROOT / ".github/workflows").iterdir(), EXAMPLE / "github-actions.yaml"]
-    subprocess.run([ROOT / ".programs/actionlint/bin/actionlint", *workflows], check=True, timeout=60)

@@ -1,0 +1,12 @@
+name: push
+on:
+  push:
+    branches: ["**"]
+permissions:
+  contents: read
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+jobs:
+  gate:
+    uses: ./.github/workflows/suite.yaml
