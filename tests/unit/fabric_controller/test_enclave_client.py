@@ -457,7 +457,7 @@ def test_a_pool_with_one_partition_out(partitions: Partitions, tmp_path: Path) -
         code, message, suggested = ends("patch", "2", *option)
         assert (code, message) == (
             1,
-            "mhsm-fabric: partition 0 runs version 3, and firmware cannot be downgraded",
+            "mhsm-fabric: partition 0 runs version 3, and firmware cannot be downgraded by a patch",
         )
         code, message, suggested = ends("replace", "1", *option)
         assert ("still responds and is DRAINED" in message, code) == (True, 0 if option else 2)
