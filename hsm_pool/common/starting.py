@@ -21,7 +21,8 @@ def marked(directory: Path) -> Iterator[None]:
     marker = directory / _MARKER
     with suppress(OSError):  # a full disk is reported by the start itself
         marker.unlink(missing_ok=True)
-        marker.symlink_to(f"/proc/{os.getpid()}")
+        # Not the directory: pytest and other tools that follow links would enter its "cwd" and "root".
+        marker.symlink_to(f"/proc/{os.getpid()}/comm")
     try:
         yield
     finally:

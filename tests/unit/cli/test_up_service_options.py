@@ -73,6 +73,7 @@ def test_the_marker_of_a_killed_command_has_no_effect(
 ) -> None:
     with starting.marked(tmp_path):
         assert starting.is_marked(tmp_path)
+        assert not (tmp_path / "starting").is_dir(), "a search of the data directory would leave it"
     assert not starting.is_marked(tmp_path)
     monkeypatch.setattr(os, "getpid", lambda: 2**30)
     with starting.marked(tmp_path):
