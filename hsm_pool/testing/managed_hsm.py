@@ -168,12 +168,12 @@ class ManagedHSM:
         ``principal`` is a name as used in a seed file or with ``mhsm token --as``.
         """
         connection, rest = self.connection, self._rest
+        # In azure-identity 1.16, this class rejects connection_verify.
         return self._assertion_credential(
             rest.tenant_id,
             development_client.object_id(connection.pool_id, principal),
             lambda: tokens.development_token(connection, principal)["access_token"],
             authority=rest.authority,
-            connection_verify=rest.ca_file,
         )
 
     def vault(self, name: str) -> KeyVault:
@@ -256,7 +256,6 @@ class ProxiedManagedHSM(ManagedHSM):
             self._variables["AZURE_TENANT_ID"],
             issue()["client_id"],
             lambda: issue()["federated_token"],
-            connection_verify=self._sign_in_ca_file,
         )
 
     @cached_property
