@@ -97,6 +97,7 @@ def test_the_fixture_reports_a_signal_that_was_not_sent(pool, child):
     assert notes == ["chaos: SIGSTOP was not sent: partition 0 is not running"]
 
 
+@pytest.mark.needs("test")
 def test_a_failing_sync_counts_only_after_a_sync_has_failed(pool, child):
     fault = FAULTS["failing-sync"]
     if reason := fault.missing(pool):
