@@ -245,4 +245,7 @@ def main() -> None:
     except JournalDamaged as error:  # while the command ran
         fail(str(error), error.hint)
     except OSError as error:  # writing to standard output failed
+        if sys.stdout:
+            with contextlib.suppress(OSError):
+                sys.stdout.close()  # otherwise Python retries the write at exit, and exits with 120
         fail(error.strerror or str(error), "check the destination of standard output")

@@ -38,6 +38,7 @@ def ended(command: str, cwd: Path) -> subprocess.CompletedProcess[str]:
         check=False,
         cwd=cwd,
         stdin=subprocess.DEVNULL,
+        env=os.environ | {"PYTHONUNBUFFERED": ""},
     )
     assert "Traceback" not in completed.stderr, completed.stderr
     return completed

@@ -10,6 +10,7 @@ import json
 import os
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, NoReturn, TypeVar
 
 import click
@@ -79,8 +80,18 @@ def _escape_unencodable_output() -> None:
         sys.stdout.reconfigure(errors="backslashreplace")
 
 
+def _discard_unwritable_output() -> None:
+    """Keep Python from retrying a failed write at exit, which would change the exit code to 120."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        with suppress(OSError):
+            sys.stdout.close()
+
+
 def _show(error: click.ClickException) -> None:
     """Print an error as text or JSON. --json is read from sys.argv, because parsing may have failed."""
+    _discard_unwritable_output()
     if "--json" not in sys.argv[1:]:
         # Click reports a group without arguments as an error whose message is the help page.
         if not isinstance(error, getattr(click.exceptions, "NoArgsIsHelpError", ())):
