@@ -22,6 +22,7 @@ from hsm_pool.partition.core.model import (
     PoolRecord,
     Record,
     RecordName,
+    RegionRecord,
     RequestRecord,
     StagedRecord,
     journal_name,
@@ -229,8 +230,9 @@ class State:
             elif isinstance(either, JournalRecord):
                 journal[name] = either if record else None
         self._records = self._records.updated(changes)
-        self.has_region = self._records.get(REGION) is not None
-        """Whether the pool replicates to another region. Every REST request checks this."""
+        region = self._records.get(REGION)
+        self.region = region if isinstance(region, RegionRecord) else None
+        """None unless the pool replicates to another region. Cached, because every REST request reads it."""
         self._requests = self._requests.updated(requests)
         self._staged = self._staged.updated(staged)
         self._access_records = self._access_records.updated(access)

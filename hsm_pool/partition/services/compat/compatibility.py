@@ -30,7 +30,7 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.objects import vaults
 from hsm_pool.partition.core.objects.ids import ObjectId
-from hsm_pool.partition.core.regions import journal, recent
+from hsm_pool.partition.core.regions import recent
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.partition import Partition
@@ -239,7 +239,8 @@ class Compatibility:
         if serving is None:
             return
         state = serving.replica.snapshot.state
-        if not state.has_region or (region := journal.region_of(state)) is None:
+        region = state.region
+        if region is None:
             return
         now_ms = serving.now_ms()
         record = call.record
