@@ -51,6 +51,7 @@ class TurnTaking:
 
     def await_next_transaction(self) -> None:
         """Under contention, wait for the next transaction if that saves a renewal."""
+        # Each new transaction restarts the delay, so the total wait needs its own limit.
         self._wait(self._turns.confirmation_wait_seconds, TURN_SECONDS)
 
     def carries_confirmation(self) -> bool:
