@@ -15,6 +15,7 @@ import fcntl
 import json
 import os
 import resource
+import shutil
 import ssl
 import subprocess
 import tempfile
@@ -145,6 +146,15 @@ class Engine:
     def podman(self, *arguments: str | Path) -> str:
         """Run Podman, and return its standard output."""
         return self.run("podman", *arguments).stdout.strip()
+
+    def compose(
+        self, *arguments: str | Path, variables: Mapping[str, str] | None = None, check: bool = True
+    ) -> subprocess.CompletedProcess[str]:
+        """Run Compose. Its command ``run`` calls the program ``docker``, for which Podman stands in."""
+        with tempfile.TemporaryDirectory(dir=self._variables["HOME"]) as programs:
+            Path(programs, "docker").symlink_to(shutil.which("podman", path=_PATH))
+            variables = {"PATH": f"{programs}:{_PATH}", **(variables or {})}
+            return self.run("docker-compose", *arguments, variables=variables, check=check)
 
     def log(self, container: str) -> str:
         """Return a container's standard output and standard error."""

@@ -150,8 +150,8 @@ def test_a_failed_start_is_reported_in_a_few_lines(engine: Engine, option: str, 
 
 def test_the_compose_example_runs_and_keeps_its_data(engine: Engine) -> None:
     def compose(*arguments: str) -> str:
-        command = ("docker-compose", "--file", EXAMPLE / "compose.yaml", *arguments)
-        return engine.run(*command, variables={"MHSM_CLIENT_SECRET": SECRET}).stdout.strip()
+        command = ("--file", EXAMPLE / "compose.yaml", *arguments)
+        return engine.compose(*command, variables={"MHSM_CLIENT_SECRET": SECRET}).stdout.strip()
 
     with engine.health_checks():
         assert compose("run", "--rm", "-T", "app") == "hello, run 1"
@@ -173,11 +173,11 @@ def test_three_containers_form_one_pool(engine: Engine, tmp_path: Path) -> None:
     for directory in (tmp_path, tmp_path / "officers"):
         shutil.chown(directory, 10001)
     engine.podman("run", "--rm", f"--volume={tmp_path}:/deploy", IMAGE, *create)
-    compose = ("docker-compose", "--project-name=deploy", "--file", tmp_path / "compose.yaml")
-    engine.run(*compose, "up", "--detach")
+    project = ("--project-name=deploy", "--file", tmp_path / "compose.yaml")
+    engine.compose(*project, "up", "--detach")
     deadline = time.monotonic() + COMMAND_SECONDS
-    status = (*compose, "run", "--rm", "-T", "operator", "mhsm", "status")
-    while (shown := engine.run(*status, check=False)).stdout.count("provisioned") < 3:
+    status = (*project, "run", "--rm", "-T", "operator", "mhsm", "status")
+    while (shown := engine.compose(*status, check=False)).stdout.count("provisioned") < 3:
         assert time.monotonic() < deadline, shown.stdout + shown.stderr + engine.log("deploy_hsm-0_1")
     health = engine.run("podman", "exec", "deploy_hsm-0_1", *HEALTH, check=False)
     assert health.returncode == 1
