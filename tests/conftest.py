@@ -51,7 +51,8 @@ pytest_plugins = (
 )
 
 # No deadline: the benchmarks measure speed. No database: a run must not depend on earlier ones.
-hypothesis.settings.register_profile("untimed", deadline=None, database=None)
+# If the variable CI is set, derandomize defaults to True, and Hypothesis would ignore --seed.
+hypothesis.settings.register_profile("untimed", deadline=None, database=None, derandomize=False)
 hypothesis.settings.load_profile("untimed")
 
 
