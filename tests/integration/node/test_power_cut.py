@@ -24,7 +24,8 @@ from tests.support.running_pool import PoolAccess, mhsm, until
 
 pytestmark = [
     pytest.mark.pool,
-    pytest.mark.soak,
+    pytest.mark.slow,
+    pytest.mark.full,
     pytest.mark.skipif(bool(own_disk.why_unavailable()), reason=own_disk.why_unavailable()),
 ]
 
