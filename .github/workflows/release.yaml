@@ -1,9 +1,11 @@
 # When a version tag is pushed, builds and tests the distributions and the image, and attaches them to a release.
+# A manual run stops before the release, and publishes nothing.
 # The uploads to PyPI and to an image registry are off until the owner enables them; see CONTRIBUTING.md.
 name: release
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch:
 permissions:
   contents: read
 jobs:
@@ -19,8 +21,9 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - run: ./scripts/release build "$GITHUB_REF_NAME"
+      - run: ./scripts/release build ${TAG:+"$TAG"}
         env:
+          TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
           REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
       - run: ./scripts/release test
       - name: Build the site
@@ -44,6 +47,7 @@ jobs:
   image:
     needs: build
     strategy:
+      fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
@@ -66,6 +70,7 @@ jobs:
           if-no-files-found: error
   release:
     needs: [full, image]
+    if: github.event_name == 'push'
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:

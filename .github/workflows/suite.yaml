@@ -34,7 +34,13 @@ jobs:
       # The tests create namespaces, mount file systems and run a container engine. In a private cgroup namespace,
       # the engine could not enable cgroup v2 controllers, because the job's processes would be in the top cgroup.
       options: --privileged --init --cgroupns=host
+      volumes:
+        - /usr/local/lib/android:/unused/android
+        - /usr/share/dotnet:/unused/dotnet
     steps:
+      - if: inputs.tier == '--full'
+        name: Delete the runner's unused SDKs, because it guarantees only 14 GB of disk space
+        run: rm -rf /unused/*/*
       - name: Let the tests' users without capabilities create user namespaces, which Ubuntu 24.04 restricts
         run: |
           setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
