@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import ssl
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -17,6 +18,7 @@ from mhsm.payment.v1 import payment_pb2, payment_pb2_grpc
 __all__ = ["PaymentAdmin", "PaymentHost"]
 
 _FRAME_BYTES_MAX: Final = 0xFFFF
+_SHORT_ATTEMPT_SECONDS: Final = 2.0
 
 
 def payment_of(connection: Connection) -> PaymentConnection:
@@ -24,6 +26,25 @@ def payment_of(connection: Connection) -> PaymentConnection:
     if connection.payment is None:
         raise OperationNotPermitted("the pool has no Payment HSM: it was not started with mhsm up --payment")
     return connection.payment
+
+
+def _connect(endpoint: str, context: ssl.SSLContext, timeout_seconds: float) -> ssl.SSLSocket:
+    host, _, port = endpoint.rpartition(":")
+    with socket.create_connection((host, int(port)), timeout_seconds) as plain:
+        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        return context.wrap_socket(plain, server_hostname=host)
+
+
+def _connect_to_any(endpoint: str, context: ssl.SSLContext, timeout_seconds: float) -> ssl.SSLSocket:
+    """Connect to the shared port, and retry if the kernel assigns the connection to a paused partition.
+
+    Short attempts use up to half of the timeout. The last attempt gets the rest, for a slow machine.
+    """
+    short_attempts = int(timeout_seconds / 2 / _SHORT_ATTEMPT_SECONDS)
+    for _ in range(short_attempts):
+        with suppress(TimeoutError):
+            return _connect(endpoint, context, _SHORT_ATTEMPT_SECONDS)
+    return _connect(endpoint, context, timeout_seconds - short_attempts * _SHORT_ATTEMPT_SECONDS)
 
 
 class PaymentHost:
@@ -58,12 +79,11 @@ class PaymentHost:
             raise NoClient(f"the pool has no client {client or files[0].stem}")
         context = ssl.create_default_context(cafile=payment.ca_file)
         context.load_cert_chain(*files)
-        host, _, port = (payment.endpoint if partition is None else payment.endpoints[partition]).rpartition(
-            ":"
-        )
-        with socket.create_connection((host, int(port)), timeout_seconds) as plain:
-            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            self._socket = context.wrap_socket(plain, server_hostname=host)
+        if partition is None:
+            self._socket = _connect_to_any(payment.endpoint, context, timeout_seconds)
+        else:
+            self._socket = _connect(payment.endpoints[partition], context, timeout_seconds)
+        self._socket.settimeout(timeout_seconds)
         self._reader = self._socket.makefile("rb")
         self._header = b"0" * payment.header_bytes
 

@@ -307,6 +307,16 @@ def test_a_killed_partition_costs_its_hosts_only_the_requests_in_flight(pool, hs
     pool.await_states(["SERVING"] * 3)
 
 
+def test_a_host_connects_while_a_partition_is_paused(pool, monkeypatch):
+    """The kernel assigns one in three connections on the shared port to the paused partition."""
+    monkeypatch.setattr("hsm_pool.client.payment._SHORT_ATTEMPT_SECONDS", 0.2)
+    with pool.paused(1, "partition"):
+        for _ in range(20):
+            with PaymentHost(pool.connection, timeout_seconds=20) as host:
+                assert host.command(b"NC").startswith(b"ND")
+    pool.await_states(["SERVING"] * 3)
+
+
 def reconnect(pool):
     with contextlib.suppress(OSError):
         return PaymentHost(pool.connection)
