@@ -61,6 +61,10 @@ PLANS = {
         every_seconds=1,
         seed=2,
     ),
+    # A stale read needs a pause that outlasts a lease and a client's timeout. This seed begins with four.
+    "long-pauses": Plan(
+        ("changes",), ("pause-partition", "pause-node"), seconds=25, every_seconds=1, seed=3016
+    ),
     "operators": Plan(
         ("writes", "rest", "backups", "ceremonies", "roll-outs"),
         ("kill-controller", "pause-controller", "kill-issuer", "kill-partition", "failing-writes"),

@@ -26,7 +26,7 @@ MUTANTS: tuple[Mutant, ...] = (
     _seen_by_chaos("key name lookup is case-sensitive", _KILLS),
     _seen_by_chaos("a cached decision is reused after its key has changed", _KILLS),
     _seen_by_chaos("a write is acknowledged before all partitions have applied it", _PAUSES),
-    _seen_by_chaos("a partition's lease never expires", _PAUSES),
+    _seen_by_chaos("a partition's lease never expires", f"{_RUN}[long-pauses]"),
     Mutant(
         "chaos detects that a retried request is executed twice",
         "G1",
