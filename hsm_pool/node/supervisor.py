@@ -63,7 +63,7 @@ from hsm_pool.node.supervision.processes import (
     next_wait_seconds,
     rotate_log_if_full,
 )
-from hsm_pool.node.supervision.sandbox import NoSandbox, wrap_in_sandbox
+from hsm_pool.node.supervision.sandbox import NoSandbox, await_sandbox, wrap_in_sandbox
 from hsm_pool.node.supervision.shared_port import CHECK_SECONDS, SharedPort
 from hsm_pool.node.supervision.start_order import StartOrder
 from hsm_pool.node.supervision.users import NotSeparated, Users
@@ -440,11 +440,14 @@ class Supervisor:
             _log.warning("a path is not accessible to other users", name=child.name, path=str(error))
 
     def _follow(self, child: Child) -> None:
-        if child.process and child.process.stdout:
-            os.set_blocking(child.process.stdout.fileno(), False)
-            self._selector.register(child.process.stdout, selectors.EVENT_READ, data=child)
-        elif child is self._controller and child.process:
-            self._controller_process_id = child.process.pid
+        if child.process is None:
+            return
+        output = child.process.stdout
+        if child is self._controller:
+            self._controller_process_id = await_sandbox(output.fileno()) if output else child.process.pid
+        elif output:
+            os.set_blocking(output.fileno(), False)
+            self._selector.register(output, selectors.EVENT_READ, data=child)
 
     def _forget(self, child: Child) -> None:
         if child.process and child.process.stdout:
@@ -460,7 +463,7 @@ class Supervisor:
             self._reports[index] = self._reports[index]._replace(process_ids={})
 
     def _read(self, descriptor: int, child: Child) -> bool:
-        """Read the process ids that a node agent or the fabric controller's sandbox has printed.
+        """Read the process ids that a node agent has printed.
 
         Return whether a new report arrived, which means that the process ids may have changed.
         """
@@ -471,8 +474,6 @@ class Supervisor:
         if not data:
             self._selector.unregister(descriptor)
             return False
-        if child is self._controller:
-            return self._read_sandbox(descriptor, data)
         index = self._agents.index(child)
         *lines, rest = (self._buffers.get(descriptor, b"") + data).split(b"\n")
         self._buffers[descriptor] = rest[-_LINE_BYTES_MAX:]
@@ -483,17 +484,6 @@ class Supervisor:
                 # The agent runs as another user; its output must not be able to crash the supervisor.
                 _log.warning("invalid output from node agent", name=child.name, reason=str(error))
         return bool(lines)
-
-    def _read_sandbox(self, descriptor: int, data: bytes) -> bool:
-        """Parse the sandboxed controller's process id, as seen from the host, from bubblewrap's output."""
-        output = (self._buffers.get(descriptor, b"") + data)[-_LINE_BYTES_MAX:]
-        self._buffers[descriptor] = output
-        try:
-            process_id = json.loads(output)["child-pid"]
-        except (ValueError, KeyError, TypeError):  # the output is still incomplete
-            return False
-        self._controller_process_id = process_id if isinstance(process_id, int) else None
-        return True
 
     def _token_issuer(self, tokens: TokenSettings | None) -> dict[str, Any] | None:
         if tokens is None:

@@ -10,10 +10,13 @@ Source: bwrap(1).
 from __future__ import annotations
 
 import importlib.util
+import json
 import os
+import selectors
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -38,7 +41,8 @@ for directory in importlib.util.find_spec("grpc").submodule_search_locations:
         ctypes.CDLL(f"{directory}/{library}")
 """
 """Checks that the controller's code and gRPC's native libraries load. Importing gRPC takes much longer."""
-_TRIAL_SECONDS = 20.0
+_START_SECONDS = 20.0
+_INFO_BYTES_MAX = 4096
 _REDIRECT_INFO = 'exec "$@" 3>&1 4>&1 1>&2'
 """Moves the pipe on standard output to descriptors 3 and 4, and sends the controller's output to its log."""
 _IF_PARENT_LIVES = 'echo >&4 && exec "$@" 4>&-'
@@ -56,8 +60,7 @@ class NoSandbox(Exception):
 def wrap_in_sandbox(command: Sequence[str], data_directory: Path, run_as: RunAs | None) -> list[str]:
     """Return a command line that runs ``command`` in a bubblewrap sandbox.
 
-    Standard output must be a pipe that the caller keeps open. Bubblewrap prints a JSON object with the field
-    "child-pid" to it.
+    Standard output must be a pipe that the caller passes to :func:`await_sandbox` and keeps open.
 
     Raises:
         NoSandbox: bubblewrap is not installed or does not work on this machine.
@@ -69,6 +72,28 @@ def wrap_in_sandbox(command: Sequence[str], data_directory: Path, run_as: RunAs 
     _probe([*prefix, "--", sys.executable, "-c", _TRIAL], run_as)
     inner = ["/bin/sh", "-c", _IF_PARENT_LIVES, "sh", *command]
     return ["/bin/sh", "-c", _REDIRECT_INFO, "sh", *prefix, "--info-fd", "3", "--", *inner]
+
+
+def await_sandbox(pipe: int) -> int | None:
+    """Wait until a sandbox is set up, and return its command's process id, or None if there is none.
+
+    Do not kill bubblewrap before this returns. Its child would survive, and either block forever or run the
+    command.
+    """
+    output = b""
+    deadline = time.monotonic() + _START_SECONDS
+    with selectors.DefaultSelector() as selector:
+        selector.register(pipe, selectors.EVENT_READ)
+        # Bubblewrap prints a JSON object and a newline. _IF_PARENT_LIVES then adds an empty line.
+        while not output.endswith(b"\n\n") and selector.select(deadline - time.monotonic()):
+            data = os.read(pipe, _INFO_BYTES_MAX - len(output))
+            if not data:
+                break
+            output += data
+    try:
+        return int(json.loads(output)["child-pid"])
+    except (ValueError, KeyError):
+        return None
 
 
 def _options(data_directory: Path) -> list[str]:
@@ -106,7 +131,7 @@ def _probe(command: Sequence[str], run_as: RunAs | None) -> None:
             capture_output=True,
             env=minimal_environment(),
             cwd="/",
-            timeout=_TRIAL_SECONDS,
+            timeout=_START_SECONDS,
             check=False,
         )
     except subprocess.TimeoutExpired:

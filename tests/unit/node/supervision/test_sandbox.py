@@ -1,6 +1,5 @@
 """The controller's bubblewrap sandbox: what it can read, and when its command does not start."""
 
-import json
 import os
 import subprocess
 from pathlib import Path
@@ -9,17 +8,36 @@ import pytest
 
 import fabric_controller
 from hsm_pool.node.supervision import sandbox
-from hsm_pool.node.supervision.sandbox import wrap_in_sandbox
+from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.node.supervision.sandbox import await_sandbox, wrap_in_sandbox
 from tests.support.kernel import needs_bubblewrap
+from tests.support.running_pool import until
 
 pytestmark = [pytest.mark.needs("test"), needs_bubblewrap]
 
 
 def test_the_command_runs_and_its_process_id_is_reported(tmp_path):
     command = wrap_in_sandbox(["touch", str(tmp_path / "ran")], tmp_path, None)
-    completed = subprocess.run(command, capture_output=True, check=True, timeout=60)
-    assert json.loads(completed.stdout)["child-pid"] > 1
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        assert await_sandbox(process.stdout.fileno()) > 1
+        assert process.wait(60) == 0
     assert (tmp_path / "ran").exists()
+
+
+def test_a_sandbox_that_fails_to_start_reports_no_process(tmp_path):
+    command = wrap_in_sandbox(["true"], tmp_path, None)
+    command.insert(command.index("--info-fd"), "--no-such-option")
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        assert await_sandbox(process.stdout.fileno()) is None
+
+
+def test_no_process_survives_if_bubblewrap_is_killed_right_after_the_start(tmp_path):
+    command = wrap_in_sandbox(["sleep", "300"], tmp_path, None)
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        process_id = await_sandbox(process.stdout.fileno())
+        assert is_running(process_id)
+        process.kill()
+        until(lambda: not is_running(process_id), 5, "the sandboxed command exits")
 
 
 def test_linked_modules_are_readable_but_the_rest_of_their_package_is_not(tmp_path, monkeypatch):

@@ -80,21 +80,21 @@ def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_pat
         def stopping(self) -> bool:
             return next(rounds)
 
-    child = Child("fabric-controller", ["true"], None, (60.0, 60.0), start_at=None)
+    child = Child("node-agent-0", ["true"], None, (60.0, 60.0), start_at=None)
     with (tmp_path / "said").open("wb+") as output:
         child.process = SimpleNamespace(pid=4711, stdout=output, poll=lambda: next(looks))  # type: ignore[assignment]
         supervisor = Supervisor.__new__(Supervisor)
         supervisor.__dict__ |= {
             "_directory": tmp_path,
             "_directory_status": tmp_path.stat(),
-            "_agents": [],
+            "_agents": [child],
+            "_reports": [parse_agent_report(line())],
             "_cloud_process": [],
             "_cloud": None,
             "_region_stopped": False,
             "_key_fetcher": [],
-            "_controller": child,
-            "_controller_process_id": 4711,
-            "_buffers": {output.fileno(): b'{"child-pid": 4711}'},
+            "_controller": None,
+            "_buffers": {output.fileno(): line()[:20]},
             "_shared_port": None,
             "_start_order": StartOrder(),
             "_signals": Signals(),
@@ -104,7 +104,7 @@ def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_pat
         supervisor.run()
     os.close(writer)
     assert child.process is None
-    assert (supervisor._controller_process_id, supervisor._buffers) == (None, {})
+    assert (supervisor._reports[0].process_ids, supervisor._buffers) == ({}, {})
 
 
 def test_a_delayed_controller_is_due_after_the_signal_and_only_once() -> None:
