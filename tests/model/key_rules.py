@@ -127,6 +127,11 @@ class KeyRules(Scenario):
             assert modelled.version_id not in self.types
             self.record_version(response, is_ec=is_ec)
 
+    def is_ec(self, key: str, version_id: str) -> bool:
+        """Return whether a version, or the newest for "", is an EC key. A missing one counts as EC."""
+        chosen = version_id or next(reversed(self.reference.active.get(key, {"": None})))
+        return self.types.get(chosen, True)
+
     def record_version(self, response: keys_pb2.Key, *, is_ec: bool) -> None:
         version_id = response.name.rpartition("/")[2]
         self.types[version_id] = is_ec
@@ -169,8 +174,7 @@ class KeyRules(Scenario):
             "release": release,
         }
         if operations:
-            newest = version_id or next(reversed(self.reference.active.get(key, {"": None})))
-            allowed = EC_OPERATIONS if self.types.get(newest, True) else OCT_OPERATIONS
+            allowed = EC_OPERATIONS if self.is_ec(key, version_id) else OCT_OPERATIONS
             given["operations"] = data.draw(st.frozensets(st.sampled_from(sorted(allowed)), min_size=1))
         changes = {name: value for name, value in given.items() if value is not None}
         attributes = calls.attributes(
@@ -286,12 +290,13 @@ class KeyRules(Scenario):
         """Use a version on one partition, then run the inverse operation on another if that is allowed."""
         version_id = self.version_id(key, position)
         name, now_ms = self.name(key, version_id), self.now_ms()
+        is_ec = self.is_ec(key, version_id)
         response, used = self.compare(
             who,
             partition,
             METHOD_OF_OPERATION[operation],
             key,
-            lambda client: operate(client, name, operation, b""),
+            lambda client: operate(client, name, operation, b"", is_ec=is_ec),
             lambda _: self.reference.use(key, operation, now_ms, version_id),
         )
         inverse = {"SIGN": "VERIFY", "ENCRYPT": "DECRYPT", "WRAP_KEY": "UNWRAP_KEY"}.get(operation)
@@ -302,7 +307,7 @@ class KeyRules(Scenario):
                 other,
                 METHOD_OF_OPERATION[inverse],
                 key,
-                lambda client: operate(client, versioned, inverse, response),
+                lambda client: operate(client, versioned, inverse, response, is_ec=is_ec),
                 lambda _: self.reference.use(key, inverse, now_ms, used.version_id),
             )
             assert taken in {None, True}

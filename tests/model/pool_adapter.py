@@ -61,14 +61,15 @@ class WrongVerdict(Exception):
     """The pool accepted data that the key did not produce, or rejected data that it did."""
 
 
-def operate(client: Pool, name: str, operation: str, produced: Any) -> Any:
+def operate(client: Pool, name: str, operation: str, produced: Any, *, is_ec: bool) -> Any:
     """Run an operation. If ``produced`` is empty, an inverse operation is expected to fail."""
+    signature_algorithm = "ES256" if is_ec else "HS256"
     match operation:
         case "SIGN":
-            return client.sign(name, "ES256", DIGEST)
+            return client.sign(name, signature_algorithm, DIGEST)
         case "VERIFY":
             return _check_verdict(
-                client.verify_batch(name, "ES256", [(DIGEST, produced)]) == [True], produced
+                client.verify_batch(name, signature_algorithm, [(DIGEST, produced)]) == [True], produced
             )
         case "ENCRYPT":
             return client.encrypt(name, "A256GCM", DIGEST, b"data")

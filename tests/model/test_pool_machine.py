@@ -56,6 +56,8 @@ class PoolMachine(KeyRules, RoleRules):
         # A scenario may omit any rule (swarm testing); without keys and roles it would test little.
         for key, is_ec, tags in (("a", True, {"n": "1"}), ("a", False, {"n": "2"}), ("b", True, {})):
             self.create_version("application", 0, key, tags, is_ec=is_ec, release=ReleaseRule(1))
+        for key in ("a", "b"):
+            self.use("application", 1, 2, key, 0, "SIGN")
         self.define("administrator", 0, 0, ALLOWED["Crypto User"], EXCLUDED)
         self.assign("administrator", 1, "ann", self.custom[0], scope)
 
