@@ -18,6 +18,7 @@ from typing import Final
 
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client.connection import NoConnection, default_data_directory, load_running
+from hsm_pool.client.shared_rest_port import SharedPortConnection
 
 DEPLOYED: Final = Path("/var/lib/mhsm/pool")
 """The path at which deploy/compose.yaml and deploy/kubernetes.yaml mount one machine's data directory."""
@@ -103,7 +104,7 @@ def problem() -> str:
         rest = load_running(directory).rest
         if rest is None:
             return _partition_problems(directory)
-        connection = http.client.HTTPSConnection(
+        connection = SharedPortConnection(
             rest.url.removeprefix("https://"),
             timeout=_TIMEOUT_SECONDS,
             context=ssl.create_default_context(cafile=rest.ca_file),

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from hsm_pool.cli.common.suggestions import firewall_hints, print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo
-from hsm_pool.client import region_files, tokens
+from hsm_pool.client import region_files, shared_rest_port, tokens
 from hsm_pool.client.compat_summary import (
     POLICY_GAP,
     Finding,
@@ -34,7 +34,7 @@ from hsm_pool.client.compat_summary import (
 from hsm_pool.client.connection import Connection, NoClient, NoConnection
 from hsm_pool.cloud import routes
 from hsm_pool.cloud.settings import hosted_directory
-from hsm_pool.common import issuer_server, timestamps
+from hsm_pool.common import timestamps
 from hsm_pool.common.compat_rules import (
     BACKUP_OUTSIDE_STORE,
     EXCLUDED_REGION,
@@ -105,7 +105,7 @@ def _fetch_report(connection: Connection, url: str) -> dict[str, Any]:
     assert connection.rest
     token = tokens.development_token(connection, "administrator")["access_token"]
     request = urllib.request.Request(url, headers={"Authorization": f"Bearer {token}"})  # noqa: S310 - https
-    opener = issuer_server.opener(connection.rest.ca_file)
+    opener = shared_rest_port.opener(connection.rest.ca_file)
     for _ in range(_FINDINGS_ATTEMPTS_MAX):
         with opener.open(request, timeout=_FINDINGS_TIMEOUT_SECONDS) as response:
             report: dict[str, Any] = json.loads(response.read(_FINDINGS_BYTES_MAX))

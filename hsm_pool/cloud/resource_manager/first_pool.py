@@ -20,6 +20,7 @@ from typing import Final
 from urllib.parse import urlencode, urlsplit
 
 from hsm_pool import limits
+from hsm_pool.client.shared_rest_port import SharedPortConnection, retry_after_reset
 from hsm_pool.cloud.documents import Document, expected_reset
 from hsm_pool.cloud.messages import ApiError, Request, Response
 from hsm_pool.cloud.principals import Caller
@@ -80,7 +81,7 @@ class FirstPool:
     def forward(self, request: Request) -> Response:
         """Send a request once, with the caller's token. Raise ApiError if the pool does not respond."""
         connect = partial(
-            http.client.HTTPSConnection, self._authority, timeout=self._timeout_seconds, context=self._context
+            SharedPortConnection, self._authority, timeout=self._timeout_seconds, context=self._context
         )
         reset_id = None if request.method in {"GET", "HEAD"} else expected_reset()
         if connections := _CONNECTIONS.get():
@@ -137,6 +138,9 @@ class LoopbackConnection(http.client.HTTPConnection):
 
     def connect(self) -> None:
         """Connect to the loopback address, without resolving the host name."""
+        retry_after_reset(self._connect_once)
+
+    def _connect_once(self) -> None:
         context = ssl.create_default_context(cafile=self._ca_file)
         self.sock = socket.create_connection(("127.0.0.1", self.port), self.timeout)
         self.sock = context.wrap_socket(self.sock, server_hostname=self.host)

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import base64
 import json
-import ssl
 import urllib.error
 import urllib.request
 import uuid
 from contextlib import suppress
 from typing import Any, Final
 
-from hsm_pool.client import tokens
+from hsm_pool.client import shared_rest_port, tokens
 from hsm_pool.client.connection import Connection
 from hsm_pool.partition.core.access.roles import EKM_ADMINISTRATOR
 from hsm_pool.tools.external_key_manager.server import ExternalKeyManager
@@ -40,10 +39,7 @@ class PoolSide:
             "Authorization": f"Bearer {issued['access_token']}",
             "Content-Type": "application/json",
         }
-        context = ssl.create_default_context(cafile=connection.rest.ca_file)
-        self._opener = urllib.request.build_opener(
-            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
-        )
+        self._opener = shared_rest_port.opener(connection.rest.ca_file)
         self._assign_role(issued["oid"])
 
     def _assign_role(self, principal_id: str) -> None:

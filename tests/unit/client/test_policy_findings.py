@@ -34,7 +34,7 @@ def connection(tmp_path):
 def opener(monkeypatch):
     opener = Mock()
     monkeypatch.setattr(run_report.tokens, "development_token", lambda *_: {"access_token": ""})
-    monkeypatch.setattr(run_report.issuer_server, "opener", lambda _: opener)
+    monkeypatch.setattr(run_report.shared_rest_port, "opener", lambda _: opener)
     return opener
 
 
