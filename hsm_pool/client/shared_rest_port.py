@@ -35,5 +35,9 @@ class _Handler(urllib.request.HTTPSHandler):
 
 
 def opener(ca_file: str) -> urllib.request.OpenerDirector:
-    """Build a URL opener that uses a :class:`SharedPortConnection` and no proxy."""
-    return urllib.request.build_opener(urllib.request.ProxyHandler({}), _Handler(ca_file))
+    """Build a URL opener that uses a :class:`SharedPortConnection`, without proxies or redirects."""
+    director = urllib.request.OpenerDirector()
+    director.add_handler(_Handler(ca_file))
+    director.add_handler(urllib.request.HTTPErrorProcessor())
+    director.add_handler(urllib.request.HTTPDefaultErrorHandler())
+    return director

@@ -5,6 +5,7 @@ import ssl
 import struct
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from urllib.error import HTTPError
 
 import pytest
 
@@ -18,7 +19,8 @@ REQUEST = Request("GET", "/", {}, b"")
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        self.send_response(204)
+        self.send_response(302 if self.path == "/moved" else 204)
+        self.send_header("Location", "/")
         self.end_headers()
 
 
@@ -77,3 +79,9 @@ def test_one_reset_is_retried_but_a_second_is_not(server, send):
     with pytest.raises((OSError, ApiError)):
         send(server)
     assert server.resets == 1
+
+
+def test_a_redirect_is_not_followed(server):
+    with pytest.raises(HTTPError, match="302") as raised:
+        shared_rest_port.opener(server.ca_file).open(f"{server.url}/moved", timeout=60)
+    raised.value.close()
