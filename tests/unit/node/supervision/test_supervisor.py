@@ -107,6 +107,14 @@ def test_partial_output_of_a_child_that_exits_between_polls_is_discarded(tmp_pat
     assert (supervisor._reports[0].process_ids, supervisor._buffers) == ({}, {})
 
 
+def test_the_process_id_of_a_controller_that_has_exited_is_cleared() -> None:
+    supervisor = Supervisor.__new__(Supervisor)
+    supervisor._controller = Child("fabric-controller", ["true"], None, (60.0, 60.0))
+    supervisor._controller_process_id = 4711
+    supervisor._forget(supervisor._controller)
+    assert supervisor._controller_process_id is None
+
+
 def test_a_delayed_controller_is_due_after_the_signal_and_only_once() -> None:
     supervisor = Supervisor.__new__(Supervisor)
     controller = supervisor._controller = Child("fabric-controller", ["true"], None, (60.0, 60.0))
