@@ -98,7 +98,9 @@ __all__ = [
     "VaultExists",
     "VaultNotFound",
     "VaultReadOnly",
+    "VersionUnreadable",
     "VersionsDiffer",
+    "WriteNotVerified",
 ]
 
 DOMAIN = "mhsm"
@@ -273,6 +275,13 @@ class VersionsDiffer(StateError):
     """A partition runs an older version that does not support the request. Upgrade it first."""
 
     reason = "VERSIONS_DIFFER"
+
+
+class VersionUnreadable(StateError):
+    """Faulty firmware stored this version of a key, secret or certificate in a form that cannot be read."""
+
+    code = "DATA_LOSS"
+    reason = "VERSION_UNREADABLE"
 
 
 class NotTestingPool(StateError):
@@ -526,7 +535,7 @@ class PartitionDrained(AvailabilityError):
 
 
 class PartitionQuarantined(AvailabilityError):
-    """The partition detected tampering with its etcd data and stopped serving."""
+    """The partition stopped serving, because it detected tampering or faulty firmware."""
 
     reason = "PARTITION_QUARANTINED"
 
@@ -541,6 +550,18 @@ class StoreUnavailable(AvailabilityError):
     """No etcd member could be reached, so nothing was written."""
 
     reason = "STORE_UNAVAILABLE"
+
+
+class WriteNotVerified(AvailabilityError):
+    """The partition encoded a write incorrectly, so nothing was stored. Another partition may succeed."""
+
+    reason = "WRITE_NOT_VERIFIED"
+
+    @classmethod
+    def of(cls, part: str) -> Self:
+        return cls(
+            f"this partition's code is faulty: {part} did not read back as written; nothing was stored"
+        )
 
 
 class CourierUnavailable(AvailabilityError):

@@ -44,7 +44,14 @@ def new_replica(keys: PoolKeys, index: int, incarnation: int, **arguments: Any) 
 
 
 def new_committer(store: Any, replica: Replica, confirmation: Any = dict) -> Committer:
-    return Committer(store, replica, confirmation=confirmation, update_policy=ignore, on_violation=ignore)
+    return Committer(
+        store,
+        replica,
+        confirmation=confirmation,
+        update_policy=ignore,
+        on_violation=ignore,
+        on_faulty_write=ignore,
+    )
 
 
 def publish(replica: Replica, **fields: Any) -> None:

@@ -162,6 +162,10 @@ class Partition:
     def quarantine(self, reason: str) -> None:
         self.lifecycle.quarantine(reason)
 
+    def on_faulty_write(self, reason: str) -> None:
+        """Handle a write that did not read back as written. Several threads may report the same write."""
+        self.quarantine(reason)
+
     def noted_checkpoints(self) -> list[str]:
         """Return the audit log checkpoints committed to the store, as seen by this partition's replica."""
         found = (self.noted_checkpoint(index) for index in range(self.settings.partition_count))
@@ -201,6 +205,7 @@ class Partition:
             has_other_region=self.has_other_region,
             on_violation=self.on_violation,
             on_tampered=self.quarantine,
+            on_faulty_write=self.on_faulty_write,
             on_header=self._publish_header,
             on_loaded=self._check_firmware_floor,
             hold_epoch=self.key_search.hold_epoch,

@@ -55,6 +55,7 @@ class Serving:
         has_other_region: Callable[[], bool],
         on_violation: Callable[[Operation, Violation], None],
         on_tampered: Callable[[str], None],
+        on_faulty_write: Callable[[str], None],
         on_header: Callable[[bytes], None],
         on_loaded: Callable[[PoolRecord], None],
         hold_epoch: Callable[[int], bool],
@@ -81,6 +82,7 @@ class Serving:
             confirmation=confirmations.for_transaction,
             update_policy=self.update_policy,
             on_violation=on_violation,
+            on_faulty_write=on_faulty_write,
         )
         self.policy_updates = PolicyUpdates(azure_policy_file, self.replica, self.committer)
         self._purge_protection_file = purge_protection_file

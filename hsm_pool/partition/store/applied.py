@@ -18,6 +18,7 @@ from hsm_pool.partition.store import chain, loading
 from hsm_pool.partition.store.lazy_records import open_as_record
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.snapshot import Snapshot
+from mhsm.record.v1 import record_pb2
 
 
 class MutationLog(Protocol):
@@ -49,6 +50,18 @@ class Transaction(NamedTuple):
     sequence: int
     writer: int
     names: tuple[RecordName, ...]
+
+
+class Decoded(NamedTuple):
+    """A verified transaction. ``names`` and ``deleted`` identify records by their opaque ids."""
+
+    head: chain.Head
+    entry: record_pb2.LogEntry
+    table: chain.TableDigest
+    records: dict[RecordName, Record]
+    names: dict[bytes, RecordName]
+    deleted: list[bytes]
+    audit: list[bytes]
 
 
 class AppliedState:
@@ -89,88 +102,94 @@ class AppliedState:
     def apply(self, values: Mapping[str, bytes | None]) -> Transaction:
         """Verify and apply the etcd values that one transaction wrote."""
         snapshot = self.snapshot
-        head_value = values[chain.HEAD_KEY]
-        if head_value is None:
-            raise Tampered(
-                "the head of the chain of transactions (the pointer to its newest entry) was deleted from "
-                "etcd"
-            )
-        head = chain.read_head(snapshot.keys, head_value)
-        log_value = values.get(chain.log_key(head.sequence))
-        if log_value is None or chain.value_digest(log_value) != head.digest:
-            raise Tampered(
-                f"the hash chain ends at transaction {head.sequence}, which has no matching log entry"
-            )
-        entry = chain.read_log_entry(snapshot.keys, log_value)
-        chain.check_link(snapshot.head, entry)
-        epochs = range(entry.epoch, entry.epoch + 1)
-        digests: list[tuple[bytes, bytes]] = []
-        changes: dict[RecordName, Record | None] = {}
-        expected = {chain.HEAD_KEY, chain.log_key(head.sequence)}
-        new_names: dict[bytes, RecordName] = {}
-        for change in entry.changes:
-            key = chain.record_key(change.opaque_id)
-            expected.add(key)
-            if change.old_digest != snapshot.table.get(change.opaque_id):
-                raise Tampered(
-                    f"transaction {head.sequence} changes a record, but the old value that it expects "
-                    "differs from this partition's copy"
-                )
-            digests.append((change.opaque_id, change.new_digest))
-            if not change.new_digest:
-                changes[self._name_of(change.opaque_id)] = None
-                continue
-            value = values.get(key)
-            if value is None or chain.value_digest(value) != change.new_digest:
-                raise Tampered(
-                    f"a record written by transaction {head.sequence} does not match its log entry"
-                )
-            _, name, record = open_as_record(snapshot.keys, change.opaque_id, value, epochs)
-            changes[name] = record
-            new_names[change.opaque_id] = name
-        expected |= self._check_header(values.get(chain.HEADER_KEY), changes.get(POOL))
-        if set(values) - expected:
-            raise Tampered(f"transaction {head.sequence} changes records that its log entry does not list")
-        table = snapshot.table.after(digests)
-        if table.root() != entry.table_digest:
-            raise Tampered(
-                f"the digest of all records after transaction {head.sequence} does not match its log entry"
-            )
-        pool = changes.get(POOL)
-        active_epoch = pool.epoch if isinstance(pool, PoolRecord) else snapshot.keys.epoch
-        if not head.epoch == entry.epoch == active_epoch:
-            raise Tampered(f"transaction {head.sequence} does not use the pool's active key version (epoch)")
-        self._log.append_mutations(head.sequence, chain.read_audit(snapshot.keys, entry))
+        decoded = decode_transaction(snapshot, values)
+        head = decoded.head
+        changes: dict[RecordName, Record | None] = dict.fromkeys(map(self._name_of, decoded.deleted))
+        changes.update(decoded.records)
+        self._log.append_mutations(head.sequence, decoded.audit)
         self.snapshot = Snapshot(
-            head, snapshot.state.apply(changes), snapshot.keys.at_epoch(active_epoch), table
+            head, snapshot.state.apply(changes), snapshot.keys.at_epoch(head.epoch), decoded.table
         )
-        self._names.update(new_names)
+        self._names.update(decoded.names)
         for name, changed in changes.items():
             if changed is None:
                 self._names.pop(snapshot.keys.opaque_id(name), None)
                 self._on_removed(name)
-        self._recent[head.sequence] = entry.transaction_id
+        self._recent[head.sequence] = decoded.entry.transaction_id
         while len(self._recent) > loading.RECENT_TRANSACTIONS:
             self._recent.popitem(last=False)
-        return Transaction(head.sequence, entry.partition_index, tuple(changes))
+        return Transaction(head.sequence, decoded.entry.partition_index, tuple(changes))
 
     def _name_of(self, opaque_id: bytes) -> RecordName:
         """Return the name of an existing record, given its ID in etcd (a keyed hash of that name)."""
         lazy = self.snapshot.state.lazy
         return lazy.name_of(opaque_id) if lazy and opaque_id not in self._names else self._names[opaque_id]
 
-    def _check_header(self, header: bytes | None, pool: Record | None) -> set[str]:
-        """Verify the new pool header, if a transaction changes it.
 
-        The header is the pool's unencrypted metadata in etcd, and the pool record holds its digest. If the
-        transaction changes that digest, it must also write a header that matches the new digest.
+def decode_transaction(snapshot: Snapshot, values: Mapping[str, bytes | None]) -> Decoded:
+    """Verify that the etcd values are the transaction that follows ``snapshot``, and decrypt them."""
+    head_value = values[chain.HEAD_KEY]
+    if head_value is None:
+        raise Tampered(
+            "the head of the chain of transactions (the pointer to its newest entry) was deleted from etcd"
+        )
+    head = chain.read_head(snapshot.keys, head_value)
+    log_value = values.get(chain.log_key(head.sequence))
+    if log_value is None or chain.value_digest(log_value) != head.digest:
+        raise Tampered(f"the hash chain ends at transaction {head.sequence}, which has no matching log entry")
+    entry = chain.read_log_entry(snapshot.keys, log_value)
+    chain.check_link(snapshot.head, entry)
+    epochs = range(entry.epoch, entry.epoch + 1)
+    digests: list[tuple[bytes, bytes]] = []
+    records: dict[RecordName, Record] = {}
+    deleted: list[bytes] = []
+    expected = {chain.HEAD_KEY, chain.log_key(head.sequence)}
+    names: dict[bytes, RecordName] = {}
+    for change in entry.changes:
+        key = chain.record_key(change.opaque_id)
+        expected.add(key)
+        if change.old_digest != snapshot.table.get(change.opaque_id):
+            raise Tampered(
+                f"transaction {head.sequence} changes a record, but the old value that it expects "
+                "differs from this partition's copy"
+            )
+        digests.append((change.opaque_id, change.new_digest))
+        if not change.new_digest:
+            deleted.append(change.opaque_id)
+            continue
+        value = values.get(key)
+        if value is None or chain.value_digest(value) != change.new_digest:
+            raise Tampered(f"a record written by transaction {head.sequence} does not match its log entry")
+        _, name, record = open_as_record(snapshot.keys, change.opaque_id, value, epochs)
+        records[name] = record
+        names[change.opaque_id] = name
+    expected |= _check_header(snapshot, values.get(chain.HEADER_KEY), records.get(POOL))
+    if set(values) - expected:
+        raise Tampered(f"transaction {head.sequence} changes records that its log entry does not list")
+    table = snapshot.table.after(digests)
+    if table.root() != entry.table_digest:
+        raise Tampered(
+            f"the digest of all records after transaction {head.sequence} does not match its log entry"
+        )
+    pool = records.get(POOL)
+    active_epoch = pool.epoch if isinstance(pool, PoolRecord) else snapshot.keys.epoch
+    if not head.epoch == entry.epoch == active_epoch:
+        raise Tampered(f"transaction {head.sequence} does not use the pool's active key version (epoch)")
+    return Decoded(head, entry, table, records, names, deleted, chain.read_audit(snapshot.keys, entry))
 
-        Return a set with the header's etcd key if the digest changed, and otherwise an empty set.
-        """
-        old = self.snapshot.state.pool().header_digest
-        new = pool.header_digest if isinstance(pool, PoolRecord) else old
-        if new == old:
-            return set()  # the caller rejects a header that was written anyway
-        if header is None or chain.value_digest(header) != new:
-            raise Tampered("the pool header in etcd does not match its digest in the chain of transactions")
-        return {chain.HEADER_KEY}
+
+def _check_header(snapshot: Snapshot, header: bytes | None, pool: Record | None) -> set[str]:
+    """Verify the new pool header, if a transaction changes it.
+
+    The header is the pool's unencrypted metadata in etcd, and the pool record holds its digest. If the
+    transaction changes that digest, it must also write a header that matches the new digest.
+
+    Return a set with the header's etcd key if the digest changed, and otherwise an empty set.
+    """
+    old = snapshot.state.pool().header_digest
+    new = pool.header_digest if isinstance(pool, PoolRecord) else old
+    if new == old:
+        return set()  # the caller rejects a header that was written anyway
+    if header is None or chain.value_digest(header) != new:
+        raise Tampered("the pool header in etcd does not match its digest in the chain of transactions")
+    return {chain.HEADER_KEY}

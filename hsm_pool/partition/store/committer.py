@@ -34,6 +34,7 @@ from hsm_pool.errors import (
     Overloaded,
     PayloadTooLarge,
     StoreUnavailable,
+    WriteNotVerified,
 )
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core import dispatch, idempotency, read_sets
@@ -47,7 +48,7 @@ from hsm_pool.partition.core.objects.azure_policy import GovernedCommand, exempt
 from hsm_pool.partition.core.read_sets import ReadSet
 from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.store import chain
+from hsm_pool.partition.store import chain, read_back
 from hsm_pool.partition.store.etcd_client import Ambiguous, Conflict, EtcdClient, Refused
 from hsm_pool.partition.store.peers import Stopped
 from hsm_pool.partition.store.replica import Replica
@@ -148,6 +149,7 @@ class Committer:
         confirmation: Returns the puts of a lease renewal to send with a transaction; they may be empty.
         update_policy: Runs on the caller's thread before a command that Azure Policy governs is queued.
         on_violation: Receives each violation of an unenforced assignment by a committed write.
+        on_faulty_write: Receives the reason why a transaction did not read back as written.
     """
 
     def __init__(
@@ -158,6 +160,7 @@ class Committer:
         confirmation: Callable[[], Mapping[str, bytes]],
         update_policy: Callable[[Deadline], None],
         on_violation: Callable[[Operation, Violation], None],
+        on_faulty_write: Callable[[str], None],
     ) -> None:
         self._store = store
         self._replica = replica
@@ -166,6 +169,7 @@ class Committer:
         self._confirmation = confirmation
         self._update_policy = update_policy
         self._on_violation = on_violation
+        self._on_faulty_write = on_faulty_write
         self._queue: deque[_Submission] = deque()
         self._arrived = threading.Condition()
         """Guards the queue. Notified when the queue reaches the length that the commit thread waits for."""
@@ -197,6 +201,7 @@ class Committer:
             CommitUnknown: The mutation was sent and its outcome is not known yet (indefinite).
             StoreUnavailable: The mutation was not sent.
             StoreFull: The mutation could add data, and the store is nearly full.
+            WriteNotVerified: The batch did not read back as written; nothing was sent.
             Overloaded: The queue is full.
             NotFresh: This partition cannot confirm that its state is current; nothing was sent.
             KeyChanged: A record in the read set has changed.
@@ -325,9 +330,13 @@ class Committer:
         records = [
             submission.operation.record(head.sequence + 1, len(accepted)) for submission, _ in accepted
         ]
-        transaction = chain.build_transaction(
-            snapshot.keys, replica.index, head, snapshot.table, changes, records, header
-        )
+        try:
+            transaction = read_back.build_verified(snapshot, replica.index, changes, records, header)
+        except WriteNotVerified as error:
+            self._on_faulty_write(error.message)
+            for submission, _ in accepted:
+                submission.finish(0, error=error)
+            return deferred
         try:
             committed = self._settle(head, transaction)
         except Refused:
@@ -502,10 +511,10 @@ class Committer:
         if snapshot.head.sequence != head.sequence:
             return
         record = self.internal_operation("ChainDecision").record(head.sequence + 1, 1)
-        empty = chain.build_transaction(
-            snapshot.keys, self._replica.index, head, snapshot.table, {}, [record]
-        )
         try:
+            empty = read_back.build_verified(snapshot, self._replica.index, {}, [record])
             self._store.transact(chain.HEAD_KEY, head.value, empty.puts)
+        except WriteNotVerified as error:
+            self._on_faulty_write(error.message)
         except Ambiguous:
             return

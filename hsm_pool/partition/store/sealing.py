@@ -13,6 +13,7 @@ import itertools
 import os
 import struct
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import NoReturn
 
 from cryptography.exceptions import InvalidTag
@@ -22,6 +23,7 @@ from cryptography.hazmat.primitives.hmac import HMAC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import WriteNotVerified
 from hsm_pool.partition.core.model import ObjectVersion, Payload, RecordName, SealedMaterial
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.crypto.secret_memory import SecretMemory
@@ -390,13 +392,22 @@ def seal_material(
 
     The object's id and version id are used as associated data, so the result cannot be decrypted as another
     version.
+
+    Raises:
+        WriteNotVerified: The result does not decrypt to ``material``. The committer's read-back cannot check
+            this, because it never has the plaintext.
     """
     epoch = keys.epoch
     binding = _material_binding(keys.pool_id, epoch, object_id, version_id, payload)
     nonce = os.urandom(_NONCE_BYTES)
     key = keys.derive(epoch, binding, object_id.vault)
     ciphertext = AESGCMSIV(key).encrypt(nonce, _pad(material.reveal()), binding)
-    return SealedMaterial(epoch, nonce, ciphertext)
+    sealed = SealedMaterial(epoch, nonce, ciphertext)
+    with suppress(Tampered):
+        opened = open_material(keys, object_id, version_id, payload, sealed)
+        if constant_time.bytes_eq(opened.reveal(), material.reveal()):
+            return sealed
+    raise WriteNotVerified.of("sealed material")
 
 
 def open_material(

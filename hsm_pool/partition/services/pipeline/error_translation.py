@@ -11,6 +11,7 @@ from hsm_pool.common import logs
 from hsm_pool.errors import (
     InternalError,
     MHSMError,
+    WriteNotVerified,
 )
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.runtime.partition import Partition
@@ -33,6 +34,8 @@ class ErrorTranslator:
         self._partition = partition
 
     def __call__(self, error: Exception, method: str, record: Operation | None) -> MHSMError:
+        if isinstance(error, WriteNotVerified):  # material is sealed before it reaches the committer
+            self._partition.on_faulty_write(error.message)
         if isinstance(error, Tampered):
             self._partition.quarantine(str(error))
         if isinstance(error, Tampered | Stopped):

@@ -1,0 +1,72 @@
+"""Builds a transaction and decodes it again before it is sent, so that faulty code stores nothing.
+
+The other partitions would apply a wrongly encoded record as readily as a correct one, or stop at it. This
+check uses the writer's own decoder, so it misses a bug that both directions share. The firmware self-test
+finds those with samples of the released formats.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import structlog
+
+from hsm_pool.common import logs
+from hsm_pool.errors import WriteNotVerified
+from hsm_pool.partition.core.model import ObjectVersion
+from hsm_pool.partition.core.state import Changes
+from hsm_pool.partition.store import chain
+from hsm_pool.partition.store.applied import decode_transaction
+from hsm_pool.partition.store.sealing import open_version
+from hsm_pool.partition.store.snapshot import Snapshot
+
+_log = structlog.get_logger()
+
+
+def build_verified(
+    snapshot: Snapshot, index: int, changes: Changes, audit: Sequence[bytes], header: bytes = b""
+) -> chain.Transaction:
+    """Return partition ``index``'s transaction to follow ``snapshot``. See ``chain.build_transaction``.
+
+    Raises:
+        WriteNotVerified: A follower would reject the transaction, or read other values from it. The message
+            names no object, because every caller in the batch receives it.
+    """
+    try:
+        transaction = chain.build_transaction(
+            snapshot.keys, index, snapshot.head, snapshot.table, changes, audit, header
+        )
+        difference = _find_difference(snapshot, transaction, changes, audit)
+    except Exception as error:  # noqa: BLE001 - faulty code can raise anything
+        _log.error("a transaction cannot be encoded or decoded", **logs.error_fields(error))
+        difference = "a transaction"
+    if difference:
+        raise WriteNotVerified.of(difference)
+    return transaction
+
+
+def _find_difference(
+    snapshot: Snapshot, transaction: chain.Transaction, changes: Changes, audit: Sequence[bytes]
+) -> str:
+    """Return the first part of the transaction that differs from what was intended, or "" if none does."""
+    decoded = decode_transaction(snapshot, {**transaction.puts, **dict.fromkeys(transaction.deletes)})
+    if (decoded.head.sequence, decoded.entry.transaction_id) != (
+        transaction.sequence,
+        transaction.transaction_id,
+    ):
+        return "a log entry"
+    if decoded.audit != list(audit):
+        return "an audit record"
+    for name in changes.keys() | decoded.records.keys():
+        if decoded.records.get(name) != changes.get(name):
+            return f"a record of type {name[0]}"
+    removed = (snapshot.keys.opaque_id(name) for name, record in changes.items() if record is None)
+    deleted = {opaque_id for opaque_id in removed if snapshot.table.get(opaque_id)}
+    if set(decoded.deleted) != deleted or set(transaction.deletes) != set(map(chain.record_key, deleted)):
+        return "a deletion"
+    for opaque_id, name in decoded.names.items():
+        record = decoded.records[name]
+        # An update keeps the stored material, for which this partition's code is not responsible.
+        if isinstance(record, ObjectVersion) and not snapshot.table.get(opaque_id):
+            open_version(snapshot.keys, record)
+    return ""
