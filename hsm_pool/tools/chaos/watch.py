@@ -1,4 +1,4 @@
-"""Monitors a pool during a run: serving partitions, agreement on transactions, and resource use."""
+"""Monitors a pool during a run: serving partitions, agreement on transactions, crashes and resource use."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.observations import Findings, Observations
 from hsm_pool.tools.chaos.result import Sample
 from hsm_pool.tools.chaos.under_test import PARTITIONS, PoolUnderTest, serves, status_of
+from hsm_pool.tools.failed_threads import FailedThreads
 
 _POLL_SECONDS: Final = 0.25
 _STATUS_SECONDS: Final = 0.5
@@ -42,10 +43,16 @@ class Watch:
         self._chain, self._lock = ChainWatch(), threading.Lock()
         self._serving = [False] * len(PARTITIONS)
         self._stop = threading.Event()
-        tasks = [self._sample, *(partial(self._poll, index) for index in PARTITIONS)]
+        self._failed_threads = FailedThreads()
+        self._log_directories: list[Path] = []
+        tasks = [self._sample, self._report_crashes, *(partial(self._poll, index) for index in PARTITIONS)]
         self._threads = [threading.Thread(target=self._run, args=(task,)) for task in tasks]
 
     def __enter__(self) -> Self:
+        with contextlib.suppress(NoConnection):  # the threads report it
+            entries = self._pool.connection.partitions
+            self._log_directories = [Path(entry.log_directory) for entry in entries if entry.log_directory]
+        self._new_crashes()  # those before the run do not count
         for thread in self._threads:
             thread.start()
         return self
@@ -75,6 +82,20 @@ class Watch:
                 wrong = self._chain.look(status)
             for text in wrong:
                 self._findings.add("broken invariant", text)
+
+    def _report_crashes(self) -> None:
+        is_last = False
+        while not is_last:
+            is_last = self._stop.wait(_POLL_SECONDS)
+            for text in self._new_crashes():
+                self._findings.add("broken invariant", text)
+
+    def _new_crashes(self) -> list[str]:
+        return [
+            f"a partition crashed: {failure} (see {directory})"
+            for directory in self._log_directories
+            for failure in self._failed_threads.read_directory(directory)
+        ]
 
     def _sample(self) -> None:
         sized_at = -_SIZE_SECONDS
