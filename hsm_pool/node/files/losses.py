@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from hsm_pool.client import nested_pools, node_settings
-from hsm_pool.client.data_directory import DirectoryRefused
+from hsm_pool.client.data_directory import ADMISSION_POLICY, DirectoryRefused
 from hsm_pool.client.region_files import RegionFiles
 from hsm_pool.cloud import routes
 from hsm_pool.cloud import settings as cloud_settings
@@ -51,6 +51,8 @@ def accept(directory: Path, name: str) -> None:
             _set_aside(directory / f"{name}-{journal}")
         with closing(DocumentStore(path, secrets.token_bytes(32))) as store:
             store.get("")  # creates the empty database, which does not depend on the key
+    elif name == ADMISSION_POLICY:
+        _set_aside(spare_files.copies(path)[1])
     elif name == cloud_settings.FILE:
         cloud_settings.store(directory, cloud_settings.CloudSettings(name=_last_name(directory)))
     inventory.forget(directory, name)
