@@ -12,7 +12,7 @@ Supporting packages:
 - ``regions/``: the handover and the messages between two regions. ``core/regions/`` merges their changes.
 - ``crypto/`` and ``pki/``: key operations, X.509 certificates and PFX files.
 - ``attestation/``, ``firmware/`` and ``sandbox/``: code attestation, firmware images and process isolation.
-- ``self_test/``: the tests of every algorithm that a new firmware image must pass.
+- ``self_test/``: the tests of every algorithm and stored format that a new firmware image must pass.
 - ``audit/``, ``backup/`` and ``tokens/``: the audit log, the backup format and bearer token validation.
 - ``payment/``: the Payment HSM, which is loaded only if it is enabled.
 - ``observability/``: metrics and traces.

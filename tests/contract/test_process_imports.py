@@ -9,7 +9,11 @@ import pytest
 
 _NO_SERVER_NEEDS = {"azure", "fsspec", "jinja2", "opentelemetry", "tuf", "yaml"}
 _UNWANTED = {
-    "hsm_pool.partition.__main__": {"click", "hsm_pool.partition.api.payment.server"},
+    "hsm_pool.partition.__main__": {
+        "click",
+        "hsm_pool.partition.api.payment.server",
+        "hsm_pool.partition.self_test",
+    },
     "hsm_pool.partition.ceremony.child": {"asyncio", "grpc", "rich", "ssl", "structlog"},
     "fabric_controller.controller": {"cryptography", "rich", "structlog"},
     "hsm_pool.node.__main__": {"cryptography", "structlog"},

@@ -1,6 +1,8 @@
 """The first 128 bits of the SHA-256 digest of each deterministic self-test's result.
 
 They were recorded from code that passes the published vectors in tests/vectors and tests/payment.
+The answers of the storage tests are those of release 1.3.0. Those of the "formats" tests include the names of
+the model's fields, so they change if a field is renamed.
 """
 
 from __future__ import annotations
@@ -48,4 +50,8 @@ KNOWN_ANSWERS: Final = {
     "PIN block 1": "5d4c56bc54e69fed9bd241caa2c6925d",
     "PIN block 3": "4ff1b493340b8edeffc9366f93827fad",
     "PIN block 4": "dfc39939867b587318dc6c23234c2e4e",
+    "sealed material": "aaaf840a9c410e7df7aaf0b1235899d6",
+    "table digest": "02fd487f1806091260733f1ed149c476",
+    "formats of the first release": "deaa1c0dc65dcbe451f3c4c63dabc644",
+    "formats of 1.3.0": "8e7b602d729e62706ad04f1195607e21",
 }

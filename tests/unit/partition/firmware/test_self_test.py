@@ -16,7 +16,7 @@ from hsm_pool.common import algorithms
 from hsm_pool.partition.crypto import key_transport, operations
 from hsm_pool.partition.payment import crypto as payment_crypto
 from hsm_pool.partition.payment.crypto import pin_blocks, verification_values
-from hsm_pool.partition.self_test import checks, key_algorithms, payment_algorithms
+from hsm_pool.partition.self_test import checks, key_algorithms, payment_algorithms, storage
 from hsm_pool.partition.self_test.known_answers import KNOWN_ANSWERS
 from hsm_pool.partition.services.keys.crypto import Crypto
 
@@ -28,8 +28,8 @@ def failing(tests=TESTS):
     return {line.partition(":")[0] for line in checks.run(tests)}
 
 
-def test_the_known_answers_are_those_of_this_code():
-    results = {name: test() for name, test in TESTS.items()}
+def test_the_known_answers_are_those_of_this_code(tmp_path):
+    results = {name: test() for name, test in (TESTS | storage.tests(tmp_path)).items()}
     assert {name: checks.fingerprint(result) for name, result in results.items() if result} == KNOWN_ANSWERS
     assert failing() == set()
 
