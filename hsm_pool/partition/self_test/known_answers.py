@@ -52,6 +52,6 @@ KNOWN_ANSWERS: Final = {
     "PIN block 4": "dfc39939867b587318dc6c23234c2e4e",
     "sealed material": "aaaf840a9c410e7df7aaf0b1235899d6",
     "table digest": "02fd487f1806091260733f1ed149c476",
-    "formats of the first release": "deaa1c0dc65dcbe451f3c4c63dabc644",
-    "formats of 1.3.0": "8e7b602d729e62706ad04f1195607e21",
+    "formats of the first release": "5194408717921be98ea8b7bf7ee10499",
+    "formats of 1.3.0": "ff04dafa52d4c9723e4dc94c7caa7766",
 }

@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import json
 import zlib
-from collections.abc import Mapping
 from dataclasses import MISSING, fields, is_dataclass
+from enum import Enum
 from pathlib import Path
 
 from hsm_pool.partition.backup import bundle, contents
@@ -21,6 +21,7 @@ from hsm_pool.partition.self_test.memory_pool import (
 )
 from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.sealing import PoolKeys
+from mhsm.record.v1 import record_pb2
 
 Sample = dict[str, dict[str, bytes]]
 """The sections "records", "store", "files" and "backup". tests/upgrade/write_sample.py writes them."""
@@ -37,7 +38,7 @@ def unpack(packed: str) -> Sample:
 def read(keys: PoolKeys, directory: Path, packed: str) -> bytes:
     """Return a description of everything in a sample, for comparison with the known answer."""
     sample = unpack(packed)
-    records = [codec.decode(value[0], value[1:]) for value in sample["records"].values()]
+    records = [_decode(value[0], value[1:]) for value in sample["records"].values()]
 
     pool = MemoryPool(keys, 2, sample["store"])
     snapshot = pool.replica.snapshot
@@ -65,8 +66,21 @@ def read(keys: PoolKeys, directory: Path, packed: str) -> bytes:
     return json.dumps(_describe([records, names, opened, pool.audit, renewed]), sort_keys=True).encode()
 
 
+def _decode(record_type: int, body: bytes) -> model.Record:
+    """Decode a record, and check that it is written back as the release expects it."""
+    record = codec.decode(record_type, body)
+    # Messages are compared, because the order of a map's bytes can change with the protobuf library.
+    rewritten = record_pb2.Record.FromString(codec.encode(record)[1])
+    require(
+        rewritten == record_pb2.Record.FromString(body), f"the format of {type(record).__name__} has changed"
+    )
+    return record
+
+
 def _describe(value: object) -> object:
     """Convert a value to JSON types. Defaults are omitted, so that a new field changes no known answer."""
+    if isinstance(value, Enum):
+        return value.name
     if isinstance(value, str | int | float | None):
         return value
     if isinstance(value, model.Event):
@@ -78,7 +92,7 @@ def _describe(value: object) -> object:
             if getattr(value, field.name)
             != (field.default if field.default_factory is MISSING else field.default_factory())
         }
-    if isinstance(value, Mapping):
+    if isinstance(value, dict):
         return {name: _describe(item) for name, item in value.items()}
     if isinstance(value, tuple | list):
         return [_describe(item) for item in value]

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import MHSMError
 from hsm_pool.partition.backup import bundle, contents
 from hsm_pool.partition.core import commands, model
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
@@ -102,6 +103,9 @@ def _keyring() -> None:
     expected = {generation: key.reveal() for generation, key in backup_keys.items()}
     listed = {generation: key.reveal() for generation, key in keys.backup_private_keys().items()}
     require(listed == dict(exported.backup_private_keys) == expected, "a backup key is wrong")
+    require(keys.backup_private_key(4) is None, "an unknown generation has a backup key")
+    merged = keys.merged(first.with_epoch(2))
+    require(merged.export().equals(keys.export()), "a merge replaces or loses a key")
 
 
 def _sealed_material(keys: PoolKeys) -> bytes:
@@ -161,6 +165,7 @@ def _tamper_detection(keys: PoolKeys) -> None:
     genesis = chain.Head(0, entry.previous_digest, b"")
     opaque_id = keys.opaque_id(model.POOL)
     record = values[chain.record_key(opaque_id)]
+    moved = replace(with_material(keys, _KEY, _MATERIAL), version_id="other")
     other_sequence = record_pb2.Head(sequence=9).SerializeToString()  # overrides field 1 when appended
     readers: dict[str, Callable[[], object]] = {
         "a modified head": lambda: chain.read_head(keys, values[chain.HEAD_KEY] + other_sequence),
@@ -170,11 +175,12 @@ def _tamper_detection(keys: PoolKeys) -> None:
         "a log entry of an old epoch": lambda: chain.check_link(replace(genesis, epoch=2), entry),
         "a record of an old epoch": lambda: sealing.open_record(keys, opaque_id, record, range(2, 3)),
         "a record with another id": lambda: sealing.open_record(keys, opaque_id[::-1], record),
+        "material of another version": lambda: sealing.open_version(keys, moved),
     }
     for name, reader in readers.items():
         try:
             reader()
-        except Tampered:
+        except (Tampered, MHSMError):
             continue
         raise WrongResult(f"{name} is accepted")
 
