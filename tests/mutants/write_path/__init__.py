@@ -1,0 +1,1 @@
+"""Generated mutants of the code that encodes, encrypts and chains records."""
