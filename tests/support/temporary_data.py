@@ -87,7 +87,10 @@ class TemporaryData:
         return result
 
     def _in_use(self) -> set[str]:
-        return {path.name for path in self._base.iterdir()} - self._released if self._base else set()
+        if self._base is None:
+            return set()
+        # Without pytest's lock file, a concurrent run would delete the base directory as an old one.
+        return {path.name for path in self._base.iterdir()} - self._released - {".lock"}
 
     def _release(self, names: Iterable[str]) -> None:
         """Empty these directories. Removing them would let pytest reuse their paths, which are cache keys."""
