@@ -37,8 +37,6 @@ class Machine:
         """In the order in which they began."""
         self.held: list[Task] = []
         """Tasks that could run if it were not paused."""
-        self.on_error: Callable[[BaseException], bool] = lambda _: False
-        """Gets the exception that ended a task, and returns whether it was expected."""
 
 
 class Task(greenlet):  # type: ignore[misc]
@@ -150,8 +148,7 @@ class Scheduler:
             except Killed:
                 pass
             except BaseException as error:  # noqa: BLE001 - an exception that ends a thread is a failure
-                if not machine.on_error(error):
-                    self.failure = self.failure or error
+                self.failure = self.failure or error
             finally:
                 machine.tasks.pop(task, None)
 

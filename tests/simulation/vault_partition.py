@@ -26,7 +26,7 @@ from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.runtime.platform_seal import PlatformSeal
 from hsm_pool.partition.store.clock import system_time_ms
 from hsm_pool.partition.store.peers import Stopped
-from hsm_pool.partition.store.sealing import MissingEpoch, PoolKeys, Tampered
+from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
 from tests.simulation import vault_requests
 from tests.simulation.cryptography_setup import POOL_ID
@@ -68,8 +68,6 @@ class VaultPartition(Partition):
         self._state: StateDirectory | None = None
 
     def _boot(self) -> None:
-        assert self.machine
-        self.machine.on_error = self._exit_for_missing_epoch
         state = self._state = StateDirectory(self._directory)
         if state.incarnation == 1:
             state.write_seal(_SEALING_KEY, self._keys)
@@ -150,22 +148,6 @@ class VaultPartition(Partition):
             if runtime and runtime.replica.lease.remaining():
                 return runtime.keyring().export()
         return None
-
-    def _exit_for_missing_epoch(self, error: BaseException) -> bool:
-        """Restart, as the product does when it has missed a rotation. Any other error fails the schedule."""
-        if not isinstance(error, MissingEpoch):
-            return False
-        self.pool.counts["exits for a missing epoch"] += 1
-        self.pool.say(f"partition {self.index} exits, because it lacks the active epoch's key")
-        machine = self.machine
-
-        def restart() -> None:
-            if self.machine is machine:
-                self.kill()
-                self.pool.scheduler.after(0.2, self.start)
-
-        self.pool.scheduler.after(0.0, restart)
-        return True
 
     def rotate(self) -> None:
         """Rotate the key-encryption key. Runs on the partition."""

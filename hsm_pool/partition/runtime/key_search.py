@@ -17,7 +17,13 @@ from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.healing import PeerSilent
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.runtime.platform_seal import PlatformSeal
-from hsm_pool.partition.runtime.status import HeaderRead, KeysNotFound, PartitionState, StoreUnreachable
+from hsm_pool.partition.runtime.status import (
+    EpochMissed,
+    HeaderRead,
+    KeysNotFound,
+    PartitionState,
+    StoreUnreachable,
+)
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
@@ -71,10 +77,11 @@ class KeySearch:
         if self._thread.is_alive():
             self._thread.join()
 
-    def hold_epoch(self, epoch: int) -> bool:
-        """Fetch version ``epoch`` of the key-encryption key from a peer, during a rotation of that key.
+    def hold_epoch(self, epoch: int, *, is_active: bool = False) -> bool:
+        """Fetch version ``epoch`` of the key-encryption key from a peer.
 
-        Return whether this partition now has the new key.
+        Return whether this partition now has the new key. ``is_active`` means that the store already uses it,
+        because this partition missed a rotation. After a failure, the partition then reports HEALING.
 
         The fetch runs on the calling thread. If the partition keeps an encrypted (sealed) copy of the pool's
         keys on disk, the result is true only once the new key is saved in that copy. Without this rule, the
@@ -91,7 +98,10 @@ class KeySearch:
             if keys is not None:
                 self._lifecycle.add_keys(keys)
         except (EvidenceRefused, PeerSilent, CeremonyState):
-            return False
+            keys = None
+        if is_active and not runtime.keyring().holds(epoch):
+            self._lifecycle.send(EpochMissed(epoch))
+            self._on_waiting()
         return keys is not None
 
     def _run(self) -> None:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from typing import Protocol
 
 from hsm_pool import limits
 from hsm_pool.common.azure_policy.model import Violation
@@ -38,6 +40,11 @@ _LOADED_KEYS_MAX = 512
 """The capacity of the key cache. Decrypting and parsing a key costs more than an EC signature."""
 
 
+class EpochFetcher(Protocol):
+    def __call__(self, epoch: int, *, is_active: bool = False) -> bool:
+        """See ``KeySearch.hold_epoch``."""
+
+
 class Serving:
     """The components that exist only while the partition holds the pool's keys."""
 
@@ -58,7 +65,7 @@ class Serving:
         on_faulty_write: Callable[[str], None],
         on_header: Callable[[bytes], None],
         on_loaded: Callable[[PoolRecord], None],
-        hold_epoch: Callable[[int], bool],
+        hold_epoch: EpochFetcher,
         report_firmware: ReportFirmware,
         trail: AuditTrail,
         generator: KeyGenerator,
@@ -75,7 +82,9 @@ class Serving:
             on_loaded=on_loaded,
         )
         confirmations = Confirmations(self.replica, state)
-        self._follower = Follower(store, self.replica, state, confirmations, on_tampered)
+        self._follower = Follower(
+            store, self.replica, state, confirmations, on_tampered, partial(hold_epoch, is_active=True)
+        )
         self.committer = Committer(
             store,
             self.replica,

@@ -9,6 +9,9 @@
 In HEALING, the partition tries to get the pool's keys from their sealed copy on disk (if the pool keeps one)
 and from each peer. LOCKED means that this failed: either no peer has the keys, so a quorum must unlock the
 pool, or the peers that have them reject this partition. :attr:`Status.cause` distinguishes these two cases.
+
+A partition that missed a rotation returns to HEALING until a peer sends the new key. It never becomes LOCKED:
+former officers could forge a header and unlock it, which would add their key to its keyring (guarantee G4).
 """
 
 from __future__ import annotations
@@ -195,13 +198,22 @@ class HeaderApplied:
 
 
 @dataclass(frozen=True, slots=True)
+class EpochMissed:
+    """Event: the store uses a key-encryption key that the running partition could not get from a peer."""
+
+    epoch: int
+
+
+@dataclass(frozen=True, slots=True)
 class Quarantined:
     """Event: the partition must stop serving until its process exits, for example after tampering."""
 
     reason: str
 
 
-Event = StoreUnreachable | HeaderRead | KeysNotFound | RuntimeCreated | HeaderApplied | Quarantined
+Event = (
+    StoreUnreachable | HeaderRead | KeysNotFound | RuntimeCreated | HeaderApplied | EpochMissed | Quarantined
+)
 
 
 def transition(status: Status, event: Event) -> Status:
@@ -210,6 +222,14 @@ def transition(status: Status, event: Event) -> Status:
             pass
         case Quarantined(reason):
             status = replace(status, phase=PartitionState.QUARANTINED, detail=reason)
+        case EpochMissed(epoch):
+            detail = (
+                f"no peer has sent key version (epoch) {epoch}, which the store uses: this partition "
+                "missed a rotation, or the store was tampered with"
+            )
+            status = replace(status, phase=PartitionState.HEALING, detail=detail)
+        case HeaderApplied(header) if status.runtime and status.phase is PartitionState.HEALING:
+            status = replace(status, phase=PartitionState.SERVING, detail="", header=header)
         case HeaderApplied(header):
             status = replace(status, header=header)
         case _ if status.runtime is not None:

@@ -3,6 +3,9 @@
 Only this module decides that etcd's data was tampered with. If a revision does not match the pool's hash
 chain, all records are reloaded once. If the reloaded records do not match the chain either, the partition is
 quarantined: it stops serving.
+
+A partition that was drained, paused or cut off may find the chain under a key-encryption key that it lacks.
+It applies nothing and renews no lease until a peer has sent that key.
 """
 
 from __future__ import annotations
@@ -11,6 +14,7 @@ import threading
 from collections.abc import Callable
 
 import structlog
+from google.protobuf.message import DecodeError
 
 from hsm_pool import limits
 from hsm_pool.errors import AuditUnavailable
@@ -19,7 +23,7 @@ from hsm_pool.partition.store import chain, loading
 from hsm_pool.partition.store.confirmations import Confirmations, as_puts
 from hsm_pool.partition.store.etcd_client import Ambiguous, Committed, Compacted, Conflict, EtcdClient
 from hsm_pool.partition.store.replica import Replica
-from hsm_pool.partition.store.sealing import RolledBack, Tampered
+from hsm_pool.partition.store.sealing import MissingEpoch, RolledBack, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
 from mhsm.record.v1 import record_pb2
 
@@ -33,12 +37,16 @@ _WAKING_SECONDS = 0.1
 """The interval between lease renewals after an idle partition wakes up, until it has a lease again."""
 _LAGGING_READS_MAX = 4
 _LAGGING_READ_SECONDS = 0.5
+_FETCH_RETRY_SECONDS = 0.5
 _UNRECORDED_SECONDS = 0.25
 """Interval between checks of whether the audit log is writable again."""
 
 
 class Follower:
-    """Keeps one replica up to date and its lease renewed. :meth:`close` ends its threads."""
+    """Keeps one replica up to date and its lease renewed. :meth:`close` ends its threads.
+
+    ``fetch_epoch`` makes one attempt to add an epoch's key to the replica, and returns whether it succeeded.
+    """
 
     def __init__(
         self,
@@ -47,7 +55,10 @@ class Follower:
         state: StateDirectory,
         confirmations: Confirmations,
         on_tampered: Callable[[str], None],
+        fetch_epoch: Callable[[int], bool] = lambda _: False,
     ) -> None:
+        self._fetch_epoch = fetch_epoch
+        self._lacks_epoch = False
         self._store = store
         self._replica = replica
         self._state = state
@@ -141,6 +152,10 @@ class Follower:
                 revision, values = self._read_table(known)
                 self._replica.load(revision, values, known)
                 break
+            except MissingEpoch:
+                self._lacks_epoch = True
+                if not self._fetch_missed_epoch():
+                    self._stopping.wait(_FETCH_RETRY_SECONDS)
             except Ambiguous:
                 self._stopping.wait(_RECONNECT_SECONDS)
             except AuditUnavailable:
@@ -153,9 +168,32 @@ class Follower:
                 self._stopping.wait(_LAGGING_READ_SECONDS)
         else:
             return
+        self._lacks_epoch = False
         self._loaded.set()
         self._renew_now.set()
         _log.info("loaded", sequence=self._replica.snapshot.head.sequence, revision=revision)
+
+    def _fetch_missed_epoch(self) -> bool:
+        """Ask the peers for the key that the store's head names, and return whether one of them sent it.
+
+        The head is not authenticated yet. The next load verifies it with that key.
+
+        Raises:
+            Tampered: No rotation can have activated that epoch.
+        """
+        try:
+            head = record_pb2.Head.FromString(self._store.get(chain.HEAD_KEY) or b"")
+        except (Ambiguous, DecodeError):
+            return False
+        snapshot = self._replica.snapshot
+        if head.epoch <= snapshot.keys.epoch:  # the head has changed again
+            return False
+        # One transaction proposes an epoch, and a later one activates it.
+        if head.sequence <= snapshot.head.sequence + 1 and head.epoch != snapshot.state.pool().next_epoch:
+            raise Tampered(
+                f"the head of the chain uses key version (epoch) {head.epoch}, which no partition proposed"
+            )
+        return self._fetch_epoch(head.epoch)
 
     def _read_table(self, known: tuple[int, bytes] | None) -> tuple[int, dict[str, bytes]]:
         """Read the pool's data from etcd at one revision, and return that revision and the values by key.
@@ -207,6 +245,8 @@ class Follower:
 
     def _renew_once(self) -> bool:
         """Write one lease renewal to etcd, and return whether it surrendered the lease."""
+        if self._lacks_epoch:  # the peers would ignore the renewal, and the watch would seem stuck
+            return False
         replica = self._replica
         renewal = self._confirmations.next_renewal()
         if renewal is None:
