@@ -213,7 +213,9 @@ class Child:
         """Stop the process with SIGTERM and wait for it to exit.
 
         The process is killed with SIGKILL after the timeout, or earlier if ``worth_waiting()`` returns false.
+        Its earlier exits are forgotten, so that they do not count against a replacement.
         """
+        self.failures = 0
         if self.process is None:
             return
         self.process.terminate()

@@ -437,3 +437,12 @@ def test_only_the_default_scheduling_policy_is_replaced(
     monkeypatch.setattr(os, "sched_setscheduler", lambda _process, new, _parameters: chosen.append(new))
     use_batch_scheduling()
     assert chosen == changes
+
+
+def test_a_replacement_does_not_inherit_the_exits_of_a_stopped_child() -> None:
+    child = Child("store", ["false"], None, BACKOFF_SECONDS)
+    child.start()
+    until(child.reap, SECONDS_MAX, "the exit")
+    assert child.failures == 1
+    child.stop(SECONDS_MAX)
+    assert child.failures == 0
