@@ -63,6 +63,10 @@ def _status(view: PartitionView, act: Act, goal: Goal) -> Status:
             return replace(status, state=State.DRAINED, fresh=False)
         case Verb.RESUME:
             return replace(status, state=State.SERVING, fresh=True, healthy=True)
+        case Verb.ACTIVATE if status.state is State.QUARANTINED:
+            return Status(
+                State.SERVING, True, 0, 0, status.incarnation + 1, firmware_version=act.argument or 0
+            )
         case Verb.ACTIVATE if isinstance(goal, RollOut) and goal.rollback:
             return replace(status, incarnation=status.incarnation + 1, firmware_version=goal.version)
         case Verb.RESTART:
@@ -71,6 +75,7 @@ def _status(view: PartitionView, act: Act, goal: Goal) -> Status:
                 status,
                 incarnation=status.incarnation + 1,
                 firmware_version=version or status.firmware_version,
+                firmware_failure=None,
             )
         case Verb.HEAL:
             incarnation = 0 if isinstance(goal, RollOut) else goal.incarnation

@@ -121,7 +121,8 @@ def patch(
     self-test and served for a while. If it fails, the partition rolls back and the update halts (exit code
     1). If the controller crashes, it continues the update when it is restarted.
     """
-    from fabric_controller.report import canary_rollback
+    from fabric_controller.observe import State
+    from fabric_controller.planner import canary_rollback
 
     partitions = settings.indexes
     done = f"all partitions run version {version}"
@@ -130,6 +131,10 @@ def patch(
         partitions = (partition,)
         done = f"partition {partition} runs version {version}"
     snapshot = _poll_pool(settings)
+    # A quarantined partition goes first, because no other can be drained until it serves.
+    partitions = tuple(
+        sorted(partitions, key=lambda each: snapshot.view(each).state_name != State.QUARANTINED)
+    )
     goal = RollOut(partitions, _incarnations(snapshot, partitions), version)
     for view in map(snapshot.view, partitions):
         runs = view.status.firmware_version if view.status else 0
@@ -168,8 +173,8 @@ def rollback(settings: FabricSettings, *, no_wait: bool, dry_run: bool, as_json:
     The partition asks the other two itself, and never returns to an image below the pool's minimum security
     version. Once two partitions are patched, only a higher version can replace their firmware.
     """
-    from fabric_controller.planner import firmware_name
-    from fabric_controller.report import canary_rollback, mixed_firmware
+    from fabric_controller.planner import canary_rollback, firmware_name
+    from fabric_controller.report import mixed_firmware
 
     snapshot = _poll_pool(settings)
     _incarnations(snapshot, settings.indexes)  # all must respond
@@ -305,7 +310,8 @@ def _submit_goal(
 
     ``document`` describes the goal in the JSON result, and ``done`` is the message to print on success.
     """
-    from fabric_controller.report import canary_rollback, format_goal, partitions_of
+    from fabric_controller.planner import canary_rollback
+    from fabric_controller.report import format_goal, partitions_of
 
     if dry_run:
         return _print_dry_run(settings, snapshot, goal, document, done, as_json=as_json)

@@ -31,6 +31,9 @@ POLL_SECONDS: Final = 0.25
 
 HANDOVER_SECONDS: Final = 10.0
 
+RESTART_SECONDS: Final = 10.0
+"""How long ``resume`` waits for a partition that may be restarting."""
+
 
 def _send(settings: FabricSettings, client: EnclaveClient, verb: Verb, partition: int) -> State:
     from fabric_controller.enclave_client import EnclaveError
@@ -122,7 +125,7 @@ def resume(settings: FabricSettings, *, partition: int | None, dry_run: bool, as
     with contextlib.closing(open_journal(settings)) as journal:
         work = journal.work
     with open_client(settings) as client:
-        view = poll_or_exit(settings, client).view(partition)
+        view = _await_restart(settings, client, partition)
         _check_responding(view)
         blocker = resume_blocker(view, work)
         if blocker:
@@ -141,6 +144,21 @@ def resume(settings: FabricSettings, *, partition: int | None, dry_run: bool, as
         as_json=as_json,
         suggestion="mhsm-fabric status",
     )
+
+
+def _await_restart(settings: FabricSettings, client: EnclaveClient, partition: int) -> PartitionView:
+    from fabric_controller.observe import State
+    from fabric_controller.settings import timeout_factor
+
+    until = time.monotonic() + RESTART_SECONDS * timeout_factor()
+    while True:
+        view = poll_or_exit(settings, client).view(partition)
+        is_starting = not view.responding or view.state_name in {State.STARTING, State.HEALING}
+        # Until it has loaded the pool's state, a partition does not know that it is drained.
+        is_loading = view.state_name == State.SERVING and not view.serving
+        if not (is_starting or is_loading) or time.monotonic() >= until:
+            return view
+        time.sleep(POLL_SECONDS)
 
 
 def _continue(settings: FabricSettings, *, dry_run: bool, as_json: bool) -> None:

@@ -16,16 +16,18 @@ reason.
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Final
 
 from fabric_controller.observe import PartitionView, PoolSnapshot, State
+from fabric_controller.settings import timeout_factor
 from fabric_controller.work import OK, REFUSED, Goal, Issuer, Replacement, RollOut, Verb, Work
 
 SERVING_MIN: Final = 2
 """Minimum number of partitions that must keep serving while one is drained."""
 
-ATTEMPTS_MAX: Final = 4
+ATTEMPTS_MAX: Final = 4 + math.ceil(math.log2(timeout_factor()))  # each attempt doubles the total wait
 """How often one command is sent to one partition during a restart, patch or replacement before it halts."""
 
 BACKOFF_MS: Final = {
@@ -39,7 +41,7 @@ BACKOFF_MS: Final = {
 }
 """Initial retry backoff, which doubles with each further attempt."""
 
-STALL_TIMEOUT_MS: Final = 90_000
+STALL_TIMEOUT_MS: Final = round(90_000 * timeout_factor())
 
 UNREPORTED_CONFIRMATION_MS: Final = 20_000
 """How long one start of firmware from release 1.2 or earlier needs, at most, until it is confirmed."""
@@ -51,9 +53,15 @@ _FAILURES: Final = {
     "NOT_VERIFIED": "the repository or the image failed verification; see {node}/logs/partition.log",
     "BELOW_FLOOR": "its security version is below the pool's minimum",
     "OLDER": "it is older than the running version, and the other two partitions do not both run it",
-    "SELF_TEST": "the image failed its self-test; {node}/firmware/self-test.txt lists the algorithms",
+    "SELF_TEST": "the image failed its self-test; {node}/firmware/self-test.txt lists the failures",
     "CRASHED": "the image crashed or hung; see {node}/logs/partition.1.log",
+    "READ_BACK": "the firmware encoded a write incorrectly, and the write was rejected",
+    "FAULTY": "the image has failed a self-test or read-back on this node",
+    "CHANGED": "the installed code has changed since the pool started",
+    "TIMED_OUT": "its self-test or start did not finish in time; the machine may be too slow",
 }
+_FAULTS: Final = frozenset({"SELF_TEST", "READ_BACK", "CHANGED", "TIMED_OUT"})
+"""The failures for which a partition quarantines itself."""
 
 INCARNATIONS_PER_ADMISSION: Final = 2**20
 """The size of each admitted partition's range of incarnations, which is above those it replaces."""
@@ -114,6 +122,8 @@ def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: in
     views = {view.index: view for view in snapshot.partitions}
     for index in goal.partitions:
         view = views[index]
+        if goal.changes_firmware and view.state_name == State.QUARANTINED:
+            return _next_while_quarantined(goal, snapshot, view, work, now_ms)
         patched = goal.changes_firmware and view.serving and is_updated(view, goal)
         if patched and not _is_confirmed(view, goal, work, now_ms):
             return _wait_for_confirmation(view, work, now_ms)
@@ -133,9 +143,67 @@ def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: in
         if view.serving and (failed := _check_failure(view, goal, work, now_ms)):
             return failed
         if state is not State.DRAINED and view.serving and others_suffice:
-            return _next_while_serving(goal, snapshot, view, work, now_ms)
+            return _check_faults(goal, snapshot) or _next_while_serving(goal, snapshot, view, work, now_ms)
+        return _check_faults(goal, snapshot) or _wait_for_obstacle(snapshot, view, work, now_ms)
+    return _check_faults(goal, snapshot) or Done()
+
+
+def firmware_fault(view: PartitionView) -> str:
+    """Describe the fault that a partition reports in the code that it runs, or return ""."""
+    if view.status is None or not view.responding:
+        return ""
+    version = view.status.firmware_version
+    if view.state_name == State.QUARANTINED and view.status.firmware_failure in _FAULTS:
+        what = "is out of service with"
+    elif view.status.firmware_failure == "READ_BACK":
+        what = "still runs"
+    else:
+        return ""
+    return f"partition {view.index} {what} {firmware_name(version)}: {_explain_failure(view, version, '')}"
+
+
+def canary_rollback(snapshot: PoolSnapshot) -> RollOut | None:
+    """Return the goal that undoes a canary, if exactly one partition runs newer firmware than all others.
+
+    This only selects what to request. The partition decides whether to allow it.
+    """
+    statuses = {view.index: view.status for view in snapshot.partitions if view.status and view.responding}
+    if len(statuses) < len(snapshot.partitions):
+        return None
+    index = max(statuses, key=lambda each: statuses[each].firmware_version)
+    canary = statuses.pop(index)
+    others = {status.firmware_version for status in statuses.values()}
+    if len(others) != 1 or canary.firmware_version in others:
+        return None
+    return RollOut((index,), {index: canary.incarnation}, others.pop(), rollback=True)
+
+
+def _check_faults(goal: RollOut, snapshot: PoolSnapshot) -> Halt | None:
+    """Halt a patch if any partition reports a fault in the target version."""
+    if goal.version and not goal.rollback:
+        for view in snapshot.partitions:
+            if is_updated(view, goal) and (fault := firmware_fault(view)):
+                return Halt(fault)
+    return None
+
+
+def _next_while_quarantined(
+    goal: RollOut, snapshot: PoolSnapshot, view: PartitionView, work: Work, now_ms: int
+) -> Decision:
+    """Change the firmware of a quarantined partition, which needs no drain and restarts by itself."""
+    if is_updated(view, goal):
+        name = firmware_name(goal.version)
+        return Halt(firmware_fault(view) or f"partition {view.index} is quarantined with {name}")
+    canary = canary_rollback(snapshot)
+    is_canary = canary is not None and view.index in canary.partitions
+    if not is_canary and not (view.status and view.status.firmware_failure):
         return _wait_for_obstacle(snapshot, view, work, now_ms)
-    return Done()
+    if was_restarted(view, goal) and _has_succeeded(Verb.ACTIVATE, view.index, work):
+        return Halt(_rollback_reason(view, goal))
+    for verb in (Verb.STAGE, Verb.ACTIVATE):
+        if not _has_succeeded(verb, view.index, work):
+            return _attempt(verb, view, work, now_ms, goal.version)
+    return _wait(f"partition {view.index} has not restarted yet", work, now_ms)
 
 
 def _restore_capacity(goal: Goal, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
@@ -155,7 +223,7 @@ def _restore_capacity(goal: Goal, snapshot: PoolSnapshot, work: Work, now_ms: in
 
 
 def _check_failure(view: PartitionView, goal: RollOut, work: Work, now_ms: int) -> Halt | None:
-    if _has_rolled_back(view, goal, work):
+    if has_rolled_back(view, goal, work):
         return Halt(_rollback_reason(view, goal))
     for verb in (Verb.STAGE, Verb.ACTIVATE, Verb.RESTART):
         decision = _attempt(verb, view, work, now_ms, goal.version)
@@ -271,7 +339,7 @@ def is_finished(view: PartitionView, goal: Goal, work: Work) -> bool:
     return updated and (view.serving or stays_out)
 
 
-def _has_rolled_back(view: PartitionView, goal: RollOut, work: Work) -> bool:
+def has_rolled_back(view: PartitionView, goal: RollOut, work: Work) -> bool:
     """Return whether a partition was restarted to run new firmware, but reverted to its old firmware."""
     return (
         goal.changes_firmware
@@ -284,11 +352,18 @@ def _has_rolled_back(view: PartitionView, goal: RollOut, work: Work) -> bool:
 def _restart_was_requested(view: PartitionView, work: Work) -> bool:
     if isinstance(work.goal, RollOut) and work.goal.rollback:
         return _has_succeeded(Verb.ACTIVATE, view.index, work)
+    # A quarantined partition restarts without the command. Unlike other failures, READ_BACK outlasts an
+    # activation, so it is no sign of a restart.
+    failure = view.status.firmware_failure if view.status else None
+    if failure not in {None, "READ_BACK"} and _has_succeeded(Verb.ACTIVATE, view.index, work):
+        return True
     return _sent(Verb.RESTART, view, work)
 
 
 def _rollback_reason(view: PartitionView, goal: RollOut) -> str:
     runs = view.status.firmware_version if view.status else 0
+    if goal.rollback and not goal.version:
+        return f"partition {view.index} keeps {firmware_name(runs)}: {_FAILURES['CHANGED']}"
     why = _explain_failure(view, goal.version, "see {node}/logs/partition.1.log or an older log there")
     return (
         f"partition {view.index} failed to start {firmware_name(goal.version)} and rolled back to "

@@ -15,20 +15,32 @@ from fabric_controller.planner import (
     Act,
     Halt,
     Wait,
+    canary_rollback,
     capacity_blocker,
+    firmware_fault,
     firmware_name,
+    has_rolled_back,
     is_admitted,
     is_finished,
     plan,
 )
 from fabric_controller.work import Goal, Replacement, RollOut, Work
 
+_FIX: Final = ["fix the code, release it and patch to the new version", "mhsm firmware release"]
+_RESTART: Final = ["restore or fix the installed code, and restart the pool", "mhsm down", "mhsm up"]
+_EXTEND: Final = ["on a slow machine, extend the time limits", "mhsm down", "mhsm up --start-timeout 600"]
 _REMEDIES: Final = {
     "NO_REPOSITORY": ["mhsm firmware release"],
     "NOT_PUBLISHED": ["mhsm firmware list", "mhsm firmware release"],
-    "EXPIRED": ["mhsm firmware renew", "mhsm-fabric resume"],
+    "EXPIRED": [
+        "if the root of your own repository has expired, first run mhsm firmware renew-root",
+        "mhsm firmware renew",
+        "mhsm-fabric resume",
+    ],
     "OLDER": ["mhsm firmware release"],
-    "SELF_TEST": ["fix the code, release it and patch to the new version", "mhsm firmware release"],
+    "SELF_TEST": _FIX,
+    "FAULTY": _FIX,
+    "TIMED_OUT": [*_EXTEND, "mhsm-fabric resume"],
 }
 """The next steps after the firmware failures that resuming the patch cannot overcome by itself."""
 
@@ -152,22 +164,6 @@ def mixed_firmware(snapshot: PoolSnapshot) -> str:
     return f"the partitions run different firmware ({'; '.join(groups)})"
 
 
-def canary_rollback(snapshot: PoolSnapshot) -> RollOut | None:
-    """Return the goal that undoes a canary, if exactly one partition runs newer firmware than all others.
-
-    This only selects what to request. The partition decides whether to allow it.
-    """
-    statuses = {view.index: view.status for view in snapshot.partitions if view.status and view.responding}
-    if len(statuses) < len(snapshot.partitions):
-        return None
-    index = max(statuses, key=lambda each: statuses[each].firmware_version)
-    canary = statuses.pop(index)
-    others = {status.firmware_version for status in statuses.values()}
-    if len(others) != 1 or canary.firmware_version in others:
-        return None
-    return RollOut((index,), {index: canary.incarnation}, others.pop(), rollback=True)
-
-
 def drain_blocker(snapshot: PoolSnapshot, index: int) -> str:
     view = snapshot.view(index)
     if view.state_name == State.DRAINED:
@@ -186,6 +182,38 @@ def resume_blocker(view: PartitionView, work: Work) -> str:
     return ""
 
 
+def _fault_hints(snapshot: PoolSnapshot, view: PartitionView) -> list[str]:
+    """Return the remedies for a partition whose firmware is, or may be, faulty; otherwise an empty list."""
+    canary = canary_rollback(snapshot)
+    rollback = []
+    if canary and view.index in canary.partitions and not capacity_blocker(snapshot, view.index):
+        rollback = ["return it to the firmware of the others", "mhsm-fabric rollback"]
+    fault = firmware_fault(view)
+    if not fault or view.status is None:
+        if rollback and view.state_name == State.QUARANTINED:
+            return [
+                f"only the patched partition {view.index} is quarantined: suspect its firmware",
+                *rollback,
+                f"if the rollback fails, use mhsm-fabric replace {view.index}",
+            ]
+        return []
+    if view.status.firmware_failure == "TIMED_OUT":
+        return [fault, *_EXTEND]
+    if not view.status.firmware_version:
+        return [fault, *_RESTART]
+    if view.status.firmware_failure == "SELF_TEST":  # its node would have fallen back if that were possible
+        return [fault, *_FIX]
+    return [fault, *(rollback or _FIX)]
+
+
+def _all_fault_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
+    """If any firmware is faulty, return its remedies and those for the other partitions."""
+    lines = [line for view in snapshot.partitions for line in _fault_hints(snapshot, view)]
+    if lines:
+        lines += recovery_hints(snapshot, work, None)
+    return [line for line in dict.fromkeys(lines) if line != work.halted]
+
+
 def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> Iterator[str]:
     """Yield advice and commands for recovering the partitions that are not serving, except ``besides``."""
     for view in snapshot.partitions:
@@ -198,6 +226,8 @@ def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> I
             yield f"mhsm-fabric replace {view.index}"
         elif view.state_name == State.DRAINED:
             yield f"mhsm-fabric resume {view.index}"
+        elif hints := _fault_hints(snapshot, view):
+            yield from hints
         elif view.state_name == State.QUARANTINED:
             yield f"{log} says why partition {view.index} is quarantined"
             if others_suffice:
@@ -213,6 +243,13 @@ def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> I
 def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
     """Return suggested next steps, one per line, after a restart, patch or replacement has halted."""
     current = _current(snapshot, work)
+    goal = work.goal
+    if isinstance(goal, RollOut) and goal.rollback and not goal.version:
+        view = snapshot.view(goal.partitions[0])
+        if has_rolled_back(view, goal, work):
+            return [*_RESTART, "mhsm-fabric resume"]
+    if faults := _all_fault_hints(snapshot, work):
+        return faults
     if current is None:
         return ["the halted work has no steps left", "mhsm-fabric resume"]
     # The goal resumes partitions that it drained. One that failed in the meantime needs an operator.
@@ -243,6 +280,8 @@ def suggestions(snapshot: PoolSnapshot, work: Work) -> list[str]:
         return halt_hints(snapshot, work)
     if work.running:
         return ["mhsm-fabric status --watch"]
+    if faults := _all_fault_hints(snapshot, work):
+        return faults
     states = {view.state_name for view in snapshot.partitions}
     # A drained partition has the keys, and gives them to the others when it is resumed.
     if not snapshot.serving_count and State.LOCKED in states and State.DRAINED not in states:

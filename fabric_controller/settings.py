@@ -193,3 +193,12 @@ def load(path: Path) -> FabricSettings:
             "another user owns that file or directory"
         )
     return replace(settings, data_directory=str(directory)) if others else settings
+
+
+def timeout_factor() -> float:
+    """Return the factor by which MHSM_START_TIMEOUT exceeds its default; at least 1."""
+    try:
+        seconds = int(os.environ.get("MHSM_START_TIMEOUT", ""))
+    except ValueError:
+        return 1.0
+    return max(1.0, min(seconds, 3600) / 90)

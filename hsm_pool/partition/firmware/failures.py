@@ -19,6 +19,10 @@ class Failure(Enum):
     OLDER = 6
     SELF_TEST = 7
     CRASHED = 8
+    READ_BACK = 9
+    FAULTY = 10
+    CHANGED = 11
+    TIMED_OUT = 12
 
     def error(self, message: str) -> FirmwareRefused:
         return FirmwareRefused(message, failure=self.name)
@@ -26,3 +30,36 @@ class Failure(Enum):
     @staticmethod
     def of(error: FirmwareRefused) -> Failure:
         return Failure[error.metadata.get("failure", Failure.NOT_VERIFIED.name)]
+
+    @staticmethod
+    def of_report(report: str) -> Failure:
+        """Classify a self-test's report. A timeout ends the test, so any wrong result comes before it."""
+        if report.partition("\n")[0].endswith("did not finish in time"):
+            return Failure.TIMED_OUT
+        return Failure.SELF_TEST
+
+
+PATCH_REMEDY = "fix the code, and run mhsm firmware release and mhsm fabric patch"
+RESTART_REMEDY = "restore or fix the installed code, and run mhsm down and mhsm up"
+
+
+def describe(fault: Failure, version: int, index: int, *, is_withdrawn: bool) -> str:
+    """Return the state reason, with a remedy, of a partition whose running code has failed a check."""
+    name = "the installed code"
+    remedy = RESTART_REMEDY
+    if version:
+        name = f"version {version}"
+        remedy = PATCH_REMEDY
+    match fault:
+        case Failure.READ_BACK:
+            problem = "encoded a write incorrectly, and the write was rejected"
+            if is_withdrawn:
+                remedy = f"run mhsm fabric rollback, or {remedy}"
+        case Failure.CHANGED:
+            problem = "has changed since the pool started"
+        case Failure.TIMED_OUT:
+            problem = "did not finish its self-test in time"
+            remedy = "on a slow machine, run mhsm down and mhsm up --start-timeout 600"
+        case _:
+            problem = f"failed its self-test (see nodes/{index}/firmware/self-test.txt)"
+    return f"firmware: {name} {problem}; {remedy}"

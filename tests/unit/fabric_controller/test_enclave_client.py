@@ -390,7 +390,10 @@ def closed_port() -> Iterator[int]:
         yield bound.getsockname()[1]
 
 
-def test_commands(partitions: Partitions, closed_port: int, tmp_path: Path) -> None:
+def test_commands(
+    partitions: Partitions, closed_port: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("fabric_controller.operator_commands.RESTART_SECONDS", 0)
     state = enclave_pb2.DrainResponse(state=enclave_pb2.PARTITION_STATE_DRAINED).SerializeToString()
     ports = [partitions.start(_respond_with(_status_bytes())), partitions.start(_refuse)]
     ports.append(closed_port)

@@ -16,6 +16,7 @@ from click.testing import CliRunner, Result
 from fabric_controller import goal_commands, operator_commands
 from fabric_controller.cli import cli
 from fabric_controller.journal import Journal
+from fabric_controller.observe import PartitionView, PoolSnapshot, State, Status
 from fabric_controller.settings import load
 from fabric_controller.work import RollOut, goal_entry
 
@@ -160,3 +161,15 @@ def test_a_failover_fails_if_no_partition_takes_the_role(monkeypatch: pytest.Mon
     ended = run("failover")
     assert (ended.exit_code, ended.stdout) == (5, "")
     assert "no partition has taken the role" in ended.stderr
+
+
+def test_resume_waits_for_a_restarting_partition(journal: Journal, monkeypatch: pytest.MonkeyPatch) -> None:
+    statuses = [
+        None,
+        *(Status(state, False, 0, 0) for state in (State.HEALING, State.SERVING, State.DRAINED)),
+    ]
+    snapshots = (PoolSnapshot((PartitionView(1, status),)) for status in statuses)
+    monkeypatch.setattr(operator_commands, "POLL_SECONDS", 0)
+    monkeypatch.setattr(operator_commands, "open_client", nullcontext)
+    monkeypatch.setattr(operator_commands, "poll_or_exit", lambda *_: next(snapshots))
+    assert run("resume", "1", "--dry-run").stdout == "partition 1 is DRAINED and would be resumed\n"

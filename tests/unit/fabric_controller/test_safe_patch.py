@@ -15,9 +15,10 @@ from fabric_controller.planner import (
     Done,
     Halt,
     Wait,
+    canary_rollback,
     plan,
 )
-from fabric_controller.report import canary_rollback, suggestions
+from fabric_controller.report import suggestions
 from fabric_controller.work import OK, REFUSED, Attempt, RollOut, Verb, Work, goal_entry
 from hsm_pool.partition.firmware import failures
 from mhsm.enclave.v1 import enclave_pb2
@@ -25,6 +26,8 @@ from tests.unit.fabric_controller.replay import replay
 
 OLD = Status(State.SERVING, True, 1, 3, incarnation=1)
 NEW = replace(OLD, incarnation=2, firmware_version=7)
+FAULTY = replace(NEW, firmware_failure="READ_BACK")
+WITHDRAWN = replace(FAULTY, state=State.QUARANTINED, fresh=False)
 UNCONFIRMED = replace(NEW, firmware_confirmed=False)
 PATCH = RollOut((0, 1, 2), dict.fromkeys(range(3), 1), 7)
 
@@ -96,3 +99,41 @@ def test_a_rollback_is_journaled_and_involves_only_the_canary():
 )
 def test_other_mixtures_have_no_rollback(statuses):
     assert canary_rollback(pool(*statuses)) is None
+
+
+@pytest.mark.parametrize(
+    ("statuses", "remedy"),
+    [
+        ((WITHDRAWN, OLD, OLD), "mhsm-fabric rollback"),
+        ((OLD, OLD, WITHDRAWN), "mhsm-fabric rollback"),
+        ((FAULTY, NEW, OLD), "mhsm firmware release"),
+        ((FAULTY, NEW, NEW), "mhsm firmware release"),
+    ],
+)
+def test_a_failed_read_back_halts_the_patch_at_once_with_a_remedy(statuses, remedy):
+    snapshot = pool(*statuses)
+    halt = plan(snapshot, Work(goal=PATCH), 0)
+    assert isinstance(halt, Halt)
+    assert "version 7: the firmware encoded a write incorrectly" in halt.reason
+    for work in (Work(), Work(goal=PATCH, halted=halt.reason)):
+        assert suggestions(snapshot, work)[-1] == remedy
+
+
+@pytest.mark.parametrize("failure", ["READ_BACK", None])
+def test_a_quarantined_canary_is_rolled_back_without_a_drain(failure):
+    snapshot = pool(OLD, replace(WITHDRAWN, firmware_failure=failure), OLD)
+    steps = (Act(Verb.STAGE, 1, 0), Act(Verb.ACTIVATE, 1, 0))
+    assert forecast(snapshot, canary_rollback(snapshot), frozenset()) == (steps, Done())
+    assert "mhsm-fabric rollback" in suggestions(snapshot, Work())
+
+
+def test_a_fault_in_the_old_version_does_not_halt_the_patch_that_fixes_it():
+    assert forecast(pool(FAULTY, FAULTY, FAULTY), replace(PATCH, version=8), frozenset())[1] == Done()
+
+
+@pytest.mark.parametrize(("failure", "hint"), [("TIMED_OUT", "--start-timeout"), ("EXPIRED", "renew-root")])
+def test_other_causes_are_not_blamed_on_the_code(failure, hint):
+    snapshot = pool(replace(OLD, firmware_failure=failure), OLD, OLD)
+    hints = " ".join(suggestions(snapshot, Work(goal=PATCH, halted="x")))
+    assert hint in hints
+    assert "fix the code" not in hints

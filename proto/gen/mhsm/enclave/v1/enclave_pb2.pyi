@@ -47,7 +47,7 @@ class _PartitionStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Partit
     PARTITION_STATE_DRAINED: _PartitionState.ValueType  # 6
     """Taken out of service by the fabric controller."""
     PARTITION_STATE_QUARANTINED: _PartitionState.ValueType  # 7
-    """The store was tampered with; the partition refuses to serve."""
+    """The store was tampered with, or the firmware is faulty; the partition refuses to serve."""
 
 class PartitionState(_PartitionState, metaclass=_PartitionStateEnumTypeWrapper):
     """State of a partition."""
@@ -69,7 +69,7 @@ PARTITION_STATE_SERVING: PartitionState.ValueType  # 5
 PARTITION_STATE_DRAINED: PartitionState.ValueType  # 6
 """Taken out of service by the fabric controller."""
 PARTITION_STATE_QUARANTINED: PartitionState.ValueType  # 7
-"""The store was tampered with; the partition refuses to serve."""
+"""The store was tampered with, or the firmware is faulty; the partition refuses to serve."""
 Global___PartitionState: _TypeAlias = PartitionState  # noqa: Y015
 
 class _FirmwareFailure:
@@ -93,9 +93,17 @@ class _FirmwareFailureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Firmw
     FIRMWARE_FAILURE_OLDER: _FirmwareFailure.ValueType  # 6
     """The version is older than the running one, and the other two partitions do not both run it."""
     FIRMWARE_FAILURE_SELF_TEST: _FirmwareFailure.ValueType  # 7
-    """The image failed its self-test, and was rolled back."""
+    """The image failed its self-test. It was rolled back, or else the partition is quarantined."""
     FIRMWARE_FAILURE_CRASHED: _FirmwareFailure.ValueType  # 8
-    """The image hung, or exited three times, before it was confirmed, and was rolled back."""
+    """The image exited three times before it was confirmed, and was rolled back. Release 1.3 includes hangs."""
+    FIRMWARE_FAILURE_READ_BACK: _FirmwareFailure.ValueType  # 9
+    """The running code encoded a write incorrectly. Nothing was stored."""
+    FIRMWARE_FAILURE_FAULTY: _FirmwareFailure.ValueType  # 10
+    """The image was rejected or rolled back, because it has failed a self-test or read-back on this node before."""
+    FIRMWARE_FAILURE_CHANGED: _FirmwareFailure.ValueType  # 11
+    """The installed code has changed since the pool started, so the partition cannot return to it."""
+    FIRMWARE_FAILURE_TIMED_OUT: _FirmwareFailure.ValueType  # 12
+    """The self-test or the start exceeded its time limit. The code may be correct."""
 
 class FirmwareFailure(_FirmwareFailure, metaclass=_FirmwareFailureEnumTypeWrapper):
     """Why a partition rejected or rolled back a firmware version."""
@@ -115,9 +123,17 @@ FIRMWARE_FAILURE_BELOW_FLOOR: FirmwareFailure.ValueType  # 5
 FIRMWARE_FAILURE_OLDER: FirmwareFailure.ValueType  # 6
 """The version is older than the running one, and the other two partitions do not both run it."""
 FIRMWARE_FAILURE_SELF_TEST: FirmwareFailure.ValueType  # 7
-"""The image failed its self-test, and was rolled back."""
+"""The image failed its self-test. It was rolled back, or else the partition is quarantined."""
 FIRMWARE_FAILURE_CRASHED: FirmwareFailure.ValueType  # 8
-"""The image hung, or exited three times, before it was confirmed, and was rolled back."""
+"""The image exited three times before it was confirmed, and was rolled back. Release 1.3 includes hangs."""
+FIRMWARE_FAILURE_READ_BACK: FirmwareFailure.ValueType  # 9
+"""The running code encoded a write incorrectly. Nothing was stored."""
+FIRMWARE_FAILURE_FAULTY: FirmwareFailure.ValueType  # 10
+"""The image was rejected or rolled back, because it has failed a self-test or read-back on this node before."""
+FIRMWARE_FAILURE_CHANGED: FirmwareFailure.ValueType  # 11
+"""The installed code has changed since the pool started, so the partition cannot return to it."""
+FIRMWARE_FAILURE_TIMED_OUT: FirmwareFailure.ValueType  # 12
+"""The self-test or the start exceeded its time limit. The code may be correct."""
 Global___FirmwareFailure: _TypeAlias = FirmwareFailure  # noqa: Y015
 
 @_typing.final

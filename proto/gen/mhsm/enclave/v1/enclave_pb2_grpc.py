@@ -112,7 +112,8 @@ class EnclaveServiceServicer(object):
 
     def ActivateFirmware(self, request, context):
         """Selects a staged firmware version for the next start. The partition must be drained. An older version is
-        accepted only if both other partitions run it, and the partition then restarts at once.
+        accepted only if both other partitions run it, and the partition then restarts at once. A quarantined
+        canary, or a partition that its firmware took out of service, needs no drain and also restarts at once.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

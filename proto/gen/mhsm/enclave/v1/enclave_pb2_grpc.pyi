@@ -56,7 +56,8 @@ class EnclaveServiceStub:
     """Fetches, verifies and stores a firmware version on this partition."""
     ActivateFirmware: _grpc.UnaryUnaryMultiCallable[_enclave_pb2.ActivateFirmwareRequest, _enclave_pb2.ActivateFirmwareResponse]
     """Selects a staged firmware version for the next start. The partition must be drained. An older version is
-    accepted only if both other partitions run it, and the partition then restarts at once.
+    accepted only if both other partitions run it, and the partition then restarts at once. A quarantined
+    canary, or a partition that its firmware took out of service, needs no drain and also restarts at once.
     """
 
 @_typing.type_check_only
@@ -80,7 +81,8 @@ class EnclaveServiceAsyncStub(EnclaveServiceStub):
     """Fetches, verifies and stores a firmware version on this partition."""
     ActivateFirmware: _aio.UnaryUnaryMultiCallable[_enclave_pb2.ActivateFirmwareRequest, _enclave_pb2.ActivateFirmwareResponse]  # type: ignore[assignment]
     """Selects a staged firmware version for the next start. The partition must be drained. An older version is
-    accepted only if both other partitions run it, and the partition then restarts at once.
+    accepted only if both other partitions run it, and the partition then restarts at once. A quarantined
+    canary, or a partition that its firmware took out of service, needs no drain and also restarts at once.
     """
 
 class EnclaveServiceServicer(metaclass=_abc_1.ABCMeta):
@@ -149,7 +151,8 @@ class EnclaveServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_enclave_pb2.ActivateFirmwareResponse, _abc.Awaitable[_enclave_pb2.ActivateFirmwareResponse]]:
         """Selects a staged firmware version for the next start. The partition must be drained. An older version is
-        accepted only if both other partitions run it, and the partition then restarts at once.
+        accepted only if both other partitions run it, and the partition then restarts at once. A quarantined
+        canary, or a partition that its firmware took out of service, needs no drain and also restarts at once.
         """
 
 def add_EnclaveServiceServicer_to_server(servicer: EnclaveServiceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
