@@ -9,6 +9,10 @@ DISABLE_HARDENING: Final = "MHSM_DISABLE_HARDENING"
 """A comma-separated list of OPTIONAL_MEASURES. landlock.py repeats the name, because it imports nothing."""
 OPTIONAL_MEASURES: Final = ("landlock", "secret-memory", "separate-users")
 
+START_TIMEOUT: Final = "MHSM_START_TIMEOUT"
+_START_SECONDS_DEFAULT: Final = 90
+_START_SECONDS_MAX: Final = 3600
+
 INSTALLATION_PATHS: Final = "_MHSM_INSTALLATION_PATHS"
 """The programs, libraries and packages outside the usual directories, in the format of PATH.
 
@@ -35,8 +39,20 @@ INTERPRETER: Final = (
 
 def inherited(*other_names: str) -> dict[str, str]:
     """Return the variables that every child process needs, and ``other_names``, if they are set."""
-    names = (*INTERPRETER, "LANG", DISABLE_HARDENING, INSTALLATION_PATHS, *other_names)
+    names = (*INTERPRETER, "LANG", DISABLE_HARDENING, INSTALLATION_PATHS, START_TIMEOUT, *other_names)
     return {name: os.environ[name] for name in names if name in os.environ}
+
+
+def timeout_factor() -> float:
+    """Return the factor by which START_TIMEOUT extends the time limits of a patch; at least 1.
+
+    fabric_controller/settings.py repeats this function, because the controller must not import this package.
+    """
+    try:
+        seconds = int(os.environ.get(START_TIMEOUT, ""))
+    except ValueError:
+        return 1.0
+    return max(1.0, min(seconds, _START_SECONDS_MAX) / _START_SECONDS_DEFAULT)
 
 
 def disabled_measures() -> list[str]:

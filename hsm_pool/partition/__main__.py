@@ -19,19 +19,16 @@ import structlog
 from hsm_pool.common import logs, open_files
 from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import REST_SOCKET, PartitionSettings
+from hsm_pool.partition import start_checks
 from hsm_pool.partition.api.grpc.listening import CannotListen
 from hsm_pool.partition.attestation.evidence import measurement
-from hsm_pool.partition.firmware import locations
-from hsm_pool.partition.firmware.running import running
-from hsm_pool.partition.firmware.slots import INSTALLED, Slots
 from hsm_pool.partition.sandbox import confinement, hardening, system_calls
 from hsm_pool.partition.server import PartitionServer
 
 fast_imports.finish_imports()
 
 _FAILED = 70
-"""Exit code after a failed self-test, or an unexpected exception in a thread (EX_SOFTWARE)."""
-_SELF_TEST_SECONDS = 30
+"""Exit code after a failed start check, or an unexpected exception in a thread (EX_SOFTWARE)."""
 _NO_PORT = 69
 """Exit code when a configured port is in use (EX_UNAVAILABLE)."""
 
@@ -53,29 +50,6 @@ def _end_process(arguments: threading.ExceptHookArgs) -> None:
     os._exit(_FAILED)
 
 
-def _passes_self_test(settings: PartitionSettings) -> bool:
-    """Test an image that is not confirmed yet. After a failure, the node starts the previous image."""
-    slots = Slots(Path(locations.settings_of(settings).directory))
-    if running().version == INSTALLED or slots.active().confirmed:
-        return True
-    from hsm_pool.partition.self_test import checks, key_algorithms, payment_algorithms  # rarely needed
-
-    def time_out(*_: object) -> None:
-        raise checks.TimedOut
-
-    tests = key_algorithms.tests() | payment_algorithms.tests()
-    signal.signal(signal.SIGALRM, time_out)
-    signal.alarm(_SELF_TEST_SECONDS)
-    failures = checks.run(tests)
-    signal.alarm(0)
-    if failures:
-        structlog.get_logger().critical("self-test failed", version=running().version, reason=failures[0])
-        slots.fail_self_test("\n".join(failures) + "\n")
-        return False
-    structlog.get_logger().info("self-test passed", version=running().version, count=len(tests))
-    return True
-
-
 def main() -> int:
     """Serve until SIGTERM or SIGINT."""
     parser = argparse.ArgumentParser(description=__doc__)
@@ -92,12 +66,16 @@ def main() -> int:
     settings = settings_module.load(PartitionSettings, arguments.settings)
     measurement()  # measure the code now, before a later install can change it
     confinement.confine_partition(settings)
-    if not _passes_self_test(settings):
+    try:
+        fault = start_checks.find_fault(settings)
+    except start_checks.MustRestart:
         return _FAILED
     log = structlog.get_logger().bind(partition=settings.index)
     inherited = os.environ.pop(REST_SOCKET, "")
     try:
         server = PartitionServer(settings, socket.socket(fileno=int(inherited)) if inherited else None)
+        if fault:
+            server.partition.faults.withdraw(fault)
         server.start()
     except CannotListen as error:
         log.critical("the port is taken by another process, or may not be used", endpoint=error.endpoint)

@@ -37,7 +37,7 @@ class PartitionServer:
         self._cosign = PeerCosigning(settings)
         healing = PeerHealing(settings)
         self.partition = Partition(settings, healing, self._cosign, store, wall_time_ms)
-        healing.on_refused = self.partition.follow_firmware
+        healing.on_refused = self.partition.on_refused_by_peer
         self._ceremonies = Ceremonies(self.partition)
         self.services = Services(self.partition, self._ceremonies)
         payment = None

@@ -689,7 +689,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "G5",
         "hsm_pool/partition/runtime/firmware.py",
         "            self.stage(version, self._floor)\n            self.activate(version)\n",
-        "            return\n",
+        "            return False\n",
         (f"{_PARTITION_FIRMWARE}::test_rejected_partition_switches_to_the_pools_firmware",),
     ),
     Mutant(

@@ -119,6 +119,7 @@ class PoolStart:
 
                     command = processes.with_parent_death_signal(command)
                 variables = dict(os.environ)
+                variables["MHSM_START_TIMEOUT"] = str(self._timeout_seconds)  # extends a patch's limits too
                 if ca_file := variables.get("SSL_CERT_FILE"):  # the supervisor has another working directory
                     variables["SSL_CERT_FILE"] = str(Path(ca_file).absolute())
                 self._process = subprocess.Popen(

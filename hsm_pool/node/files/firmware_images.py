@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import json
-from contextlib import suppress
 from pathlib import Path
 
-from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.errors import FirmwareRefused
-from hsm_pool.partition.firmware.image import IMAGE_BYTES_MAX, inspect_unpacked
+from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import Slots
 
 
@@ -19,29 +16,19 @@ def damaged_image(firmware: Path) -> Path | None:
         active = slots.active()
         image = slots.path(active.version)
         # The node agent rolls back an unconfirmed image by itself.
-        if image and active.confirmed and not _is_intact(image, _published(firmware, active.version)):
+        if image and active.confirmed and not (_has_regular_files(image) and slots.is_intact(active.version)):
             return image
     except (OSError, FirmwareRefused):
         pass  # this user cannot read the files, or active.json is damaged, which is reported separately
     return None
 
 
-def _is_intact(image: Path, measurement: str) -> bool:
+def _has_regular_files(image: Path) -> bool:
     # The partition's user can write here, and a pipe or a device would block the supervisor.
-    if not all(file.is_file() for file in (*image.rglob("*.py"), *image.glob("*.json"))):
-        return False
-    try:
-        found = inspect_unpacked(image)[1]
-    except FirmwareRefused:
-        return False
-    return measurement in {"", found.hex()}
+    return all(file.is_file() for file in (*image.rglob("*.py"), *image.glob("*.json")))
 
 
-def _published(firmware: Path, version: int) -> str:
-    """Return the measurement in the node's verified metadata, or "". The TUF library is slow to import."""
-    with suppress(OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
-        metadata = json.loads(read_own_file(firmware / "metadata/targets.json", IMAGE_BYTES_MAX))
-        for target in metadata["signed"]["targets"].values():
-            if target["custom"]["version"] == version:
-                return str(target["custom"]["measurement"])
-    return ""
+def accept_installed_code(firmware: Path) -> None:
+    """Make version 0 stand for this process's package, because a start of the pool can be an upgrade."""
+    if not firmware.is_symlink():  # the node agent's user can write to the node's directory
+        Slots(firmware).record_installed(running().measurement)

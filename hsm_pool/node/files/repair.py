@@ -76,6 +76,10 @@ def _add_safeguards(directory: Path, damaged: set[str]) -> None:
         file, spare = spare_files.copies(directory / name)
         if not spare.exists():
             write_atomically(spare, file.read_bytes())
+    for name in table.existing(directory, ["nodes/N/firmware/active.json", "nodes/N/firmware/installed"]):
+        from hsm_pool.node.files import firmware_images  # slow, and few pools are patched
+
+        firmware_images.accept_installed_code((directory / name).parent)
 
 
 def _check_clock(directory: Path) -> None:

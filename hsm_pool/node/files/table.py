@@ -241,7 +241,7 @@ KINDS: Final = (
         Recovery.REQUIRED,
         ("nodes/N/firmware/active.json",),
         checks.json_object,
-        otherwise="empty that directory except for root.json; the node then gets the firmware of its peers",
+        otherwise="delete the file; the node then selects the firmware that it last started",
     ),
     Kind(Recovery.REBUILT, _in("nodes/N/partition", "incarnation", "fabric-command-counter"), checks.number),
     Kind(Recovery.REBUILT, _in("nodes/N", "partition/head", "store/*")),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import asdict
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +16,7 @@ from hsm_pool.client.data_directory import ADMISSION_POLICY, DirectoryRefused
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware import locations
+from hsm_pool.partition.firmware.failures import RESTART_REMEDY, Failure
 from hsm_pool.partition.firmware.measurement import PACKAGES, measure
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import Slots
@@ -80,6 +82,36 @@ def use_development_repository(directory: Path) -> None:
             if content["firmware"] is None:
                 changed[node / name] = content | {"firmware": asdict(firmware)}
     node_settings.write(changed)
+
+
+def latest_patch(directory: Path) -> str:
+    """Describe the newest image that a node on this machine runs or has rolled back, or return ""."""
+    found = []
+    for node in _nodes(directory):
+        firmware = node / locations.DIRECTORY
+        with suppress(FirmwareRefused, OSError):
+            active = Slots(firmware).active()
+            if version := max(active.version, active.failed):
+                verb = "installed" if version == active.version else "rolled back"
+                found.append((version, (firmware / "active.json").stat().st_mtime, verb, node.name))
+    if not found:
+        return ""
+    version, seconds, verb, index = max(found)
+    time = datetime.fromtimestamp(seconds, UTC)
+    return f"firmware version {version} was {verb} on partition {index} at {time:%Y-%m-%d %H:%M} UTC"
+
+
+def problems(directory: Path) -> list[str]:
+    """Describe the blocked fallbacks, which a partition cannot report if its image does not start."""
+    found = []
+    for node in _nodes(directory):
+        with suppress(FirmwareRefused, OSError):
+            if Slots(node / locations.DIRECTORY).failure() is Failure.CHANGED:
+                found.append(
+                    f"partition {node.name} cannot return to the installed code, which has changed since "
+                    f"the pool started; to return, {RESTART_REMEDY}"
+                )
+    return found
 
 
 def versions_unlike_installed(directory: Path) -> list[int]:

@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import selectors
 import sys
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from hsm_pool.common import logs
+from hsm_pool.common import logs, process_environment
+from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.common.settings import REST_SOCKET, NodeSettings
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.node.etcd import store_member
@@ -27,6 +30,7 @@ from hsm_pool.node.supervision.ownership import NodeUsers
 from hsm_pool.node.supervision.partition_admission import AdmissionWatch
 from hsm_pool.node.supervision.processes import Child, SignalPipe, next_wait_seconds
 from hsm_pool.node.supervision.renewal import RestartPolicy
+from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.locations import node_directory
 from hsm_pool.partition.firmware.slots import INSTALLED, Slots
 from hsm_pool.partition.sandbox import hardening
@@ -43,7 +47,7 @@ transfer leadership when all members stop together, and killing it loses no data
 _LOOP_SECONDS = 5.0
 _JOINING_SECONDS = 0.2
 _LOST_DISK_SECONDS = 5.0
-START_SECONDS = 60.0
+START_SECONDS = 60.0 * process_environment.timeout_factor()
 """Time allowed for a new firmware image to start serving or report what it is waiting for."""
 
 
@@ -52,11 +56,31 @@ def partition_command(settings: NodeSettings) -> list[str]:
     command = [sys.executable, "-m", "hsm_pool.partition", "--settings", settings.partition_settings_file]
     image = None
     try:
-        image = Slots(node_directory(settings)).starting()
+        image = _select_image(settings)
     except FirmwareRefused as refused:
         _log.error("firmware", reason=refused.message)  # run the installed code, if peers admit it
     # The image's packages take precedence over the installed ones; libraries come from the machine.
     return ["env", f"PYTHONPATH={image}", *command] if image else command
+
+
+def _select_image(settings: NodeSettings) -> Path | None:
+    """Record a start. A second copy of the version keeps the loss of ``firmware/`` from undoing a patch."""
+    slots = Slots(node_directory(settings))
+    copy = Path(settings.data_directory, "firmware-version")
+    saved = ""
+    with suppress(OSError, ValueError):
+        saved = copy.read_text()
+    match = re.fullmatch(r"([1-9][0-9]{0,6}) ([0-9a-f]{96}|)", saved)
+    if match and not slots.has_state():
+        _log.warning("restored firmware/active.json", firmware_version=int(match[1]))
+        slots.record_installed(slots.installed_measurement() or bytes.fromhex(match[2]))  # peers may run it
+        slots.revert(int(match[1]))  # the partition measures the image, and fetches it again if necessary
+    image = slots.starting()
+    current = f"{slots.active().version} {slots.installed_measurement().hex()}"
+    if slots.has_state() and current != saved:
+        with suppress(OSError):  # a full disk must not stop the node
+            write_atomically(copy, current.encode())
+    return image
 
 
 def hangs(settings: NodeSettings, partition: Child) -> bool:
@@ -179,7 +203,7 @@ def _kill_if_hung(settings: NodeSettings, partition: Child, version: int) -> Non
         )
         partition.kill()
         # Two more such starts would keep the partition out of service for longer than the controller waits.
-        Slots(node_directory(settings)).give_up()
+        Slots(node_directory(settings)).give_up(Failure.TIMED_OUT)
 
 
 def _log_exit(child: Child, version: int | None) -> None:

@@ -190,7 +190,8 @@ def _assign_node(node: Path, users: Users) -> None:
     if (node / "firmware").is_dir():
         # The agent records each image's start count in this directory.
         set_directory_owner(node / "firmware", 0o2770, (users.partition, users.node_agent))
-        for state in (node / "firmware/active.json", node / "firmware/floor"):
+        for name in ("active.json", "floor", "installed", "failure"):
+            state = node / "firmware" / name
             if state.is_file():  # both users read these, and a copy may have lost its mode
                 set_file_owner(state, 0o640, users.partition, users.node_agent)
 

@@ -7,6 +7,7 @@ images from the start.
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,10 @@ def development_settings(admission_policy_file: str, partition_directory: str) -
     repository = Path(admission_policy_file).with_name(DIRECTORY)
     images = Path(partition_directory).with_name(DIRECTORY)
     return FirmwareSettings(str(repository), str(repository / FIRST_ROOT), str(images))
+
+
+def has_repository(settings: PartitionSettings) -> bool:
+    return settings.firmware is not None or os.access(settings_of(settings).root_file, os.R_OK)
 
 
 def settings_of(settings: PartitionSettings) -> FirmwareSettings:

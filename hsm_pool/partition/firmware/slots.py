@@ -2,7 +2,9 @@
 
 The partition unpacks new images and selects the active one. The node agent starts the partition from the
 active image. If an image fails its self-test, or is started three times without being confirmed, the node
-rolls back to the previous image, unless that image is below the pool's minimum security version.
+rolls back to the previous image, unless that image is below the pool's minimum security version, or its
+measurement has changed. Only the partition can read images, and only the agent can always read the installed
+package, so each measures what it can read.
 
 A new image may also hang at startup. To tell a hang from a legitimate wait, a starting partition records when
 it is waiting for officers, the controller or etcd. If it neither serves nor records such a wait, the agent
@@ -13,14 +15,25 @@ from __future__ import annotations
 
 import json
 import shutil
+from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from hsm_pool.common import logs
 from hsm_pool.common.atomic_write import write_atomically
+from hsm_pool.common.regular_files import read_own_file
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.failures import Failure
-from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, inspect_unpacked, unpack
+from hsm_pool.partition.firmware.image import (
+    IMAGE_BYTES_MAX,
+    SECURITY_VERSION,
+    Manifest,
+    inspect_unpacked,
+    installed_roots,
+    unpack,
+)
+from hsm_pool.partition.firmware.measurement import measure
 
 STARTS_MAX = 3
 INSTALLED = 0
@@ -41,7 +54,8 @@ class Active:
     previous: int = INSTALLED
     """The version to roll back to, which is the last one that served requests before the active version.
 
-    It equals the active version if no rollback is possible.
+    It equals the active version if no rollback is possible. It is higher while a return to the installed
+    package waits for the agent's check.
     """
     confirmed: bool = True
     """Whether the partition has served successfully with the active version."""
@@ -66,6 +80,8 @@ class Slots:
         self._file = directory / "active.json"
         self._waiting = directory / "waiting"
         self._self_test_report = directory / "self-test.txt"
+        self._failure = directory / "failure"
+        self._installed = directory / "installed"
 
     def active(self) -> Active:
         """Read active.json, which records the active firmware version and the version to roll back to.
@@ -80,6 +96,45 @@ class Slots:
         except (ValueError, TypeError):
             raise FirmwareRefused("the firmware state file active.json is malformed") from None
 
+    def has_state(self) -> bool:
+        return self._file.exists()
+
+    def installed_measurement(self) -> bytes:
+        """Return the measurement that version 0 stands for on this node, or b"" if none is recorded."""
+        with suppress(ValueError):
+            if recorded := bytes.fromhex(_read_text(self._installed)):
+                return recorded
+        state = self.active()
+        if state.previous == INSTALLED:  # activated by release 1.3 or older
+            return bytes.fromhex(state.previous_measurement)
+        return b""
+
+    def record_installed(self, measurement: bytes) -> None:
+        if _read_text(self._installed) != measurement.hex():
+            self._replace(self._installed, measurement.hex().encode())
+
+    def matches(self, version: int, measurement: bytes) -> bool:
+        """Return False if this node knows that ``version`` has another measurement."""
+        if version == INSTALLED:
+            return self.installed_measurement() in {b"", measurement}
+        # This metadata is already verified, and the TUF library is slow to import.
+        with suppress(ValueError, LookupError, TypeError, AttributeError, RecursionError):
+            metadata = json.loads(_read_text(self._directory / "metadata/targets.json"))
+            for target in metadata["signed"]["targets"].values():
+                if target["custom"]["version"] == version:
+                    return bool(target["custom"]["measurement"] == measurement.hex())
+        return True
+
+    def is_intact(self, version: int) -> bool:
+        """Measure a version's files. For version 0, the caller must run from the installed package."""
+        path = self.path(version)
+        try:
+            if path is None:
+                return self.matches(version, measure(installed_roots()))
+            return self.matches(version, inspect_unpacked(path)[1])
+        except (FirmwareRefused, FileNotFoundError):
+            return False
+
     def path(self, version: int) -> Path | None:
         """Return the directory of an image, or None for the version that stands for the installed package."""
         return None if version == INSTALLED else self._directory / "images" / str(version)
@@ -89,15 +144,19 @@ class Slots:
         return path is not None and path.is_dir()
 
     def stage(self, content: bytes, manifest: Manifest, measurement: bytes) -> None:
-        """Unpack an image whose content was already verified. Idempotent.
+        """Unpack an image whose content was already verified, replacing a damaged copy. Idempotent.
 
         Raises:
             FirmwareRefused: The image does not match ``manifest``, or its code digest is not ``measurement``.
         """
         path = self.path(manifest.version)
         assert path is not None
-        found = inspect_unpacked(path) if path.exists() else unpack(content, path)
-        if found != (manifest, measurement):
+        if path.exists():
+            with suppress(FirmwareRefused):
+                if inspect_unpacked(path) == (manifest, measurement):
+                    return
+            shutil.rmtree(path)
+        if unpack(content, path) != (manifest, measurement):
             shutil.rmtree(path)
             raise FirmwareRefused("the firmware image's manifest or code digest does not match its metadata")
 
@@ -122,26 +181,47 @@ class Slots:
                 state, version=version, confirmed=version == state.previous, starts=0, failed=INSTALLED
             )
         self._self_test_report.unlink(missing_ok=True)
+        self._failure.unlink(missing_ok=True)
         self._write(new)
 
     def revert(self, version: int) -> None:
-        """Select an older image that the other partitions run, and give up the running one as a fallback."""
-        self._write(Active(version, previous=version))
+        """Select a version that has served before. The caller must have measured it, if it is an image."""
+        previous = version
+        if version == INSTALLED:
+            previous = self.active().version
+        self._failure.unlink(missing_ok=True)
+        self._write(Active(version, previous, previous_measurement=self.installed_measurement().hex()))
 
-    def fail_self_test(self, report: str) -> None:
-        """Save the report of a failed self-test, and make the next start roll back."""
+    def drop_damaged_fallback(self) -> None:
+        state = self.active()
+        if state.previous not in {INSTALLED, state.version} and not self.is_intact(state.previous):
+            self._write(replace(state, previous=state.version))
+
+    def remove_images(self, keep: Collection[int]) -> None:
+        """Delete all images except the active one, the previous one and those in ``keep``."""
+        state = self.active()
+        names = {str(version) for version in (state.version, state.previous, *keep)}
+        for path in self._directory.glob("images/*"):
+            if path.name not in names:
+                shutil.rmtree(path, ignore_errors=True)
+
+    def save_self_test_report(self, report: str) -> None:
         self._replace(self._self_test_report, report.encode())
-        self.give_up()
 
-    def give_up(self) -> None:
+    def give_up(self, failure: Failure) -> None:
         """Make the next start roll back an unconfirmed image."""
+        self._replace(self._failure, failure.name.encode())
         self._write(replace(self.active(), starts=STARTS_MAX))
 
     def failure(self) -> Failure:
-        """Return why the most recently activated image was rolled back, if it was."""
+        """Return why the most recent activation failed, if it did."""
+        if recorded := Failure.__members__.get(_read_text(self._failure)):
+            return recorded
         if self.active().failed == INSTALLED:
             return Failure.UNSPECIFIED
-        return Failure.SELF_TEST if self._self_test_report.exists() else Failure.CRASHED
+        if report := _read_text(self._self_test_report):
+            return Failure.of_report(report)
+        return Failure.CRASHED
 
     def discount_start(self) -> None:
         """Do not count the current start as a failed one."""
@@ -156,6 +236,7 @@ class Slots:
         """
         state = self.active()
         if not state.confirmed and state.version == version:
+            self._failure.unlink(missing_ok=True)
             self._write(replace(state, confirmed=True, starts=0))
 
     def mark_unconfirmed(self) -> None:
@@ -165,7 +246,7 @@ class Slots:
         requests with the image yet.
         """
         state = self.active()
-        if state.version != state.previous:
+        if state.version > state.previous:
             self._write(replace(state, confirmed=False, starts=0))
 
     def note_waiting(self) -> None:
@@ -195,6 +276,15 @@ class Slots:
         """
         state = self.active()
         self._waiting.unlink(missing_ok=True)
+        # Older images do not remove this file when they activate another, and changed code can be restored.
+        if (not state.confirmed and not state.starts) or self.failure() is Failure.CHANGED:
+            self._failure.unlink(missing_ok=True)
+        if state.version == INSTALLED and state.previous != INSTALLED:
+            if self._check_installed():
+                state = replace(state, previous=INSTALLED)
+            else:
+                state = replace(state, version=state.previous, previous=INSTALLED, confirmed=False)
+            self._write(state)
         if not state.confirmed:
             rolled_back = state.starts >= STARTS_MAX and self._can_roll_back(state)
             if rolled_back:
@@ -254,8 +344,18 @@ class Slots:
         agent runs from the same package.
         """
         if state.previous == INSTALLED:
-            return self.floor() <= SECURITY_VERSION
+            return self.floor() <= SECURITY_VERSION and self._check_installed()
         return state.previous != state.version
+
+    def _check_installed(self) -> bool:
+        """Return whether the installed package is unchanged, and record the failure if it is not."""
+        if self.is_intact(INSTALLED):
+            return True
+        logs.ProblemLogger().error(
+            "firmware", reason="cannot return to the installed code, which has changed"
+        )
+        self._replace(self._failure, Failure.CHANGED.name.encode())
+        return False
 
     def _write(self, active: Active) -> None:
         self._replace(self._file, json.dumps(asdict(active)).encode())
@@ -263,3 +363,11 @@ class Slots:
     def _replace(self, file: Path, content: bytes) -> None:
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_atomically(file, content, 0o666)  # reduced by the umask
+
+
+def _read_text(file: Path) -> str:
+    """Return "" for a missing or unreadable file."""
+    try:
+        return read_own_file(file, IMAGE_BYTES_MAX).decode()
+    except (OSError, ValueError):
+        return ""

@@ -24,7 +24,6 @@ from hsm_pool.partition.core.model import POOL, REFILL, REGION, PoolRecord, Refi
 from hsm_pool.partition.core.regions import exchange, journal
 from hsm_pool.partition.core.state import Changes
 from hsm_pool.partition.deadline import Deadline, boot_time
-from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.healing import HealAttempt, KeyProvider
 from hsm_pool.partition.runtime.partition import Partition
@@ -66,7 +65,8 @@ class Handovers:
             raise VersionsDiffer("a partition runs a version that does not support regions: upgrade it first")
         provider = KeyProvider(partition.attester, self._verifier(), partition.settings.pool_id, _PURPOSE)
         self._offer = _Offer(provider, region)
-        return peer_pb2.BeginHealResponse(nonce=provider.begin(), firmware_version=running().version)
+        version = partition.firmware.majority_version()
+        return peer_pb2.BeginHealResponse(nonce=provider.begin(), firmware_version=version)
 
     def request(self, offer: peer_pb2.BeginHealResponse) -> tuple[peer_pb2.HealRequest, bool]:
         """Return this partition's attested request, and whether its region is empty."""

@@ -34,6 +34,7 @@ from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import SECURITY_VERSION
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import INSTALLED, Slots
+from hsm_pool.partition.firmware.verdicts import Verdicts
 from hsm_pool.partition.runtime import peer_client
 
 if TYPE_CHECKING:
@@ -81,6 +82,7 @@ class PartitionFirmware:
         self._served_seconds = TESTING_SERVED_SECONDS if settings.testing else SERVED_SECONDS
         self.failure = Failure.UNSPECIFIED
         """Why the latest update was rejected or rolled back."""
+        self._verdicts = Verdicts(Path(locations.settings_of(settings).directory))
         self._own_policy = admission.own_policy(Path(settings.admission_policy_file))
         self._clock = clock
         self._confirmed = True
@@ -105,7 +107,7 @@ class PartitionFirmware:
         if self._source is not None:
             return self._slots
         firmware = locations.settings_of(self._settings)
-        if self._settings.firmware is None and not os.access(firmware.root_file, os.R_OK):
+        if not locations.has_repository(self._settings):
             return None
         from hsm_pool.partition.firmware.update import FirmwareSource  # loads TUF, which few pools use
 
@@ -118,6 +120,17 @@ class PartitionFirmware:
     @property
     def confirmed(self) -> bool:
         return self._confirmed
+
+    @property
+    def floor(self) -> int:
+        return self._floor
+
+    def majority_version(self) -> int:
+        """Return the highest version that two serving partitions have reached, which no rollback can undo."""
+        if self._slots is None:
+            return running().version
+        versions = sorted([running().version, *peer_client.serving_versions(self._settings)])
+        return min(versions[-2:])
 
     @contextmanager
     def recording_failure(self) -> Iterator[None]:
@@ -134,13 +147,13 @@ class PartitionFirmware:
 
         Raises:
             FirmwareRefused: There is no repository, the repository or image fails verification, or the image
-                is too old or has a security version below ``floor``.
+                is too old, is known to be faulty or has a security version below ``floor``.
             FirmwareUnavailable: The repository or a peer did not respond in time. A retry may succeed.
         """
         with self._lock:
             source, slots = self._require_repository()
         self._check_age(version)
-        if version == INSTALLED or (version < running().version and slots.staged(version)):
+        if version == INSTALLED or (version < running().version and slots.is_intact(version)):
             return  # a return must also work if the repository has expired or is unreachable
         try:
             published, content = self._reads.run(
@@ -155,6 +168,7 @@ class PartitionFirmware:
                 raise Failure.BELOW_FLOOR.error(
                     f"the firmware's security version {security_version} is below the pool's minimum, {floor}"
                 )
+            self._check_verdict(published.measurement)
             slots.stage(content, published.manifest, published.measurement)
         _log.info("firmware staged", version=version)
 
@@ -172,11 +186,16 @@ class PartitionFirmware:
             if version == INSTALLED:
                 return SECURITY_VERSION
             published = source.known().get(version)
-            if published is None or not slots.staged(version):
+            if published is None or not slots.is_intact(version):
                 raise FirmwareRefused(
                     f"firmware version {version} is not staged: download it to this node first"
                 )
+            self._check_verdict(published.measurement)
             return published.manifest.security_version
+
+    def _check_verdict(self, measurement: bytes) -> None:
+        if self._verdicts.failure(measurement):
+            raise Failure.FAULTY.error("the image has failed a self-test or read-back on this node")
 
     def _check_age(self, version: int) -> None:
         if version < running().version and peer_client.firmware_versions(self._settings) != {version}:
@@ -195,32 +214,36 @@ class PartitionFirmware:
         """
         with self._lock:
             _, slots = self._require_repository()
+        installed = slots.installed_measurement()
+        if running().version == INSTALLED:
+            # If the two differ, this partition is out of service, and its peers run the recorded code.
+            installed = installed or running().measurement
+        elif not slots.has_state():  # deleted since the start
+            slots.revert(running().version)
+        slots.record_installed(installed)
         if version < running().version:
             slots.revert(version)
         else:
-            slots.activate(version, self._measurement_to_trust(slots))
+            # Older images trust only this measurement besides the published ones.
+            slots.activate(version, installed or running().measurement)
+        with suppress(FirmwareUnavailable):  # the next activation removes them
+            slots.remove_images(keep={running().version, *peer_client.firmware_versions(self._settings)})
         _log.info("firmware activated", version=version)
-
-    def _measurement_to_trust(self, slots: Slots) -> bytes:
-        """Return the code that the next image must trust in addition to the published images.
-
-        That is the running code, unless this partition is a canary whose peers still run the installed
-        package, which no repository lists.
-        """
-        trusted = bytes.fromhex(slots.active().previous_measurement)
-        if running().version == INSTALLED or not trusted:
-            return running().measurement
-        with suppress(FirmwareUnavailable):
-            if INSTALLED not in peer_client.firmware_versions(self._settings):
-                return running().measurement
-        return trusted
 
     def note_restart(self) -> None:
         """Record a requested restart. Otherwise the controller could force a rollback with three of them."""
         if self._slots and not self._confirmed:
             self._slots.discount_start()
 
-    def follow(self, version: int) -> None:
+    def follow_peers(self) -> bool:
+        """If this node was never patched, :meth:`follow` the version that both peers have reached."""
+        if self._slots is None or self._slots.has_state():
+            return False
+        with suppress(FirmwareUnavailable):
+            return self.follow(min(peer_client.firmware_versions(self._settings)))
+        return False
+
+    def follow(self, version: int) -> bool:
         """Update to the firmware version that another partition runs, and restart, if that version is newer.
 
         A node with a new disk runs the originally installed version, which may be too old for its pool. Peers
@@ -228,25 +251,26 @@ class PartitionFirmware:
         command from the fabric controller, so it must update itself.
 
         Only the version number comes from the peer. The image is verified as usual. A version that was rolled
-        back is not tried again.
+        back is not tried again. Return whether the partition restarts.
         """
         if self._slots is None or not version > running().version:
-            return
+            return False
         try:
             if version == self._slots.active().failed:
-                return
+                return False
             self.stage(version, self._floor)
             self.activate(version)
         except (FirmwareRefused, FirmwareUnavailable) as rejection:
             _log.warning("firmware of a peer", version=version, reason=rejection.message)
-            return
+            return False
         except OSError as error:
             _log.warning("firmware of a peer", version=version, reason=error.strerror)
-            return
+            return False
         _log.warning(
-            "firmware of a peer", version=version, reason="the peer rejects the running version; restarting"
+            "firmware of a peer", version=version, reason="the pool runs a newer version; restarting"
         )
         os.kill(os.getpid(), signal.SIGTERM)
+        return True
 
     def close(self) -> None:
         """Wait briefly for any repository read in progress."""
@@ -359,8 +383,8 @@ class PartitionFirmware:
     def _policy(self) -> ReleasePolicy:
         """Build the attestation policy for peers.
 
-        A peer must run the same image as this partition, or a verified image that has at least the pool's
-        minimum security version.
+        A peer must run the same image as this partition, a verified image, or the installed package, which
+        the other region may still run. Each needs at least the pool's minimum security version.
         """
         if self._own_policy is not None:
             return self._own_policy
@@ -369,4 +393,6 @@ class PartitionFirmware:
         measurements = {image.measurement for image in images if image.manifest.security_version >= floor}
         if self._slots and (previous := self._slots.active().previous_measurement):
             measurements.add(bytes.fromhex(previous))
+        if self._slots and (installed := self._slots.installed_measurement()):
+            measurements.add(installed)
         return admission.default_policy(floor, frozenset(measurements))

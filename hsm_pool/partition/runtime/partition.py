@@ -27,10 +27,12 @@ from hsm_pool.partition.audit.witness import CosignPeer
 from hsm_pool.partition.core.commands import ReportSecurityVersion
 from hsm_pool.partition.core.model import CheckpointRecord, PoolRecord, checkpoint_name
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
-from hsm_pool.partition.runtime import pool_header
+from hsm_pool.partition.firmware.running import running
+from hsm_pool.partition.runtime import peer_client, pool_header
 from hsm_pool.partition.runtime.activation import Activation
 from hsm_pool.partition.runtime.firmware import PartitionFirmware
-from hsm_pool.partition.runtime.healing import KeyProvider
+from hsm_pool.partition.runtime.firmware_faults import FirmwareFaults
+from hsm_pool.partition.runtime.healing import KeyProvider, PeerSilent
 from hsm_pool.partition.runtime.key_search import KeySearch
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.runtime.platform_seal import PlatformSeal
@@ -78,6 +80,8 @@ class Partition:
             settings.platform.root_certificate_file, settings.owner.root_certificate_file
         )
         self.firmware = PartitionFirmware(settings, anchors)
+        self.faults = FirmwareFaults(settings, self._withdraw)
+        self._heal_from_peers = heal_from_peers
         self.verifier = self.firmware.verifier
         self.audit = AuditTrail(
             settings, self.state_directory.incarnation, self.attester, anchors.owner_root, cosign_peer
@@ -100,7 +104,7 @@ class Partition:
             store=self.store,
             state_directory=self.state_directory,
             seal=seal,
-            fetch_from_peers=lambda epoch: heal_from_peers(self.attester, self.verifier, epoch),
+            fetch_from_peers=self._fetch_from_peers,
             on_waiting=self.firmware.note_waiting,
         )
 
@@ -164,7 +168,17 @@ class Partition:
 
     def on_faulty_write(self, reason: str) -> None:
         """Handle a write that did not read back as written. Several threads may report the same write."""
+        self.faults.note_faulty_write(reason)
+
+    def _withdraw(self, reason: str) -> None:
         self.quarantine(reason)
+        self.firmware.note_waiting()  # for an operator
+
+    def _fetch_from_peers(self, epoch: int) -> PoolKeys | None:
+        # Peers may still trust the installed package, so a new disk would otherwise undo a patch.
+        if not self.state_directory.has_head() and self.firmware.follow_peers():
+            raise PeerSilent
+        return self._heal_from_peers(self.attester, self.verifier, epoch)
 
     def noted_checkpoints(self) -> list[str]:
         """Return the audit log checkpoints committed to the store, as seen by this partition's replica."""
@@ -184,6 +198,11 @@ class Partition:
         """
         if self.status.runtime is None:
             self.firmware.follow(version)
+
+    def on_refused_by_peer(self, version: int) -> None:
+        """Follow the peer's firmware, or the other peer's if that is older: the first may be a canary."""
+        if version > running().version:
+            self.follow_firmware(min([version, *peer_client.serving_versions(self.settings)]))
 
     def _read_sealing_key(self) -> SecretBytes:
         file = self.settings.platform.sealing_key_file
@@ -237,6 +256,7 @@ class Partition:
 
         The partition is quarantined if that version is below the pool's minimum.
         """
+        self.faults.withdraw_if_canary()
         if not serves:
             if self.settings.index in pool.drained:
                 self.firmware.note_waiting()

@@ -77,14 +77,24 @@ class PeerHealing:
 
 def firmware_versions(settings: PartitionSettings) -> set[int]:
     """Return the versions that the other partitions run, or raise FirmwareUnavailable unless all serve."""
+    versions, missing = _ask_versions(settings)
+    if missing:
+        raise FirmwareUnavailable(f"partition {missing[0]} did not report its firmware version")
+    return set(versions)
+
+
+def serving_versions(settings: PartitionSettings) -> list[int]:
+    """Return the firmware version of each other partition that serves."""
+    return _ask_versions(settings)[0]
+
+
+def _ask_versions(settings: PartitionSettings) -> tuple[list[int], list[int]]:
     with closing(PeerBroadcast(settings)) as peers:
         # Every release reports its version in this response.
         responses, missing = peers.call(
             "BeginHeal", peer_pb2.BeginHealRequest(), Deadline.after(_CALL_SECONDS), _CALL_SECONDS
         )
-    if missing:
-        raise FirmwareUnavailable(f"partition {missing[0]} did not report its firmware version")
-    return {response.firmware_version for response in responses}
+    return [response.firmware_version for response in responses], missing
 
 
 class PeerCosigning:

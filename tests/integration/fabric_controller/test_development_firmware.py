@@ -78,7 +78,7 @@ def stock_client_under_load(pool):
             EXCEPTION, "failed its self-test", "ES256: NameError", id="exception", marks=pytest.mark.full
         ),
         pytest.param(
-            HANG, "failed its self-test", "HS256: the test did not", id="hang", marks=pytest.mark.full
+            HANG, "did not finish in time", "HS256: the test did not", id="hang", marks=pytest.mark.full
         ),
         pytest.param(LATE_CRASH, "crashed or hung", None, id="late-crash", marks=pytest.mark.full),
     ],

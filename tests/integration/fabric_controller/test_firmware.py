@@ -264,7 +264,7 @@ def test_firmware_below_the_security_version_of_the_pool_never_serves(
     current: int,
 ) -> None:
     """G5: a node that starts the older image again is refused by its own floor."""
-    firmware = patched.directory / "nodes" / "2" / "firmware"  # only node 1 ever loses its old images
+    firmware = patched.directory / "nodes" / "2" / "firmware"
     active = json.loads((firmware / "active.json").read_bytes())
     older = {**active, "version": 1, "previous": 1, "confirmed": True}
     (firmware / "active.json").write_text(json.dumps(older))
@@ -282,12 +282,12 @@ def test_firmware_below_the_security_version_of_the_pool_never_serves(
 def test_a_node_on_a_new_disk_upgrades_to_the_pools_firmware(patched: RunningPool, current: int) -> None:
     """G5: it starts the installed version, is rejected by its peers, and switches to the pool's version."""
     firmware = patched.directory / "nodes" / "1" / "firmware"
-    for name in ("active.json", "floor"):
+    for name in ("active.json", "floor", "../firmware-version"):
         (firmware / name).unlink()
     for name in ("images", "metadata"):
         shutil.rmtree(firmware / name)
     assert patched.signal(1, "partition", signal.SIGKILL)
-    logged(patched, 1, "the peer rejects the running version")
+    logged(patched, 1, "the pool runs a newer version")
     patched.await_states(["SERVING"] * 3)
     assert versions(patched.directory) == [current] * 3
     until(lambda: json.loads((firmware / "active.json").read_bytes())["confirmed"] or None, 60, "its image")

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 import structlog
 
 from hsm_pool import limits
-from hsm_pool.errors import InvalidField, Overloaded, PartitionReplaced, PartitionStarting
+from hsm_pool.errors import FirmwareRefused, InvalidField, Overloaded, PartitionReplaced, PartitionStarting
 from hsm_pool.partition.core.commands import (
     ActivateFirmware,
     Command,
@@ -38,6 +38,8 @@ from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.store.committer import Mutation
 
 _log = structlog.get_logger()
+_REJECTION_SECONDS = 10.0
+"""How long the status reports a rejected firmware command instead of a fault of the running code."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +82,7 @@ class Commands:
         self._index = partition.settings.index
         self._command = threading.Lock()
         self._ending = False
+        self._rejected_until = 0.0
 
     def state(self) -> PartitionState:
         """Return the partition's current state, which is sent in the response to every controller command."""
@@ -87,12 +90,15 @@ class Commands:
 
     def view(self) -> ControllerView:
         partition, serving = self._partition, self._partition.holding_keys()
+        failure = partition.firmware.failure
+        if partition.faults.fault and time.monotonic() >= self._rejected_until:
+            failure = partition.faults.fault
         known = (
             partition.state,
             partition.state_directory.incarnation,
             running().version,
             partition.firmware.confirmed,
-            partition.firmware.failure,
+            failure,
         )
         if serving is None:
             return ControllerView(*known)
@@ -164,37 +170,73 @@ class Commands:
     def stage_firmware(self, call: Call, stamp: Stamp, version: int) -> None:
         """Download and verify a firmware image."""
         call.record.firmware_version = version
-        with self._accepted("StageFirmware", stamp) as serving, self._partition.firmware.recording_failure():
-            floor = serving.replica.snapshot.state.pool().security_version_floor
-            self._partition.firmware.stage(version, floor)
+        firmware = self._partition.firmware
+        with self._firmware_command("StageFirmware", stamp) as serving:
+            floor = firmware.floor
+            if serving:
+                floor = serving.replica.snapshot.state.pool().security_version_floor
+            firmware.stage(version, floor)
 
     def activate_firmware(self, call: Call, stamp: Stamp, version: int) -> PartitionState:
         """Select an already downloaded firmware image for the partition's next start.
 
         A return to an older image also restarts the partition. Otherwise the controller could keep the
         approval, patch the other two partitions, and only then start the older image.
+
+        A quarantined partition cannot commit, and needs no approval because it is already out of service. It
+        checks its own copy of the floor, and the next image checks the pool's before it serves.
         """
         call.record.firmware_version = version
         firmware = self._partition.firmware
-        with self._accepted("ActivateFirmware", stamp) as serving, firmware.recording_failure():
+        with self._firmware_command("ActivateFirmware", stamp) as serving:
             security_version = firmware.security_version_of(version)
-            _commit(serving, ActivateFirmware(self._index, security_version), call)
+            if serving:
+                _commit(serving, ActivateFirmware(self._index, security_version), call)
+            elif version == running().version:  # a mere restart must not end a quarantine
+                raise self._partition.refusal()
+            elif security_version < firmware.floor:
+                raise Failure.BELOW_FLOOR.error("the firmware's security version is below the pool's minimum")
             firmware.activate(version)
-            if version < running().version:
+            if serving is None or version < running().version:
                 return self._end_process()
             return self._partition.state
 
     @contextmanager
+    def _firmware_command(self, verb: str, stamp: Stamp) -> Iterator[Serving | None]:
+        """Like :meth:`_accepted`, but yield None in a quarantine that other firmware may end."""
+        partition = self._partition
+        with self._exclusive(verb, stamp) as serving:
+            is_quarantined = partition.state is PartitionState.QUARANTINED
+            if serving is None and not (is_quarantined and partition.faults.is_suspect()):
+                raise partition.refusal()
+            self._rejected_until = 0.0
+            try:
+                with partition.firmware.recording_failure():
+                    yield serving
+            except FirmwareRefused:
+                self._rejected_until = time.monotonic() + _REJECTION_SECONDS
+                raise
+
+    @contextmanager
     def _accepted(self, verb: str, stamp: Stamp) -> Iterator[Serving]:
+        """Like :meth:`_exclusive`, but also reject the command unless the partition holds the pool's keys."""
+        with self._exclusive(verb, stamp) as serving:
+            if serving is None:
+                raise self._partition.refusal()
+            yield serving
+
+    @contextmanager
+    def _exclusive(self, verb: str, stamp: Stamp) -> Iterator[Serving | None]:
         """Reject a replayed or expired command; otherwise hold the command lock while the command runs.
 
         Yields the partition's :class:`Serving` object, which gives access to the pool's data. That object is
-        available even if the partition has been taken out of service (drained).
+        available even if the partition has been taken out of service (drained). It is None if the partition
+        lacks the pool's keys or is quarantined.
 
         Raises:
             CommandStale: The command is a replay, is out of order or has expired.
             Overloaded: Another command is in progress.
-            MHSMError: This partition does not hold the pool's keys, or is shutting down.
+            PartitionStarting: This partition is shutting down.
         """
         serving = self._partition.holding_keys()
         if serving:  # a sleeping pool has not compared its clocks recently
@@ -209,8 +251,6 @@ class Commands:
         try:
             if self._ending:
                 raise PartitionStarting("this partition is restarting")
-            if serving is None:
-                raise self._partition.refusal()
             yield serving
         finally:
             self._command.release()

@@ -144,7 +144,7 @@ class PoolStatus:
         header, serving = status.header, status.holding_keys()
         return PartitionStatus(
             state=status.state,
-            reason=cause.value if cause else status.reason,
+            reason=cause.value if cause else status.reason or partition.faults.reason,
             cause=cause,
             incarnation=partition.state_directory.incarnation,
             sealing=partition.settings.sealing,

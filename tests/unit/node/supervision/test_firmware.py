@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -15,7 +16,9 @@ from hsm_pool.common import settings as settings_module
 from hsm_pool.common.settings import NodeSettings
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision import agent
-from hsm_pool.node.supervision.processes import Child
+from hsm_pool.node.supervision.processes import Child, minimal_environment
+from hsm_pool.partition.firmware.failures import Failure
+from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import INSTALLED, STARTS_MAX, Slots
 from tests.unit.node.supervision.running_agent import SECONDS_MAX, Lines, write_fake_etcd
 from tests.unit.partition.firmware.publisher import Publisher
@@ -67,7 +70,7 @@ def test_an_image_that_does_not_serve_is_rolled_back(node: Path, program: str, e
     """After one hang or three exits the previous image starts instead; each exit is in the agent's log."""
     image(node, 7, program)
     slots = Slots(node / "firmware")
-    slots.activate(7, bytes(48))
+    slots.activate(7, running().measurement)
     reader, writer = os.pipe()
     # A program that exits by itself gets a long startup timeout.
     start_seconds = "0.2" if program is HANGS else "600"
@@ -93,6 +96,7 @@ def test_an_image_that_does_not_serve_is_rolled_back(node: Path, program: str, e
     last = seen[-1]
     assert (last["version"], last["starts"], last["back_to"]) == (7, STARTS_MAX, INSTALLED)
     assert (slots.active().version, slots.active().failed) == (INSTALLED, 7)
+    assert slots.failure() is (Failure.TIMED_OUT if program is HANGS else Failure.CRASHED)
 
 
 def test_a_partition_hangs_only_if_it_neither_serves_nor_waits_in_time(node: Path) -> None:
@@ -101,7 +105,7 @@ def test_a_partition_hangs_only_if_it_neither_serves_nor_waits_in_time(node: Pat
     image(node, 7, HANGS)
     slots = Slots(node / "firmware")
     child = Child("partition", [sys.executable, "-c", HANGS], None, (0.05, 3.0))
-    slots.activate(7, bytes(48))
+    slots.activate(7, running().measurement)
     assert not agent.hangs(settings, child), "it does not run"
     child.start()
     try:
@@ -127,9 +131,34 @@ def test_the_age_of_the_previous_process_does_not_count_against_a_new_image(node
     child.start()
     try:
         child.started_at -= agent.START_SECONDS
-        slots.activate(7, bytes(48))
+        slots.activate(7, running().measurement)
         agent._kill_if_hung(settings, child, INSTALLED)
         assert not child.reap()
         assert slots.starting() == slots.path(7)
     finally:
         child.kill()
+
+
+def test_a_lost_firmware_directory_does_not_undo_a_patch(node: Path) -> None:
+    settings = settings_module.load(NodeSettings, node / "node.json")
+    image(node, 7, ENDS)
+    Slots(node / "firmware").activate(7, running().measurement)
+    patched = agent.partition_command(settings)
+    shutil.rmtree(node / "firmware")
+    assert agent.partition_command(settings) == patched
+    assert Slots(node / "firmware").installed_measurement() == running().measurement
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"), [("360", "240 360000 6"), ("1", "60 90000 4"), ("x", "60 90000 4")]
+)
+def test_the_start_timeout_extends_the_limits_of_child_processes(monkeypatch, value, expected) -> None:
+    monkeypatch.setenv("MHSM_START_TIMEOUT", value)
+    program = (
+        "from fabric_controller import planner; from hsm_pool.node.supervision import agent;"
+        "print(round(agent.START_SECONDS), planner.STALL_TIMEOUT_MS, planner.ATTEMPTS_MAX, end='')"
+    )
+    assert (
+        subprocess.check_output([sys.executable, "-c", program], env=minimal_environment(), text=True)
+        == expected
+    )

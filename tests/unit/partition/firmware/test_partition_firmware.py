@@ -25,7 +25,7 @@ from hsm_pool.partition.firmware import slots as slots_module
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import Manifest, build
 from hsm_pool.partition.firmware.measurement import PACKAGES, measure
-from hsm_pool.partition.firmware.running import Running
+from hsm_pool.partition.firmware.running import Running, running
 from hsm_pool.partition.firmware.slots import STARTS_MAX, Slots
 from hsm_pool.partition.firmware.update import FirmwareSource
 from hsm_pool.partition.runtime import firmware
@@ -35,6 +35,7 @@ from tests.unit.node.provisioning.sample_settings import PARTITION
 from tests.unit.partition.firmware.publisher import Publisher
 
 NONCE, DATA = b"n" * 16, bytes(32)
+PACKAGE = running().measurement
 
 
 class Clock:
@@ -58,7 +59,7 @@ def slots(tmp_path: Path) -> Slots:
     slots = Slots(tmp_path / "firmware")
     for version in (2, 3):
         (tmp_path / "firmware" / "images" / str(version)).mkdir(parents=True)
-    slots.activate(2, b"before")
+    slots.activate(2, PACKAGE)
     return slots
 
 
@@ -84,12 +85,14 @@ def peers(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """The versions that the other two partitions report."""
     versions = [4, 4]
     monkeypatch.setattr(firmware.peer_client, "firmware_versions", lambda _: set(versions))
+    monkeypatch.setattr(firmware.peer_client, "serving_versions", lambda _: versions)
     return versions
 
 
 def runs(monkeypatch: pytest.MonkeyPatch, version: int, security_version: int) -> None:
     """Make this process appear to run the given image."""
-    monkeypatch.setattr(firmware, "running", lambda: Running(version, security_version, bytes(48)))
+    code = Running(version, security_version, bytes(48) if version else PACKAGE)
+    monkeypatch.setattr(firmware, "running", lambda: code)
 
 
 def test_image_is_confirmed_after_serving_for_a_while(
@@ -355,7 +358,9 @@ def test_a_partition_returns_only_to_the_version_that_both_peers_run(published, 
         "the core compares it with the floor"
     )
     of_partition.activate(older)
-    active = Slots(Path(published.firmware.directory)).active()
+    slots = Slots(Path(published.firmware.directory))
+    slots.starting()
+    active = slots.active()
     assert (active.version, active.previous, active.confirmed) == (older, older, True)
 
 
@@ -377,9 +382,9 @@ def test_time_out_of_service_does_not_confirm_an_image(updater, clock):
 
 def test_a_failed_self_test_rolls_back_at_the_next_start(slots):
     slots.starting()
-    slots.fail_self_test("ES256: wrong")
+    slots.give_up(Failure.SELF_TEST)
     assert (slots.starting(), slots.failure()) == (None, Failure.SELF_TEST)
-    slots.activate(3, b"before")
+    slots.activate(3, PACKAGE)
     for _ in range(STARTS_MAX + 1):
         slots.starting()
     assert slots.failure() is Failure.CRASHED

@@ -7,9 +7,13 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.errors import FirmwareRefused
+from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import SECURITY_VERSION, Manifest, build
 from hsm_pool.partition.firmware.measurement import PACKAGES, measure
+from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import INSTALLED, STARTS_MAX, Slots
+
+PACKAGE = running().measurement
 
 
 @pytest.fixture
@@ -40,32 +44,32 @@ def test_a_new_node_runs_the_installed_distribution(tmp_path: Path) -> None:
     assert slots.starting() is None
     assert slots.active().version == INSTALLED
     with pytest.raises(FirmwareRefused, match="not staged"):
-        slots.activate(1, b"before")
+        slots.activate(1, PACKAGE)
 
 
 def test_activated_image_is_started_and_stays_once_confirmed(slots: Slots) -> None:
-    slots.activate(1, b"before")
+    slots.activate(1, PACKAGE)
     assert slots.starting() == slots.path(1)
     slots.confirm(1)
     for _ in range(3 * STARTS_MAX):
         assert slots.starting() == slots.path(1)
-    slots.activate(2, b"before")
-    slots.activate(2, b"before")
+    slots.activate(2, PACKAGE)
+    slots.activate(2, PACKAGE)
     assert (slots.active().version, slots.active().previous) == (2, 1)
-    assert slots.active().previous_measurement == b"before".hex()
+    assert slots.active().previous_measurement == PACKAGE.hex()
 
 
 def test_image_that_fails_to_start_falls_back_to_the_previous_one(slots: Slots) -> None:
-    slots.activate(1, b"before")
+    slots.activate(1, PACKAGE)
     slots.starting()
     slots.confirm(1)
-    slots.activate(2, b"before")
+    slots.activate(2, PACKAGE)
     for _ in range(STARTS_MAX):
         assert slots.starting() == slots.path(2)
     assert slots.starting() == slots.path(1)
     assert (slots.active().version, slots.active().failed, slots.active().confirmed) == (1, 2, True)
     assert slots.starting() == slots.path(1)
-    slots.activate(2, b"before")
+    slots.activate(2, PACKAGE)
     assert slots.starting() == slots.path(2), "it may be tried again on command"
     assert slots.active().failed == INSTALLED
 
@@ -73,7 +77,7 @@ def test_image_that_fails_to_start_falls_back_to_the_previous_one(slots: Slots) 
 def test_image_that_never_served_is_not_a_fallback(slots: Slots, sources: dict[str, Path]) -> None:
     """G5: after two activations without a start in between, the fallback is the image that served last."""
     stage(slots, sources, 3)
-    slots.activate(1, b"before")
+    slots.activate(1, PACKAGE)
     slots.starting()
     slots.confirm(1)
     slots.activate(2, b"of 1")
@@ -91,8 +95,8 @@ def test_image_that_never_served_is_not_a_fallback(slots: Slots, sources: dict[s
 
 def test_only_the_active_image_can_be_confirmed(slots: Slots) -> None:
     """G5: the old image, which is still running, cannot confirm one that was activated meanwhile."""
-    slots.activate(1, b"before")
-    slots.activate(2, b"before")
+    slots.activate(1, PACKAGE)
+    slots.activate(2, PACKAGE)
     slots.confirm(1)
     assert not slots.active().confirmed
     slots.confirm(2)
@@ -103,9 +107,9 @@ def test_no_fallback_to_a_previous_image_below_the_floor(slots: Slots, sources: 
     """G5: it would refuse to start, and the node would have nothing to run."""
     manifest = Manifest(3, 2)
     slots.stage(build(sources, manifest), manifest, measure(sources, manifest.serialise()))
-    slots.activate(1, b"before")
+    slots.activate(1, PACKAGE)
     slots.confirm(1)
-    slots.activate(3, b"before")
+    slots.activate(3, PACKAGE)
     slots.raise_floor(2)
     images = slots.path(3).parent  # type: ignore[union-attr]
     images.rename(images.with_name("hidden"))  # the agent does not read them
@@ -116,9 +120,9 @@ def test_no_fallback_to_a_previous_image_below_the_floor(slots: Slots, sources: 
 
 def test_partially_written_floor_is_completed_on_retry(slots: Slots, monkeypatch: pytest.MonkeyPatch) -> None:
     """G5 regression: after a kill between the two writes, the node fell back to an unstartable image."""
-    slots.activate(1, b"before")
+    slots.activate(1, PACKAGE)
     slots.confirm(1)
-    slots.activate(2, b"before")
+    slots.activate(2, PACKAGE)
     written: list[Path] = []
     replace_file = slots._replace
 
@@ -138,7 +142,7 @@ def test_partially_written_floor_is_completed_on_retry(slots: Slots, monkeypatch
 def test_no_fallback_to_an_installed_distribution_below_the_floor(slots: Slots) -> None:
     """G5: the agent is part of the installed distribution and knows its security version."""
     for floor, started in ((SECURITY_VERSION, None), (SECURITY_VERSION + 1, slots.path(1))):
-        slots.activate(1, b"before")
+        slots.activate(1, PACKAGE)
         slots.raise_floor(floor)
         for _ in range(STARTS_MAX):
             slots.starting()
@@ -149,7 +153,7 @@ def test_a_new_partition_proves_its_image_again(slots: Slots) -> None:
     """The node's image may be the reason why the old partition died."""
     slots.mark_unconfirmed()
     assert slots.active().confirmed, "there is nothing but what is installed"
-    slots.activate(1, b"before")
+    slots.activate(1, PACKAGE)
     slots.confirm(1)
     slots.mark_unconfirmed()
     for _ in range(STARTS_MAX):
@@ -161,7 +165,7 @@ def test_a_new_partition_proves_its_image_again(slots: Slots) -> None:
 
 def test_a_start_that_neither_serves_nor_waits_hangs(slots: Slots) -> None:
     assert not slots.hangs()
-    slots.activate(1, b"before")
+    slots.activate(1, PACKAGE)
     slots.starting()
     assert slots.hangs()
     slots.note_waiting()
@@ -185,12 +189,28 @@ def test_staging_is_repeatable_and_checks_what_was_unpacked(slots: Slots, source
     path = slots.path(1)
     assert path is not None
     (path / "hsm_pool" / "__init__.py").write_text("changed = True\n")
-    with pytest.raises(FirmwareRefused):
-        stage(slots, sources, 1)
-    assert not slots.staged(1)
+    stage(slots, sources, 1)
+    assert (path / "hsm_pool" / "__init__.py").read_text() == ""
 
 
 def test_unreadable_state_file_is_an_error(slots: Slots, tmp_path: Path) -> None:
     (tmp_path / "firmware" / "active.json").write_bytes(b"{")
     with pytest.raises(FirmwareRefused):
         slots.starting()
+
+
+def test_no_fallback_to_changed_installed_code_until_it_is_accepted(slots: Slots) -> None:
+    slots.activate(1, b"before the edit")
+    slots.give_up(Failure.SELF_TEST)
+    assert (slots.starting(), slots.failure()) == (slots.path(1), Failure.CHANGED)
+    slots.record_installed(PACKAGE)
+    assert slots.starting() is None
+    assert slots.failure() is not Failure.CHANGED
+
+
+def test_a_return_to_changed_installed_code_keeps_the_working_image(slots: Slots) -> None:
+    slots.record_installed(b"before the edit")
+    slots.activate(1, b"before the edit")
+    slots.confirm(1)
+    slots.revert(INSTALLED)
+    assert (slots.starting(), slots.failure()) == (slots.path(1), Failure.CHANGED)

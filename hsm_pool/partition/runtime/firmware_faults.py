@@ -1,0 +1,89 @@
+"""Decides whether a fault in a partition's own code takes the partition out of service.
+
+Clients retry a rejected write on the other partitions, whose code may have the same fault. So only a canary
+leaves service after a failed read-back, and at most one partition can be a canary. Any other partition
+reports the fault and keeps serving.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections.abc import Callable
+from pathlib import Path
+
+import structlog
+
+from hsm_pool.common.settings import PartitionSettings
+from hsm_pool.errors import FirmwareUnavailable
+from hsm_pool.partition.deadline import boot_time
+from hsm_pool.partition.firmware import failures, locations
+from hsm_pool.partition.firmware.failures import Failure
+from hsm_pool.partition.firmware.running import running
+from hsm_pool.partition.firmware.slots import INSTALLED
+from hsm_pool.partition.firmware.verdicts import Verdicts
+from hsm_pool.partition.runtime import peer_client
+
+_log = structlog.get_logger()
+_RETRY_SECONDS = 5.0
+
+
+class FirmwareFaults:
+    """Thread-safe."""
+
+    def __init__(self, settings: PartitionSettings, quarantine: Callable[[str], None]) -> None:
+        self._settings = settings
+        self._quarantine = quarantine
+        self._lock = threading.Lock()
+        self._decide_at = math.inf
+        self._is_withdrawn = False
+        self.fault: Failure | None = None
+
+    @property
+    def reason(self) -> str:
+        if self.fault is None:
+            return ""
+        index = self._settings.index
+        return failures.describe(self.fault, running().version, index, is_withdrawn=self._is_withdrawn)
+
+    def withdraw(self, fault: Failure) -> None:
+        self.fault = fault
+        self._is_withdrawn = True
+        _log.critical("out of service", reason=self.reason)
+        self._quarantine(self.reason)
+
+    def note_faulty_write(self, reason: str) -> None:
+        """Record a failed read-back. Only the first call waits for the peers."""
+        with self._lock:
+            if self.fault:
+                return
+            self.fault = Failure.READ_BACK
+            self._decide_at = 0.0
+        _log.error("read-back failed", version=running().version, reason=reason)
+        self.withdraw_if_canary()
+
+    def withdraw_if_canary(self) -> None:
+        """Act on a failed read-back. Call this periodically, because both peers must be serving."""
+        with self._lock:
+            if boot_time() < self._decide_at:
+                return
+            self._decide_at = math.inf
+        try:
+            is_canary = self._is_canary()
+        except FirmwareUnavailable:
+            self._decide_at = boot_time() + _RETRY_SECONDS
+            return
+        if is_canary:
+            directory = Path(locations.settings_of(self._settings).directory)
+            Verdicts(directory).record(running().measurement, Failure.READ_BACK)
+            self.withdraw(Failure.READ_BACK)
+
+    def is_suspect(self) -> bool:
+        """Return whether the running code may have caused a quarantine, or raise FirmwareUnavailable."""
+        return self._is_withdrawn or self._is_canary()
+
+    def _is_canary(self) -> bool:
+        if running().version == INSTALLED:
+            return False
+        versions = peer_client.firmware_versions(self._settings)
+        return len(versions) == 1 and min(versions) < running().version
