@@ -282,6 +282,8 @@ class VersionUnreadable(StateError):
 
     code = "DATA_LOSS"
     reason = "VERSION_UNREADABLE"
+    tag: ClassVar[str] = "mhsm-unreadable"
+    """Lists show such a version as disabled, with this tag."""
 
 
 class NotTestingPool(StateError):

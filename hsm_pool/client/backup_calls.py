@@ -32,9 +32,9 @@ def read_backup_part(backup_id: str, index: int) -> Call[bytes]:
     return _backup("ReadBackupPart", request, "slow_read", lambda response: response.content)
 
 
-def finish_backup(backup_id: str) -> Call[bytes]:
+def finish_backup(backup_id: str) -> Call[backup_pb2.FinishBackupResponse]:
     request = message(backup_pb2.FinishBackupRequest, backup_id=backup_id)
-    return _backup("FinishBackup", request, "ceremony", lambda response: response.manifest)
+    return _backup("FinishBackup", request, "ceremony", lambda response: response)
 
 
 def check_restore(manifest: bytes) -> Call[backup_pb2.CheckRestoreResponse]:

@@ -42,6 +42,7 @@ STARTED = "started.json"
 _POLL_SECONDS = 0.1
 _SUBDIRECTORIES_SEARCHED_MAX = 50
 _BACKUPS_NAMED_MAX = 3
+_VERSIONS_NAMED_MAX = 10
 _LOST = (
     "partition {partition} no longer holds this backup's snapshot (it restarted, ten minutes passed, or "
     "newer backups replaced it), so the backup cannot be completed; delete it and take a new backup in "
@@ -64,6 +65,20 @@ class TakenBackup:
     keys: int
     parts: int
     bytes_written: int
+    unreadable_count: int = 0
+    """The number of versions that the pool could not read. The backup has only a placeholder for each."""
+    unreadable_versions: tuple[str, ...] = ()
+    """The first 1,000 of them, as KEY/VERSION or VAULT/KIND/NAME/VERSION."""
+
+    @property
+    def warning(self) -> str:
+        """A message that names some of the unreadable versions, or "" if there are none."""
+        if not self.unreadable_count:
+            return ""
+        named = ", ".join(self.unreadable_versions[:_VERSIONS_NAMED_MAX])
+        if self.unreadable_count > _VERSIONS_NAMED_MAX:
+            named += f" and {self.unreadable_count - _VERSIONS_NAMED_MAX} more"
+        return f"these versions cannot be read, so the backup lacks their material: {named}"
 
 
 def take(pool: Pool, location: Location, progress: Progress, partition: int | None = None) -> TakenBackup:
@@ -108,9 +123,16 @@ def take(pool: Pool, location: Location, progress: Progress, partition: int | No
             raise RestoreState(_LOST.format(partition=partition))
         written += len(content)
         progress("parts written", index + 1, parts)
-    manifest = _call_on_snapshot(pool, backup_calls.finish_backup(backup_id), partition)
-    location.write(MANIFEST, manifest)
-    return TakenBackup(backup_id, snapshot.keys, parts, written + len(manifest))
+    finished = _call_on_snapshot(pool, backup_calls.finish_backup(backup_id), partition)
+    location.write(MANIFEST, finished.manifest)
+    return TakenBackup(
+        backup_id=backup_id,
+        keys=snapshot.keys,
+        parts=parts,
+        bytes_written=written + len(finished.manifest),
+        unreadable_count=finished.unreadable_count,
+        unreadable_versions=tuple(finished.unreadable_versions),
+    )
 
 
 def _find_snapshot(pool: Pool, backup_id: str, started_at: int, requested: int | None) -> int:

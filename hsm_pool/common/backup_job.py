@@ -29,4 +29,4 @@ class BackupJob:
     error_reason: str
     """Empty unless the job failed; then the error's reason, or its code if it has no reason."""
     error_message: str
-    """Why the job failed, or what a selective restore did. Released partitions accept no other field."""
+    """Why the job failed, or the details of its success. Released partitions accept no other field."""

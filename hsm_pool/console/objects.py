@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
+from hsm_pool.cli.keys.key_output import is_unreadable
 from hsm_pool.client import calls, certificate_calls, secret_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
@@ -112,7 +113,9 @@ def item_of(kind: Kind, found: Any, now: datetime) -> Item:
     """Convert a Key, Secret or Certificate for display. ``now`` is the time on the pool's clock."""
     attributes = found.attributes
     not_before, expires = time_of(attributes, "not_before"), time_of(attributes, "expires")
-    if kind is CERTIFICATE and not found.thumbprint:
+    if is_unreadable(found):
+        state = "unreadable"
+    elif kind is CERTIFICATE and not found.thumbprint:
         state = "not issued"
     elif not attributes.enabled:
         state = "disabled"

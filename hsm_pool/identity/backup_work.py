@@ -100,7 +100,7 @@ class BackupWork:
         if kind != "backup":
             return Outcome(details=details)
         write_atomically(self._backed_up, b"")
-        return Outcome(folder_url=url)
+        return Outcome(folder_url=url, details=details)
 
     def _transfer(self, request: Mapping[str, Any], location: BlobFolder, progress: backups.Progress) -> str:
         """Return the job's ``statusDetails``."""
@@ -109,7 +109,7 @@ class BackupWork:
                 case "check_backup":
                     location.check()
                 case "backup":
-                    backups.take(pool, location, progress)
+                    return backups.take(pool, location, progress).warning
                 case "check_restore":
                     pool.call(backup_calls.check_restore(backups.manifest_of(location)))
                 case "restore":

@@ -731,8 +731,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "a mutation is committed without its audit record",
         "G7",
         "hsm_pool/partition/store/committer.py",
-        "snapshot.keys, replica.index, head, snapshot.table, changes, records, header\n",
-        "snapshot.keys, replica.index, head, snapshot.table, changes, [], header\n",
+        "snapshot, replica.index, changes, records, header",
+        'snapshot, replica.index, changes, [b""], header',
         ("tests/integration/partition/test_audit.py::test_every_operation_is_audited_before_its_response",),
     ),
     Mutant(

@@ -76,9 +76,10 @@ MUTANTS: tuple[Mutant, ...] = (
             ),
             (
                 _SEALING,
-                "    return SealedMaterial(epoch, nonce",
-                "    return SealedMaterial(keys.epoch, nonce",
+                "    sealed = SealedMaterial(epoch, nonce",
+                "    return SealedMaterial(keys.epoch, nonce, ciphertext)\n    sealed = SealedMaterial(epoch, nonce",
             ),
+            ("hsm_pool/partition/store/read_back.py", "open_version(snapshot.keys, record)", "pass"),
             # Without this, the fallback for material that older releases mislabelled would repair the damage.
             (
                 _SEALING,

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import MHSMError
+from hsm_pool.errors import MHSMError, VersionUnreadable
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.ceremony import epochs
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
@@ -172,7 +172,7 @@ class VaultPartition(Partition):
         services = VaultServices(self._product, self.pool.ledger, request_id, record, Deadline.after(seconds))
         try:
             return services.perform(name, operation)
-        except Tampered as error:
+        except (Tampered, VersionUnreadable) as error:
             self.pool.fail(
                 f"partition {self.index} cannot decrypt a version ({operation[0]} {name}): {error}"
             )

@@ -71,6 +71,8 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
             text = f"interrupted: the backup in {output} is not complete; retry within ten minutes to resume"
             fail(text, f"mhsm backup create --output {quote(output)}", INTERRUPTED)
         lost_access.save_names(pool.connection, location)
+    if backup.warning:
+        echo(f"warning: {backup.warning}; keep your earlier backups", err=True)
     common.report(
         {
             "output": output,
@@ -78,6 +80,8 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
             "keys": backup.keys,
             "parts": backup.parts,
             "bytes": backup.bytes_written,
+            "unreadable_count": backup.unreadable_count,
+            "unreadable_versions": backup.unreadable_versions,
         },
         text=f"{format_count(backup.keys, 'object')} in {output} ({backup.bytes_written:,} bytes)",
         next_steps=f"mhsm backup check --from {quote(output)}",

@@ -6,6 +6,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from hsm_pool.cli.common.options import CommonOptions
+from hsm_pool.cli.keys.key_output import is_unreadable
 from hsm_pool.cli.vaults.vault_objects import document, plain_name, resource_name, version_of
 
 if TYPE_CHECKING:
@@ -66,6 +67,8 @@ def show_certificates(
 
 
 def _state(certificate: certificates_pb2.Certificate) -> str:
+    if is_unreadable(certificate):
+        return "unreadable"
     if not certificate.thumbprint:
         return "not issued"
     return "enabled" if certificate.attributes.enabled else "disabled"

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from hsm_pool.cli.common.options import CommonOptions
 from hsm_pool.common import algorithms
 from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
+from hsm_pool.errors import VersionUnreadable
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -39,6 +40,11 @@ def as_dict(message: Message) -> dict[str, Any]:
 
     converted: dict[str, Any] = MessageToDict(message)
     return converted
+
+
+def is_unreadable(version: Any) -> bool:
+    """Return whether a listed Key, Secret or Certificate is the placeholder of an unreadable version."""
+    return VersionUnreadable.tag in version.tags and not version.attributes.created.seconds
 
 
 def _kind(key: keys_pb2.Key) -> str:
@@ -93,16 +99,14 @@ def show_deleted_key(deleted: keys_pb2.DeletedKey, common: CommonOptions, next_s
     )
 
 
+def _row(key: keys_pb2.Key) -> tuple[str, ...]:
+    if is_unreadable(key):
+        return key.name, "-", "unreadable", "-", "-"
+    created = key.attributes.created.ToJsonString()
+    return key.name, _kind(key), _state(key.attributes), " ".join(_operations(key)), created
+
+
 def show_keys(keys: list[keys_pb2.Key], common: CommonOptions) -> None:
-    rows = [
-        (
-            entry.name,
-            _kind(entry),
-            _state(entry.attributes),
-            " ".join(_operations(entry)),
-            entry.attributes.created.ToJsonString(),
-        )
-        for entry in keys
-    ]
+    rows = [_row(entry) for entry in keys]
     titles = ("name", "kind", "state", "operations", "created")
     common.report_table({"keys": [as_dict(entry) for entry in keys]}, titles, rows)

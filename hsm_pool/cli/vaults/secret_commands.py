@@ -17,6 +17,7 @@ from hsm_pool.cli.common.lazy import Deferred, LazyGroup, Sections
 from hsm_pool.cli.common.options import NEW_FILE, CommonOptions, combine, request_id_option
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import write_exact
+from hsm_pool.cli.keys.key_output import is_unreadable
 from hsm_pool.cli.vaults.object_commands import ClientMethods, ObjectType, add_object_commands
 from hsm_pool.cli.vaults.vault_objects import (
     document,
@@ -180,12 +181,18 @@ def _report(secret: secrets_pb2.Secret, common: CommonOptions, text: str, next_s
     common.report(result, text=lines, next_steps=next_steps)
 
 
+def _state(secret: secrets_pb2.Secret) -> str:
+    if is_unreadable(secret):
+        return "unreadable"
+    return "enabled" if secret.attributes.enabled else "disabled"
+
+
 def _report_list(secrets: list[secrets_pb2.Secret], common: CommonOptions, *, versions: bool = False) -> None:
     rows = [
         (
             version_of(entry.name) if versions else plain_name(entry.name),
             entry.content_type or "-",
-            "enabled" if entry.attributes.enabled else "disabled",
+            _state(entry),
             entry.attributes.created.ToJsonString(),
         )
         for entry in secrets

@@ -7,12 +7,12 @@ encrypted again with the keys of the pool that is restoring it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import BackupRefused
+from hsm_pool.errors import BackupRefused, VersionUnreadable, WriteNotVerified
 from hsm_pool.partition.core.cluster.restore import BATCH_BYTES, BATCH_RECORDS
 from hsm_pool.partition.core.model import (
     AccessRecord,
@@ -25,6 +25,7 @@ from hsm_pool.partition.core.model import (
     VaultRecord,
     estimated_bytes,
 )
+from hsm_pool.partition.core.objects import unreadable
 from hsm_pool.partition.store import codec, lmk_record, vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
 from mhsm.record.v1 import record_pb2
@@ -118,13 +119,17 @@ def into_batches(everything: Iterable[Stored]) -> list[tuple[Restorable, ...]]:
     return [*batches, tuple(batch), *([()] if size > BATCH_BYTES else [])]
 
 
-def serialize_part(keys: PoolKeys, part: Sequence[Stored]) -> SecretBytes:
+def serialize_part(
+    keys: PoolKeys, part: Sequence[Stored], on_unreadable: Callable[[ObjectVersion], None] | None = None
+) -> SecretBytes:
     """Serialize the entries of one backup part (chunk).
 
     The result contains decrypted key material, so the caller must encrypt it immediately.
+    ``on_unreadable`` receives each version that the result contains only as a placeholder.
 
     Raises:
-        Tampered: Key material cannot be decrypted.
+        VersionUnreadable: A version is unreadable, and ``on_unreadable`` is None.
+        Tampered: A vault's or the Payment HSM's secret cannot be decrypted.
     """
     message = record_pb2.BackupPart()
     for stored in part:
@@ -142,10 +147,17 @@ def serialize_part(keys: PoolKeys, part: Sequence[Stored]) -> SecretBytes:
             continue
         entry = message.keys.add(key=codec.encode_object(stored.record), split=stored.split)
         for version in stored.versions:
-            encoded = codec.encode_version(version)
+            try:
+                entry.materials.append(open_version(keys, version).reveal())
+                encoded = codec.encode_version(version)
+            except VersionUnreadable:
+                if on_unreadable is None:
+                    raise
+                on_unreadable(version)
+                entry.materials.append(b"")
+                encoded = codec.encode_version(unreadable.placeholder(version.object_id, version.version_id))
             encoded.ClearField("sealed_material")
             entry.versions.append(encoded)
-            entry.materials.append(open_version(keys, version).reveal())
     return SecretBytes(message.SerializeToString(deterministic=True))
 
 
@@ -169,7 +181,7 @@ def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
                 for entry, secret in zip(message.vaults, authorities, strict=True)
             ),
         ]
-    except BackupRefused:
+    except (BackupRefused, WriteNotVerified):
         raise
     except Exception:  # noqa: BLE001 - a protobuf error or an unknown enum value
         raise BackupRefused(

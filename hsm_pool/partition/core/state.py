@@ -89,8 +89,8 @@ class LazyRecords(Protocol):
     def get(self, name: RecordName) -> Record | None:
         """Return a record, or None if it is not in this set. Repeated calls return the same object."""
 
-    def name_of(self, opaque_id: bytes) -> RecordName:
-        """Return the name of the record in this set that etcd stores under ``opaque_id``."""
+    def name_of(self, opaque_id: bytes) -> RecordName | None:
+        """Return the name of the record that etcd stores under ``opaque_id``, if this set can read it."""
 
     def without(self, names: Iterable[RecordName]) -> LazyRecords:
         """Return this set without the named records. Names that are not in it are ignored."""
@@ -342,6 +342,15 @@ class Overlay:
                 self._object_counts[changed.object_id.vault] += added
                 self._objects[changed.object_id] = changed.object_id.folded()
             self._changes[name] = record
+
+
+def differences(view: View, wanted: Changes) -> dict[RecordName, Record | None]:
+    """Omit the changes without effect. A version's deletion stays: it may be stored but unreadable."""
+    return {
+        name: record
+        for name, record in wanted.items()
+        if view.get(name) != record or (record is None and name[0] == "version")
+    }
 
 
 def pool_record(view: View) -> PoolRecord:

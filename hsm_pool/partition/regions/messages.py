@@ -50,7 +50,8 @@ def seal(keys: PoolKeys, generation: int, region: RegionRecord, message: RegionM
         heard_digest=message.heard_digest,
         own_settled=message.own_settled,
         due=message.due,
-        versions=contents.serialize_part(keys, _by_key(message.versions)).reveal(),
+        # An unreadable version must not block the link. It is unreadable in the other region too.
+        versions=contents.serialize_part(keys, _by_key(message.versions), lambda _: None).reveal(),
     )
     for change in message.changes:
         encoded.changes.add(item=change.item, number=change.number, writes=codec.encode_writes(change.writes))

@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, RecordName
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store import chain, loading
-from hsm_pool.partition.store.lazy_records import open_as_record
+from hsm_pool.partition.store.lazy_records import open_covered, unreadable_record
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.snapshot import Snapshot
 from mhsm.record.v1 import record_pb2
@@ -53,7 +53,7 @@ class Transaction(NamedTuple):
 
 
 class Decoded(NamedTuple):
-    """A verified transaction. ``names`` and ``deleted`` identify records by their opaque ids."""
+    """A verified transaction. Except in ``records``, records are identified by their opaque ids."""
 
     head: chain.Head
     entry: record_pb2.LogEntry
@@ -61,6 +61,8 @@ class Decoded(NamedTuple):
     records: dict[RecordName, Record]
     names: dict[bytes, RecordName]
     deleted: list[bytes]
+    unreadable: list[bytes]
+    """The object versions that were written, but cannot be decoded."""
     audit: list[bytes]
 
 
@@ -104,7 +106,13 @@ class AppliedState:
         snapshot = self.snapshot
         decoded = decode_transaction(snapshot, values)
         head = decoded.head
-        changes: dict[RecordName, Record | None] = dict.fromkeys(map(self._name_of, decoded.deleted))
+        overwritten = self._names_of(decoded.unreadable)
+        if any(name[0] != "version" for name in overwritten):
+            raise unreadable_record(head.sequence)
+        # The previous value of an unreadable version is outdated, so it must not be served.
+        changes: dict[RecordName, Record | None] = dict.fromkeys(
+            overwritten + self._names_of(decoded.deleted)
+        )
         changes.update(decoded.records)
         self._log.append_mutations(head.sequence, decoded.audit)
         self.snapshot = Snapshot(
@@ -120,10 +128,17 @@ class AppliedState:
             self._recent.popitem(last=False)
         return Transaction(head.sequence, decoded.entry.partition_index, tuple(changes))
 
-    def _name_of(self, opaque_id: bytes) -> RecordName:
-        """Return the name of an existing record, given its ID in etcd (a keyed hash of that name)."""
+    def _names_of(self, opaque_ids: list[bytes]) -> list[RecordName]:
+        """Return the names of the existing, readable records among these IDs (keyed hashes of names)."""
         lazy = self.snapshot.state.lazy
-        return lazy.name_of(opaque_id) if lazy and opaque_id not in self._names else self._names[opaque_id]
+        names = []
+        for opaque_id in opaque_ids:
+            name = self._names.get(opaque_id)
+            if name is None and lazy:
+                name = lazy.name_of(opaque_id)
+            if name:
+                names.append(name)
+        return names
 
 
 def decode_transaction(snapshot: Snapshot, values: Mapping[str, bytes | None]) -> Decoded:
@@ -143,6 +158,7 @@ def decode_transaction(snapshot: Snapshot, values: Mapping[str, bytes | None]) -
     digests: list[tuple[bytes, bytes]] = []
     records: dict[RecordName, Record] = {}
     deleted: list[bytes] = []
+    unreadable: list[bytes] = []
     expected = {chain.HEAD_KEY, chain.log_key(head.sequence)}
     names: dict[bytes, RecordName] = {}
     for change in entry.changes:
@@ -160,7 +176,11 @@ def decode_transaction(snapshot: Snapshot, values: Mapping[str, bytes | None]) -
         value = values.get(key)
         if value is None or chain.value_digest(value) != change.new_digest:
             raise Tampered(f"a record written by transaction {head.sequence} does not match its log entry")
-        _, name, record = open_as_record(snapshot.keys, change.opaque_id, value, epochs)
+        opened = open_covered(snapshot.keys, change.opaque_id, value, epochs)
+        if opened is None:
+            unreadable.append(change.opaque_id)
+            continue
+        name, record = opened
         records[name] = record
         names[change.opaque_id] = name
     expected |= _check_header(snapshot, values.get(chain.HEADER_KEY), records.get(POOL))
@@ -175,7 +195,9 @@ def decode_transaction(snapshot: Snapshot, values: Mapping[str, bytes | None]) -
     active_epoch = pool.epoch if isinstance(pool, PoolRecord) else snapshot.keys.epoch
     if not head.epoch == entry.epoch == active_epoch:
         raise Tampered(f"transaction {head.sequence} does not use the pool's active key version (epoch)")
-    return Decoded(head, entry, table, records, names, deleted, chain.read_audit(snapshot.keys, entry))
+    return Decoded(
+        head, entry, table, records, names, deleted, unreadable, chain.read_audit(snapshot.keys, entry)
+    )
 
 
 def _check_header(snapshot: Snapshot, header: bytes | None, pool: Record | None) -> set[str]:

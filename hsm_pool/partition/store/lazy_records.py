@@ -17,11 +17,41 @@ from typing import Final
 from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, name_of
 from hsm_pool.partition.core.persistent import OrderedMap, ShardedMap
 from hsm_pool.partition.store import codec
-from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_record
+from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_record, read_envelope
 
 _KINDS: Final[dict[int, str]] = {codec.REQUEST: "request", codec.KEY_VERSION: "version"}
 """The record types that are decrypted lazily. They are looked up by name and never listed."""
 _KIND_NAMES: Final = frozenset(_KINDS.values())
+
+
+def open_covered(
+    keys: PoolKeys, opaque_id: bytes, value: bytes, epochs: range
+) -> tuple[RecordName, Record] | None:
+    """Decrypt a value whose digest is in the verified hash chain, which shows that a partition wrote it.
+
+    Return None for an unreadable object version, which affects only its object.
+
+    Raises:
+        Tampered: The value is another unreadable record, or its epoch is not in ``epochs``.
+    """
+    try:
+        _, name, record = open_as_record(keys, opaque_id, value, epochs)
+    except Tampered:
+        epoch, sequence, record_type = read_envelope(value)
+        if epoch not in epochs:
+            raise
+        if record_type == codec.KEY_VERSION:
+            return None
+        raise unreadable_record(sequence) from None
+    return name, record
+
+
+def unreadable_record(sequence: int) -> Tampered:
+    """Return the error that stops a partition, because the record may be one that restricts access."""
+    return Tampered(
+        f"a record of transaction {sequence} cannot be read although it matches the hash chain, so the "
+        "firmware that wrote it or this partition's firmware is faulty"
+    )
 
 
 def open_as_record(
@@ -46,7 +76,8 @@ def open_as_record(
 class _Entry:
     """One record that is decrypted on first access. All snapshots that contain the record share this object.
 
-    On first access, ``value`` changes from the ciphertext to the decrypted record.
+    On first access, ``value`` changes from the ciphertext to the decrypted record, or to None if it is an
+    unreadable object version.
     """
 
     __slots__ = ("opaque_id", "size", "value")
@@ -54,7 +85,7 @@ class _Entry:
     def __init__(self, opaque_id: bytes, value: bytes) -> None:
         self.opaque_id = opaque_id
         self.size = len(value)
-        self.value: bytes | Record = value
+        self.value: bytes | Record | None = value
 
 
 class SealedRecords:
@@ -93,15 +124,15 @@ class SealedRecords:
         return record_type in _KINDS
 
     def get(self, name: RecordName) -> Record | None:
-        """Return a record, decrypting it on first use, or None if it is not in this set."""
+        """Return a record, decrypting it on first use, or None if it is unreadable or not in this set."""
         entry = self._find(name)
         return self._decrypt(entry) if entry else None
 
-    def name_of(self, opaque_id: bytes) -> RecordName:
+    def name_of(self, opaque_id: bytes) -> RecordName | None:
         """Return the name of the record with the hashed ID ``opaque_id``, decrypting it if necessary."""
         entry = self._entries.get(opaque_id)
-        assert entry is not None
-        return name_of(self._decrypt(entry))
+        record = self._decrypt(entry) if entry else None
+        return name_of(record) if record else None
 
     def without(self, names: Iterable[RecordName]) -> SealedRecords:
         """Return this set without the named records. Names that are not in it are ignored."""
@@ -137,11 +168,15 @@ class SealedRecords:
             return None
         return self._entries.get(self._opaque_ids.get(name) or self._keys.opaque_id(name))
 
-    def _decrypt(self, entry: _Entry) -> Record:
+    def _decrypt(self, entry: _Entry) -> Record | None:
         value = entry.value
         if not isinstance(value, bytes):
             return value
-        _, name, record = open_as_record(self._keys, entry.opaque_id, value, self._epochs)
+        opened = open_covered(self._keys, entry.opaque_id, value, self._epochs)
+        if opened is None:
+            entry.value = None
+            return None
+        name, record = opened
         with self._lock:
             if isinstance(entry.value, bytes):
                 self._opaque_ids[name] = entry.opaque_id

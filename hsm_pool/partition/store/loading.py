@@ -13,7 +13,7 @@ from hsm_pool.partition.core.model import Record, RecordName
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest
-from hsm_pool.partition.store.lazy_records import SealedRecords, open_as_record
+from hsm_pool.partition.store.lazy_records import SealedRecords, open_as_record, unreadable_record
 from hsm_pool.partition.store.sealing import MissingEpoch, PoolKeys, RolledBack, Tampered, read_envelope
 from mhsm.record.v1 import record_pb2
 
@@ -55,8 +55,8 @@ def read_table(keys: PoolKeys, values: Mapping[str, bytes], known: tuple[int, by
             f"the store was rolled back: its last transaction uses key version (epoch) {head.epoch}, "
             f"but the active epoch is {keys.epoch}"
         )
-    state, table, names = _read_records(keys, values, head.epoch)
     last = chain.read_log_entry(keys, values[chain.log_key(head.sequence)])
+    state, table, names = _read_records(keys, values, head.epoch, last.table_digest)
     if last.table_digest != table.root():
         raise Tampered(
             f"the records in the store do not match the hash chain at transaction {head.sequence}: a record "
@@ -216,27 +216,30 @@ def _known_head(keys: PoolKeys, values: Mapping[str, bytes], sequence: int, dige
 
 
 def _read_records(
-    keys: PoolKeys, values: Mapping[str, bytes], newest_epoch: int
+    keys: PoolKeys, values: Mapping[str, bytes], newest_epoch: int, table_digest: bytes
 ) -> tuple[State, TableDigest, dict[bytes, RecordName]]:
     epochs = range(1, newest_epoch + 1)
-    digests: list[tuple[bytes, bytes]] = []
+    stored = [
+        (opaque_id_of(key), value) for key, value in values.items() if key.startswith(chain.RECORD_PREFIX)
+    ]
+    table = TableDigest()
+    table.update((opaque_id, chain.value_digest(value)) for opaque_id, value in stored)
     records: list[tuple[int, RecordName, Record]] = []
     names: dict[bytes, RecordName] = {}
     deferred: list[tuple[int, int, bytes, bytes]] = []
-    for key, value in values.items():
-        if not key.startswith(chain.RECORD_PREFIX):
-            continue
-        opaque_id = opaque_id_of(key)
-        digests.append((opaque_id, chain.value_digest(value)))
+    for opaque_id, value in stored:
         epoch, sequence, record_type = read_envelope(value)
         if SealedRecords.takes(record_type) and epoch in epochs and keys.holds(epoch):
             deferred.append((sequence, record_type, opaque_id, value))
             continue
-        sequence, name, record = open_as_record(keys, opaque_id, value, epochs)
+        try:
+            sequence, name, record = open_as_record(keys, opaque_id, value, epochs)
+        except Tampered:
+            if epoch in epochs and table.root() == table_digest:
+                raise unreadable_record(sequence) from None
+            raise
         records.append((sequence, name, record))
         names[opaque_id] = name
-    table = TableDigest()
-    table.update(digests)
     deferred.sort(key=itemgetter(0))
     lazy = SealedRecords(keys, epochs, map(itemgetter(1, 2, 3), deferred))
     records.sort(key=itemgetter(0))

@@ -14,6 +14,7 @@ import structlog
 from hsm_pool.common import logs
 from hsm_pool.errors import WriteNotVerified
 from hsm_pool.partition.core.model import ObjectVersion
+from hsm_pool.partition.core.objects import unreadable
 from hsm_pool.partition.core.state import Changes
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.applied import decode_transaction
@@ -55,6 +56,8 @@ def _find_difference(
         transaction.transaction_id,
     ):
         return "a log entry"
+    if decoded.unreadable:
+        return "a record of type version"
     if decoded.audit != list(audit):
         return "an audit record"
     for name in changes.keys() | decoded.records.keys():
@@ -67,6 +70,7 @@ def _find_difference(
     for opaque_id, name in decoded.names.items():
         record = decoded.records[name]
         # An update keeps the stored material, for which this partition's code is not responsible.
-        if isinstance(record, ObjectVersion) and not snapshot.table.get(opaque_id):
+        is_new = not snapshot.table.get(opaque_id)
+        if is_new and isinstance(record, ObjectVersion) and not unreadable.is_placeholder(record):
             open_version(snapshot.keys, record)
     return ""

@@ -41,6 +41,7 @@ from hsm_pool.partition.store.renewals import Renewals
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.snapshot import Snapshot
 from hsm_pool.partition.store.turn_taking import TurnTaking
+from hsm_pool.partition.store.unreadable_versions import UnreadableVersions
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -94,6 +95,7 @@ class Replica:
         self._cache: dict[Hashable, ReadResult[Any]] = {}
         self._monitor = Monitor()
         self._applied = AppliedState(keys, mutation_log, on_removed)
+        self.unreadable = UnreadableVersions(self._applied)
         self.idleness = Idleness(self._monitor, self.renewal_due)
         self.clock = PoolClock(self._monitor, index, self._applied, self.idleness, wall_time_ms)
         self.lease = Lease(self._monitor, self.idleness, self.clock, mutation_log)

@@ -25,6 +25,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import WriteNotVerified
 from hsm_pool.partition.core.model import ObjectVersion, Payload, RecordName, SealedMaterial
+from hsm_pool.partition.core.objects import unreadable
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.crypto.secret_memory import SecretMemory
 from hsm_pool.partition.store import codec
@@ -442,11 +443,17 @@ def open_version(keys: PoolKeys, version: ObjectVersion) -> SecretBytes:
     """Decrypt the material of a key, secret or certificate version.
 
     Raises:
-        Tampered: The material was changed, or sealed for another key version.
+        VersionUnreadable: The material does not decrypt. It is part of an authenticated record, so that is
+            the writer's fault and not tampering.
     """
-    return open_material(
-        keys, version.object_id, version.version_id, version.payload, version.sealed_material
-    )
+    if unreadable.is_placeholder(version):
+        raise unreadable.error(version)
+    try:
+        return open_material(
+            keys, version.object_id, version.version_id, version.payload, version.sealed_material
+        )
+    except Tampered:
+        raise unreadable.error(version) from None
 
 
 def _pad(body: bytes) -> bytes:

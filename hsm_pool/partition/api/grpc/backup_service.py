@@ -10,6 +10,8 @@ from hsm_pool.partition.services.pipeline.call import Call
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
 
+_NAMED_VERSIONS_MAX = 1000
+
 
 @contract_errors
 class BackupService:
@@ -37,7 +39,12 @@ class BackupService:
     def FinishBackup(
         self, request: backup_pb2.FinishBackupRequest, call: Call
     ) -> backup_pb2.FinishBackupResponse:
-        return backup_pb2.FinishBackupResponse(manifest=self._backups.finish(request.backup_id))
+        unreadable = self._backups.unreadable_versions(request.backup_id)
+        return backup_pb2.FinishBackupResponse(
+            manifest=self._backups.finish(request.backup_id),
+            unreadable_count=len(unreadable),
+            unreadable_versions=unreadable[:_NAMED_VERSIONS_MAX],
+        )
 
     def CheckRestore(
         self, request: backup_pb2.CheckRestoreRequest, call: Call

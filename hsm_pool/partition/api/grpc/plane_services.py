@@ -79,6 +79,7 @@ class PoolService:
             response.store_full = serving.store_full
             response.clock_offset_seconds = serving.clock_offset_ms // 1000
             response.active_faults = serving.active_faults
+            response.unreadable_versions = serving.unreadable_versions
         return response
 
     def GetEvidence(

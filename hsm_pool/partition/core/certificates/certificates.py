@@ -26,7 +26,7 @@ from hsm_pool.partition.core.model import (
     object_name,
     version_name,
 )
-from hsm_pool.partition.core.objects import object_names, pool_limits, vaults
+from hsm_pool.partition.core.objects import object_names, pool_limits, unreadable, vaults
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View
 
@@ -45,10 +45,11 @@ def linked_records(view: View, record: ObjectRecord) -> list[ObjectRecord]:
 
 
 def linked_versions(view: View, version: ObjectVersion) -> list[ObjectVersion]:
-    """Return the key and secret versions of a certificate version, or none for another kind of object."""
+    """Return the key and secret versions of an issued certificate version, and otherwise none."""
+    if not version.object_id.kind.parts or not version.certificate.issued:
+        return []
     ids = (version.object_id.with_kind(kind) for kind in version.object_id.kind.parts)
-    records = (view.get(version_name(object_id, version.version_id)) for object_id in ids)
-    return [record for record in records if isinstance(record, ObjectVersion)]
+    return [unreadable.version_or_error(view, object_id, version.version_id) for object_id in ids]
 
 
 def operation_of(
@@ -64,10 +65,10 @@ def operation_of(
     pending = record.certificate.pending if record.certificate else None
     if pending is None or request_id not in {"", pending.request_id}:
         raise no_operation(record.object_id)
-    version = view.get(version_name(record.object_id, pending.version_id))
-    version = version or view.get(version_name(record.object_id, record.version_ids[-1]))
-    assert isinstance(version, ObjectVersion)
-    return pending, version
+    version_id = pending.version_id
+    if version_id not in record.stored_version_ids:
+        version_id = record.version_ids[-1]
+    return pending, unreadable.version_or_error(view, record.object_id, version_id)
 
 
 def no_operation(object_id: ObjectId) -> CertificateNotFound:
@@ -97,7 +98,9 @@ def _store(command: StoreCertificate, view: View) -> tuple[CertificateReply, Cha
     _check(command, record)
     changes: dict[RecordName, Record | None] = {}
     newest = view.get(version_name(record.object_id, record.version_ids[-1])) if record.version_ids else None
-    if isinstance(newest, ObjectVersion) and not newest.certificate.issued:
+    if isinstance(newest, ObjectVersion) and not (
+        newest.certificate.issued or unreadable.is_placeholder(newest)
+    ):
         changes[version_name(record.object_id, newest.version_id)] = None
         record = replace(record, version_ids=())
     object_names.check_new_version(record, version.version_id)
@@ -176,8 +179,7 @@ def _change(command: ChangeCertificate, view: View) -> tuple[CertificateReply, C
     retention = vaults.retention_of(view, record.object_id.vault)
     if command.forget:
         return CertificateReply(record, operation_of(view, record)[1], retention), changes
-    version = view.get(version_name(record.object_id, record.version_ids[-1]))
-    assert isinstance(version, ObjectVersion)
+    version = unreadable.version_or_error(view, record.object_id, record.version_ids[-1])
     return CertificateReply(changed, version, retention), changes
 
 

@@ -65,7 +65,7 @@ from hsm_pool.partition.core.model import (
     stored_bytes,
     version_name,
 )
-from hsm_pool.partition.core.objects import object_names, pool_limits, rotation, vaults
+from hsm_pool.partition.core.objects import object_names, pool_limits, rotation, unreadable, vaults
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import Changes, View
 
@@ -155,10 +155,13 @@ def deleted_object(view: View, object_id: ObjectId) -> ObjectRecord:
 def version_of(view: View, record: ObjectRecord, version_id: str = "") -> ObjectVersion:
     """Return a version of an object. An empty ``version_id`` selects the latest."""
     wanted = version_id or record.version_ids[-1]
-    version = view.get(version_name(record.object_id, wanted))
-    if not isinstance(version, ObjectVersion):
+    if view.get(version_name(record.object_id, wanted)) is None and wanted not in record.stored_version_ids:
         raise not_found(record.object_id, wanted)
-    return version
+    return unreadable.version_or_error(view, record.object_id, wanted)
+
+
+def latest_or_placeholder(view: View, record: ObjectRecord) -> ObjectVersion:
+    return unreadable.version_or_placeholder(view, record.object_id, record.version_ids[-1])
 
 
 def _create(command: CreateObjectVersion, view: View) -> tuple[Reply, Changes]:
@@ -174,7 +177,7 @@ def _create(command: CreateObjectVersion, view: View) -> tuple[Reply, Changes]:
         _check_sealed_for(existing, command)
         object_names.check_new_version(existing, command.version_id)
         if isinstance(payload, KeyPayload):
-            external_keys.check_new(version_of(view, existing), payload.external_key_id)
+            external_keys.check_new(latest_or_placeholder(view, existing), payload.external_key_id)
         record = existing
     else:
         pool_limits.check_objects(view, vault=command.object_id.vault)
@@ -309,14 +312,14 @@ def _delete(command: DeleteObject, view: View) -> tuple[Reply, Changes]:
     for other in certificates.linked_records(view, record):
         linked = replace(other, deleted_time_ms=command.time_ms, scheduled_purge_time_ms=purge_ms)
         changes[object_name(other.object_id)] = linked
-    return DeletedObjectReply(deleted, version_of(view, record), retention), changes
+    return DeletedObjectReply(deleted, latest_or_placeholder(view, record), retention), changes
 
 
 def _recover(command: RecoverDeletedObject, view: View) -> tuple[Reply, Changes]:
     record = deleted_object(view, command.object_id)
     refuse_managed(view, record.object_id)
     recovered = replace(record, deleted_time_ms=0, scheduled_purge_time_ms=0)
-    reply = _reply(view, recovered, version_of(view, record))
+    reply = _reply(view, recovered, latest_or_placeholder(view, record))
     changes: dict[RecordName, Record | None] = {object_name(record.object_id): recovered}
     for other in certificates.linked_records(view, record):
         changes[object_name(other.object_id)] = replace(other, deleted_time_ms=0, scheduled_purge_time_ms=0)

@@ -35,7 +35,7 @@ from hsm_pool.partition.core.model import (
     version_name,
     watch_name,
 )
-from hsm_pool.partition.core.objects import pool_limits
+from hsm_pool.partition.core.objects import pool_limits, unreadable
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import State, View
 
@@ -195,8 +195,8 @@ def _due_version(view: View, key: ObjectRecord, now_ms: int) -> ObjectVersion | 
     """
     if key.rotation_policy is None and key.certificate is None:
         return None  # most objects; reading their version could mean decrypting it
-    newest = view.get(version_name(key.object_id, key.version_ids[-1]))
-    if not isinstance(newest, ObjectVersion) or not (
+    newest = unreadable.version_or_placeholder(view, key.object_id, key.version_ids[-1])
+    if unreadable.is_placeholder(newest) or not (
         rotation_due(key, newest, now_ms, pool_limits.versions_max(view, key.object_id))
         or renewal_due(key, newest, now_ms)
     ):

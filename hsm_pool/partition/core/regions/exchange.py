@@ -32,9 +32,11 @@ from hsm_pool.partition.core.model import (
     name_of,
     stored_bytes,
 )
+from hsm_pool.partition.core.objects import unreadable
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.regions import history, items, journal
 from hsm_pool.partition.core.regions.merge import merge, resolve
-from hsm_pool.partition.core.state import Changes, Overlay, View, pool_record
+from hsm_pool.partition.core.state import Changes, Overlay, View, differences, pool_record
 from hsm_pool.partition.core.testing import faults
 
 
@@ -133,8 +135,11 @@ def _with_changes(view: View, message: RegionMessage, candidates: Iterable[ItemC
     size = 0
     for change in candidates:
         names = (items.version_of_field(change.item, write.field) for write in change.writes if write.value)
-        found = (view.get(name) for name in names if name)
-        created = [version for version in found if isinstance(version, ObjectVersion)]
+        created = [
+            unreadable.version_or_placeholder(view, ObjectId.parse(name[1]), name[2])
+            for name in names
+            if name
+        ]
         size += sum(map(estimated_bytes, created)) + sum(write.estimated_bytes for write in change.writes)
         if changes and (size > limits.GROUP_BYTES_MAX or len(changes) == limits.REGION_MESSAGE_CHANGES_MAX):
             break
@@ -168,7 +173,7 @@ def apply(message: RegionMessage, view: View) -> Changes:
     if message.numbers:
         region = _apply_changes(changed, region, message, message.numbers[1])
     changed.put({REGION: region, **journal.removals(changed, region)})
-    return {name: record for name, record in changed.changes.items() if view.get(name) != record}
+    return differences(view, changed.changes)
 
 
 def _enter_era(changed: Overlay, region: RegionRecord, message: RegionMessage) -> RegionRecord:

@@ -34,8 +34,9 @@ from hsm_pool.partition.core.model import (
     role_definition_name,
     version_name,
 )
+from hsm_pool.partition.core.objects import unreadable
 from hsm_pool.partition.core.objects.ids import ObjectId
-from hsm_pool.partition.core.state import Changes, View, pool_record
+from hsm_pool.partition.core.state import Changes, View, differences, pool_record
 
 Fields = Mapping[str, Any]
 Versions = Mapping[RecordName, ObjectVersion]
@@ -111,7 +112,7 @@ def write(view: View, item: str, fields: Fields, versions: Versions) -> Changes:
             pool = pool_record(view)
             present["purge_protection"] |= pool.purge_protection  # nothing turns it off
             wanted = {POOL: replace(pool, **present)}
-    changes = {name: record for name, record in wanted.items() if view.get(name) != record}
+    changes = differences(view, wanted)
     if changes and kind in {"principal", "role-definition"}:
         changes.update(role_management.counter_change(view))
     return changes
@@ -127,14 +128,15 @@ def _key_fields(view: View, object_id: ObjectId) -> Fields:
     if record.rotation_policy:
         fields["rotation_policy"] = _select(record.rotation_policy, _ROTATION_POLICY)
     for version_id in record.version_ids:
-        version = view.get(version_name(object_id, version_id))
-        assert isinstance(version, ObjectVersion)
+        version = unreadable.version_or_placeholder(view, object_id, version_id)
         fields[f"version/{version_id}"] = True
         fields.update((f"{name}/{version_id}", value) for name, value in _attributes(version).items())
     return fields
 
 
 def _attributes(version: ObjectVersion) -> Fields:
+    if unreadable.is_placeholder(version):
+        return {"enabled": False}  # a readable copy in the other region keeps its other attributes
     release_policy = {}
     if policy := version.key.release_policy:
         release_policy = {"data": policy.data.decode("latin-1"), "immutable": policy.immutable}
@@ -159,8 +161,10 @@ def _key_records(view: View, object_id: ObjectId, fields: Fields, versions: Vers
         return wanted
     for version_id in present:
         name = version_name(object_id, version_id)
-        version = view.get(name) or versions[name]
-        assert isinstance(version, ObjectVersion)
+        version = view.get(name) or versions.get(name)
+        if not isinstance(version, ObjectVersion) or unreadable.is_placeholder(version):
+            wanted.pop(name, None)  # any stored bytes stay, because other firmware may be able to read them
+            continue
         # A field can arrive later than its version, if it was changed again before it was sent.
         values = {key: fields.get(f"{key}/{version_id}", old) for key, old in _attributes(version).items()}
         wanted[name] = _with_attributes(version, values)

@@ -37,7 +37,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import events, object_names
 from hsm_pool.partition.core.objects.ids import ObjectId, ObjectKind
 from hsm_pool.partition.core.regions import journal
-from hsm_pool.partition.core.state import Changes, Overlay, State, View, pool_record
+from hsm_pool.partition.core.state import Changes, Overlay, State, View, differences, pool_record
 from hsm_pool.partition.core.testing import baseline, faults
 
 _CONTROLS: Final = ("controls",)
@@ -127,7 +127,7 @@ def changes_for(view: View, part: RecordName, command: ResetParts) -> Changes:
             wanted = {} if is_kept else {part: next(iter(baseline.saved(view, part)), None)}
         case _:
             wanted = {part: None}
-    return {name: record for name, record in wanted.items() if view.get(name) != record}
+    return differences(view, wanted)
 
 
 def _name_part(object_id: ObjectId) -> RecordName:

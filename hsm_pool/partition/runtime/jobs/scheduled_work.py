@@ -19,7 +19,7 @@ from typing import TypeVar
 import structlog
 
 from hsm_pool import limits
-from hsm_pool.errors import DisallowedByPolicy, KeyChanged, LimitExceeded, MHSMError
+from hsm_pool.errors import DisallowedByPolicy, KeyChanged, LimitExceeded, MHSMError, VersionUnreadable
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.certificates import certificates
 from hsm_pool.partition.core.commands import AnnounceExpiry, Command, PurgeDueObject, RotateKey
@@ -253,7 +253,7 @@ class DueWork(PeriodicJob):
             self._denied[action.object_id] = policy_inputs
             self._audit_denial(action.object_id, error)
             return "put_off"
-        except LimitExceeded:
+        except (LimitExceeded, VersionUnreadable):
             return self._skip(action)
         except MHSMError as error:
             # The key was deleted or recovered, or the store is not responding. A later pass retries.

@@ -34,12 +34,13 @@ from hsm_pool.partition.core.keys import external_keys
 from hsm_pool.partition.core.model import (
     PAYMENT,
     ObjectRecord,
+    ObjectVersion,
     PaymentRecord,
     RestorePhase,
     RestoreRecord,
     object_name,
 )
-from hsm_pool.partition.core.objects import lifecycle, object_names, pool_limits
+from hsm_pool.partition.core.objects import lifecycle, object_names, pool_limits, unreadable
 from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.deadline import boot_time
@@ -66,6 +67,8 @@ class _Backup:
     snapshot: Snapshot
     parts: list[tuple[Stored, ...]]
     digests: dict[int, bytes] = field(default_factory=dict)
+    unreadable: set[str] = field(default_factory=set)
+    """OBJECT/VERSION of the versions that the parts contain only as placeholders."""
     used_at: float = 0.0
     finished: bool = False
 
@@ -160,10 +163,13 @@ class Backups:
                     field="index",
                 )
             backup.used_at = boot_time()
-        content = backup.sealer.content_key.seal(
-            index, contents.serialize_part(serving.keyring(), backup.parts[index]).reveal()
-        )
+        lost: list[ObjectVersion] = []
+        plaintext = contents.serialize_part(serving.keyring(), backup.parts[index], lost.append)
+        content = backup.sealer.content_key.seal(index, plaintext.reveal())
+        for version in lost:
+            serving.replica.unreadable.add(version.object_id, version.version_id)
         with self._lock:
+            backup.unreadable.update(f"{version.object_id}/{version.version_id}" for version in lost)
             backup.digests[index] = bundle.part_digest(content)
         return content
 
@@ -186,6 +192,10 @@ class Backups:
             backup.finished = True
             digests = [backup.digests[index] for index in range(len(backup.parts))]
             return canonical(backup.sealer.manifest(backup.snapshot, digests))
+
+    def unreadable_versions(self, backup_id: str) -> list[str]:
+        with self._lock:
+            return sorted(self._find(backup_id).unreadable)
 
     def _make_room(self) -> None:
         """Drop finished and expired snapshots, and then the least recently used one if no slot is free."""
@@ -515,7 +525,9 @@ def _stored(view: View, object_id: ObjectId) -> StoredObject:
     record = view.get(object_name(object_id))
     if not isinstance(record, ObjectRecord):
         raise BackupRefused("cannot take the backup: one of the keys to back up no longer exists")
-    versions = (lifecycle.version_of(view, record, version) for version in record.stored_version_ids)
+    versions = (
+        unreadable.version_or_placeholder(view, object_id, version) for version in record.stored_version_ids
+    )
     return StoredObject(record, tuple(versions))
 
 

@@ -39,6 +39,7 @@ class ServingStatus:
     store_full: bool
     clock_offset_ms: int
     active_faults: int
+    unreadable_versions: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,6 +183,7 @@ class PoolStatus:
             store_full=room is not None and room.full,
             clock_offset_ms=snapshot.state.pool().clock_offset_ms,
             active_faults=sum(fault.active for fault in faults.stored(snapshot.state).faults),
+            unreadable_versions=replica.unreadable.count(),
         )
 
     def evidence(self, nonce: bytes) -> evidence_pb2.Evidence:

@@ -7,7 +7,7 @@ from functools import partial
 from typing import TypeVar
 
 from hsm_pool.common.azure_policy.model import ObjectFacts
-from hsm_pool.errors import BackupRefused, InvalidField
+from hsm_pool.errors import BackupRefused, InvalidField, VersionUnreadable
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.cluster import restore
 from hsm_pool.partition.core.commands import (
@@ -22,7 +22,7 @@ from hsm_pool.partition.core.model import (
     ObjectVersion,
     object_name,
 )
-from hsm_pool.partition.core.objects import azure_policy, lifecycle, vaults
+from hsm_pool.partition.core.objects import azure_policy, lifecycle, unreadable, vaults
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.core.state import State, View
 from hsm_pool.partition.pki import certificate_creation, certificate_reading
@@ -68,7 +68,10 @@ class Objects:
             start = version_ids.index(after) + 1 if after else 0
             page = version_ids[start : start + size]
             versions = [
-                named_objects.version_reply(view, lifecycle.version_of(view, record, v)) for v in page
+                named_objects.version_reply(
+                    view, unreadable.version_or_placeholder(view, record.object_id, v)
+                )
+                for v in page
             ]
             more = start + size < len(record.version_ids)
             return Page(versions, page[-1] if more else "")
@@ -102,7 +105,10 @@ class Objects:
         def with_issuer(version: ObjectVersion, facts: ObjectFacts) -> ObjectFacts:
             if kind is not ObjectKind.CERTIFICATE:
                 return facts
-            chain = tuple(certificate_creation.content_of(serving.keyring(), version).chain)
+            try:
+                chain = tuple(certificate_creation.content_of(serving.keyring(), version).chain)
+            except VersionUnreadable:
+                return facts
             leaf = certificate_reading.leaf(chain, version.certificate.public_key_der)
             return (
                 replace(facts, issuer_common_name=certificate_reading.issuer_common_name(leaf))
@@ -119,7 +125,9 @@ class Objects:
             record = named_objects.deleted_object(call, view, target)
             retention = vaults.retention_of(view, record.object_id.vault)
             managed = lifecycle.managed(view, record.object_id)
-            return DeletedObjectReply(record, lifecycle.version_of(view, record), retention, managed)
+            return DeletedObjectReply(
+                record, lifecycle.latest_or_placeholder(view, record), retention, managed
+            )
 
         decision = roles.permitted(call.access_to_object(target), decide)
         return self._partition.serving().replica.read(decision, call.deadline).value
@@ -202,7 +210,7 @@ def _read_page(
                 continue
             if len(page) == size:
                 return Page(page, page[-1][0].object_id.name)
-            version = lifecycle.version_of(state, record)
+            version = lifecycle.latest_or_placeholder(state, record)
             page.append((record, VersionReply(version, retention, managed)))
     return Page(page)
 

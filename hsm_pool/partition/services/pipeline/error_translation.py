@@ -11,9 +11,11 @@ from hsm_pool.common import logs
 from hsm_pool.errors import (
     InternalError,
     MHSMError,
+    VersionUnreadable,
     WriteNotVerified,
 )
 from hsm_pool.partition.audit.record import Operation
+from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.store.peers import Stopped
 from hsm_pool.partition.store.sealing import Tampered
@@ -36,6 +38,9 @@ class ErrorTranslator:
     def __call__(self, error: Exception, method: str, record: Operation | None) -> MHSMError:
         if isinstance(error, WriteNotVerified):  # material is sealed before it reaches the committer
             self._partition.on_faulty_write(error.message)
+        if isinstance(error, VersionUnreadable) and (serving := self._partition.holding_keys()):
+            object_id = ObjectId.parse(error.metadata["object"])
+            serving.replica.unreadable.add(object_id, error.metadata["version"])
         if isinstance(error, Tampered):
             self._partition.quarantine(str(error))
         if isinstance(error, Tampered | Stopped):

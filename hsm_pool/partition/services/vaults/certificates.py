@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar
 
-from hsm_pool.errors import InvalidField
+from hsm_pool.errors import InvalidField, VersionUnreadable
 from hsm_pool.partition.core.access import roles
 from hsm_pool.partition.core.certificates import (
     certificate_issuers,
@@ -41,7 +41,7 @@ from hsm_pool.partition.core.model import (
     Retention,
     VaultRecord,
 )
-from hsm_pool.partition.core.objects import lifecycle, object_names, vaults
+from hsm_pool.partition.core.objects import lifecycle, object_names, unreadable, vaults
 from hsm_pool.partition.core.state import View
 from hsm_pool.partition.crypto.key_generation import KeyMaterial
 from hsm_pool.partition.pki import certificate_creation, certificate_files, certificate_reading
@@ -152,8 +152,16 @@ class Certificates:
         This method uses only the data in ``reply``. It does not read the stored records again, because they
         may have changed since ``reply`` was built.
         """
-        content = certificate_creation.content_of(self._partition.serving().keyring(), reply.version)
-        return CertificateVersion(reply.version, reply.retention, tuple(content.chain), content.request)
+        version = reply.version
+        try:
+            content = certificate_creation.content_of(self._partition.serving().keyring(), version)
+        except VersionUnreadable:
+            # Lists, deletion and recovery must keep working. Requests for the version itself fail.
+            if isinstance(reply, CertificateReply) and not unreadable.is_placeholder(version):
+                raise
+            placeholder = unreadable.placeholder(version.object_id, version.version_id)
+            return CertificateVersion(placeholder, reply.retention, (), b"")
+        return CertificateVersion(version, reply.retention, tuple(content.chain), content.request)
 
     def operation(self, call: Call, certificate: ObjectReference, request_id: str = "") -> FoundCertificate:
         """Return the certificate version that the latest certificate operation created or is creating.

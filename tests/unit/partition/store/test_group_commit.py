@@ -9,6 +9,7 @@ import threading
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -32,16 +33,18 @@ from hsm_pool.partition.store.etcd_client import (
     Revision,
 )
 from hsm_pool.partition.store.follower import Follower
-from hsm_pool.partition.store.sealing import PoolKeys
+from hsm_pool.partition.store.sealing import PoolKeys, seal_material
 from hsm_pool.partition.store.state_file import StateDirectory
 from mhsm.record.v1 import record_pb2
-from tests.support.core_commands import create, oid
+from tests.support import core_commands
+from tests.support.core_commands import oid
 from tests.support.running_pool import until
 from tests.support.states import new_committer, new_replica
 
 pytestmark = pytest.mark.slow
 
 POOL_ID = "0" * 32
+KEYS = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
 WRITERS = 6
 
 
@@ -132,15 +135,21 @@ class Store:
                 watch.put(None)
 
 
+def create(name: str, version: int):
+    """Return a key creation whose material decrypts, as the committer's read-back requires."""
+    command = core_commands.create(name, version)
+    sealed = seal_material(KEYS, command.object_id, command.version_id, command.payload, SecretBytes(b"key"))
+    return replace(command, sealed_material=sealed)
+
+
 class Partitions:
     def __init__(self, lost: float, directory: Path) -> None:
-        keys = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
         genesis = chain.Head(0, chain.genesis_digest(POOL_ID), b"")
         pool: dict[tuple[str, ...], Record | None] = {POOL: PoolRecord(header_digest=chain.value_digest(b""))}
-        first = chain.build_transaction(keys, 0, genesis, chain.TableDigest(), pool, [b"audit"])
+        first = chain.build_transaction(KEYS, 0, genesis, chain.TableDigest(), pool, [b"audit"])
         self.store = store = Store(first.puts, lost)
         self.tampered: list[str] = []
-        self.replicas = [new_replica(PoolKeys(POOL_ID, keys.export()), index, 1) for index in range(3)]
+        self.replicas = [new_replica(PoolKeys(POOL_ID, KEYS.export()), index, 1) for index in range(3)]
         self.followers = []
         self.committers = []
         for replica in self.replicas:

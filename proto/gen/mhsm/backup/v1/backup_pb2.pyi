@@ -241,16 +241,26 @@ class FinishBackupResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     MANIFEST_FIELD_NUMBER: _builtins.int
+    UNREADABLE_COUNT_FIELD_NUMBER: _builtins.int
+    UNREADABLE_VERSIONS_FIELD_NUMBER: _builtins.int
     manifest: _builtins.bytes
     """JSON in the format of hsm_pool/partition/backup/FORMAT.md."""
+    unreadable_count: _builtins.int
+    """Number of versions that could not be read. The backup has a placeholder without material for each."""
+    @_builtins.property
+    def unreadable_versions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The first 1,000 of them, as KEY/VERSION or VAULT/KIND/NAME/VERSION."""
+
     def __init__(
         self,
         *,
         manifest: _builtins.bytes = ...,
+        unreadable_count: _builtins.int = ...,
+        unreadable_versions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifest", b"manifest"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifest", b"manifest", "unreadable_count", b"unreadable_count", "unreadable_versions", b"unreadable_versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

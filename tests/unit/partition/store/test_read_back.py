@@ -1,0 +1,83 @@
+"""G1: a transaction that a follower would read differently is never sent."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from hsm_pool.common.secret import SecretBytes
+from hsm_pool.errors import WriteNotVerified
+from hsm_pool.partition.core.model import POOL, ObjectRecord, ObjectVersion, SecretPayload, name_of
+from hsm_pool.partition.store import chain, codec, read_back, sealing
+from tests.support.core_commands import oid
+from tests.unit.partition.store.store_history import POOL_ID, StoreHistory, header_of, pool_of
+
+OLD = ObjectRecord(oid("old"), ("a" * 32,))
+SECRET = oid("contoso/secrets/password")
+
+
+@pytest.fixture
+def snapshot():
+    keys = sealing.PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32)))
+    history = StoreHistory(keys, keys)
+    history.commit({POOL: pool_of(1), name_of(OLD): OLD}, header_of(1))
+    return history.replica().snapshot
+
+
+def build(snapshot, sealed_for=SECRET):
+    sealed = sealing.seal_material(snapshot.keys, sealed_for, "1", SecretPayload(), SecretBytes(b"value"))
+    version = ObjectVersion(SECRET, "1", SecretPayload(), sealed, enabled=False, created_ms=1)
+    return read_back.build_verified(snapshot, 0, {name_of(version): version, name_of(OLD): None}, [b"audit"])
+
+
+def test_sound_code_passes(snapshot):
+    transaction = build(snapshot)
+    assert (transaction.sequence, len(transaction.puts), len(transaction.deletes)) == (2, 3, 1)
+
+
+BUGS = {
+    "wrong value": (
+        codec,
+        "encode",
+        lambda real, record: real(replace(record, enabled=True)),
+        "type version",
+    ),
+    "unknown enum": (
+        codec,
+        "_payload_fields",
+        lambda real, item: real(item) | {"origin": 99},
+        "type version",
+    ),
+    "exception": (codec, "encode", lambda *_: 1 / 0, "a transaction"),
+    "wrong head": (chain, "_head_value", lambda real, *given: real(*given)[:-1], "a transaction"),
+    "lost audit record": (chain, "build_transaction", lambda real, *given: real(*given[:5], []), "audit"),
+    "lost deletion": (
+        chain,
+        "build_transaction",
+        lambda real, *given: replace(real(*given), deletes=()),
+        "deletion",
+    ),
+    "wrong id": (
+        chain,
+        "build_transaction",
+        lambda real, *given: replace(real(*given), transaction_id=b""),
+        "log entry",
+    ),
+    "truncated material": (sealing, "_pad", lambda real, body: real(body[:-1]), "sealed material"),
+}
+
+
+@pytest.mark.parametrize(("module", "function", "bug", "part"), BUGS.values(), ids=BUGS)
+def test_a_bug_is_found(snapshot, monkeypatch, module, function, bug, part):
+    real = getattr(module, function)
+    monkeypatch.setattr(module, function, lambda *given: bug(real, *given))
+    with pytest.raises(WriteNotVerified, match=part) as caught:
+        build(snapshot)
+    assert caught.value.definite
+    assert SECRET.name not in caught.value.message
+
+
+def test_material_that_is_sealed_for_another_object_is_found(snapshot):
+    with pytest.raises(WriteNotVerified):
+        build(snapshot, sealed_for=OLD.object_id)
