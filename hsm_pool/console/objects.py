@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
-from hsm_pool.cli.keys.key_output import is_unreadable
+from hsm_pool.cli.common.output import is_unreadable
 from hsm_pool.client import calls, certificate_calls, secret_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool

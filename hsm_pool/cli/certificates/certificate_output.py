@@ -6,7 +6,7 @@ import json
 from typing import TYPE_CHECKING, Any
 
 from hsm_pool.cli.common.options import CommonOptions
-from hsm_pool.cli.keys.key_output import is_unreadable
+from hsm_pool.cli.common.output import is_unreadable
 from hsm_pool.cli.vaults.vault_objects import document, plain_name, resource_name, version_of
 
 if TYPE_CHECKING:

@@ -10,6 +10,7 @@ import click
 
 from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo
+from hsm_pool.errors import VersionUnreadable
 
 OUTPUT_IS_TAKEN = "hsm_pool.cli.output_is_taken"
 """Click context key that is true if a file is being written to standard output."""
@@ -18,6 +19,11 @@ OUTPUT_IS_TAKEN = "hsm_pool.cli.output_is_taken"
 def format_count(count: int, noun: str) -> str:
     """Return a number with a noun in the singular or its regular plural, such as "1 key" or "2 keys"."""
     return f"{count} {noun}{'' if count == 1 else 's'}"
+
+
+def is_unreadable(version: Any) -> bool:
+    """Return whether a listed Key, Secret or Certificate is the placeholder of an unreadable version."""
+    return VersionUnreadable.tag in version.tags and not version.attributes.created.seconds
 
 
 def report(value: dict[str, Any], *, as_json: bool, text: str | Sequence[str], next_steps: str = "") -> None:

@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 from hsm_pool.cli.common.options import CommonOptions
+from hsm_pool.cli.common.output import is_unreadable
 from hsm_pool.common import algorithms
 from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
-from hsm_pool.errors import VersionUnreadable
 
 if TYPE_CHECKING:
     from google.protobuf.message import Message
@@ -40,11 +40,6 @@ def as_dict(message: Message) -> dict[str, Any]:
 
     converted: dict[str, Any] = MessageToDict(message)
     return converted
-
-
-def is_unreadable(version: Any) -> bool:
-    """Return whether a listed Key, Secret or Certificate is the placeholder of an unreadable version."""
-    return VersionUnreadable.tag in version.tags and not version.attributes.created.seconds
 
 
 def _kind(key: keys_pb2.Key) -> str:

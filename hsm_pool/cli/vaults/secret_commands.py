@@ -15,9 +15,9 @@ from hsm_pool.cli.common.files import refuse_existing, write_new
 from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.lazy import Deferred, LazyGroup, Sections
 from hsm_pool.cli.common.options import NEW_FILE, CommonOptions, combine, request_id_option
+from hsm_pool.cli.common.output import is_unreadable
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import write_exact
-from hsm_pool.cli.keys.key_output import is_unreadable
 from hsm_pool.cli.vaults.object_commands import ClientMethods, ObjectType, add_object_commands
 from hsm_pool.cli.vaults.vault_objects import (
     document,

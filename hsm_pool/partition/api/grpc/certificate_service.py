@@ -167,7 +167,7 @@ class CertificateService:
         self, replies: Iterable[VersionReply], *, include_pending: bool = False
     ) -> list[pb.Certificate]:
         versions = map(self._certificates.open_version, replies)
-        return [_item(item) for item in versions if item.chain or include_pending]
+        return [_item(item) for item in versions if include_pending or not item.is_pending]
 
     def GetCertificatePolicy(
         self, request: pb.GetCertificatePolicyRequest, call: Call

@@ -23,7 +23,6 @@ from hsm_pool.partition.core.commands import (
     VersionReply,
 )
 from hsm_pool.partition.core.model import VaultRecord
-from hsm_pool.partition.core.objects import unreadable
 from hsm_pool.partition.core.objects.ids import ObjectKind
 from hsm_pool.partition.services.pipeline import values
 from hsm_pool.partition.services.registry import Services
@@ -71,7 +70,7 @@ class CertificateRoutes(ObjectRoutes):
     ) -> Document | None:
         certificate = self._certificates.open_version(found)
         pending = not with_version and request.parameter("includePending").lower() == "true"
-        if not (certificate.chain or pending or unreadable.is_placeholder(certificate.version)):
+        if certificate.is_pending and not pending:
             return None
         is_deleted = isinstance(found, DeletedObjectReply)
         return documents.item(request, certificate, with_version=with_version, is_deleted=is_deleted)

@@ -69,7 +69,7 @@ def apply(command: ProposeEpoch | HoldEpoch | ActivateEpoch | ReplaceSecurityDom
             if command.epoch != pool.next_epoch:
                 raise CeremonyState("another key-encryption key was proposed concurrently; start again")
             if command.drained != pool.drained:
-                # A partition resumed since then may serve without the key, and would have to exit to heal.
+                # A partition resumed since then may serve without the key, and would stop to fetch it.
                 raise CeremonyState("a partition was drained or resumed during the rotation; start again")
             if not held_by_enough(command.serving, pool.holders):
                 raise CeremonyState("not every serving partition holds the new key-encryption key yet")

@@ -88,6 +88,10 @@ class CertificateVersion:
         """The leaf's SHA-1 hash in base64url, which Azure calls x5t."""
         return certificate_reading.facts(self.leaf).x5t
 
+    @property
+    def is_pending(self) -> bool:
+        return not self.chain and not unreadable.is_placeholder(self.version)
+
 
 @dataclass(frozen=True, slots=True)
 class FoundCertificate(CertificateVersion):
