@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Any, Final
 
 import orjson
@@ -12,6 +14,22 @@ from hsm_pool.errors import PermissionDenied
 
 TOKEN_PREFIX: Final = "token/"  # noqa: S105
 """The start of the identity of a caller with a bearer token."""
+_TIME: Final = re.compile(r"[12]\d{3}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z", re.ASCII)
+_CORRELATION_ID: Final = re.compile("[0-9a-f]{32}")
+_REQUIRED: Final = frozenset(
+    {"correlationId", "identity", "operationName", "properties", "resultSignature", "resultType", "time"}
+)
+_FIELD_TYPES: Final = {
+    **dict.fromkeys((*_REQUIRED, "callerIpAddress", "resultDescription"), str),
+    **dict.fromkeys(("durationMs", "httpStatusCode"), int),
+    "properties": dict,
+}
+_PROPERTY_TYPES: Final = {
+    **dict.fromkeys(("keyName", "keyVersion", "vault", "requestUri", "injectedEffect", "runs"), str),
+    **dict.fromkeys(("partition", "sequence", "transactionRecords", "items"), int),
+    **dict.fromkeys(("throttlingUnits", "externalCalls", "lostRecords"), int),
+    **dict.fromkeys(("checkedActions", "checkedScopes"), list),
+}
 
 
 class AuditRecord:
@@ -34,7 +52,17 @@ class AuditRecord:
 
     @classmethod
     def parse(cls, line: str | bytes) -> AuditRecord:
-        return cls(orjson.loads(line))
+        """Raise ValueError if the record is damaged. Only verification detects a plausible wrong value."""
+        document = orjson.loads(line)
+        _validate(document)
+        return cls(document)
+
+    @classmethod
+    def parse_or_none(cls, line: str | bytes) -> AuditRecord | None:
+        try:
+            return cls.parse(line)
+        except ValueError:
+            return None
 
     # -- the caller ----------------------------------------------------------------------
 
@@ -204,3 +232,29 @@ class AuditRecord:
     @property
     def duration_ms(self) -> int:
         return int(self.document.get("durationMs", 0))
+
+
+def _validate(document: Any) -> None:
+    # Check no text that a caller chooses, or a caller could make its own records unreadable.
+    if not isinstance(document, dict) or not document.keys() >= _REQUIRED:
+        raise ValueError("an audit record must be a JSON object with all required fields")
+    _validate_types(document, _FIELD_TYPES)
+    _validate_types(document["properties"], _PROPERTY_TYPES)
+    if "partition" not in document["properties"]:
+        raise ValueError("properties must have a partition")
+    if not _CORRELATION_ID.fullmatch(document["correlationId"]):
+        raise ValueError("correlationId must be 32 hexadecimal digits")
+    if not _TIME.fullmatch(document["time"]):
+        raise ValueError("time must be ISO 8601 in UTC")
+    datetime.fromisoformat(document["time"])
+
+
+def _validate_types(fields: Mapping[str, Any], types: Mapping[str, type]) -> None:
+    for name, value in fields.items():
+        found = type(value)
+        if types.get(name, found) is not found:
+            raise ValueError(f"{name} must be of type {types[name].__name__}")
+        if found is list and name in types:
+            for item in value:
+                if not isinstance(item, str):
+                    raise ValueError(f"{name} must contain only strings")

@@ -26,6 +26,7 @@ WINDOWS: Final = (100, 2_000, 20_000)
 
 If too few records in one window match the filter, the next larger window is searched.
 """
+_DAMAGED_SHOWN: Final = 5
 _VIEWS_MAX: Final = 8
 _VERIFY_SECONDS: Final = 1800.0
 
@@ -74,6 +75,11 @@ class Filter:
 class _Cursor:
     next_index: int = 0
     records: deque[Entry] = field(default_factory=lambda: deque(maxlen=RECORDS_SHOWN))
+    damage: list[str] = field(default_factory=list)
+
+    def report_damage(self, message: str) -> None:
+        if message not in self.damage and len(self.damage) < _DAMAGED_SHOWN:
+            self.damage.append(message)
 
 
 class AuditFeed:
@@ -84,11 +90,11 @@ class AuditFeed:
         self._lock = threading.Lock()
         self._views: dict[tuple[Pool, Filter], dict[int, _Cursor]] = {}
 
-    def newest(self, pool: Pool, wanted: Filter) -> tuple[list[Entry], dict[int, str]]:
+    def newest(self, pool: Pool, wanted: Filter) -> tuple[list[Entry], dict[int, str], list[str]]:
         """Return the most recent audit records that match the filter, together with any read errors.
 
         The records are sorted newest first. The errors are a dict from the index of each partition that could
-        not be read to its error message.
+        not be read to its error message. The last list has a message for each damaged record.
 
         Raises:
             MHSMError: The request is invalid or denied, or no partition could be read.
@@ -108,6 +114,7 @@ class AuditFeed:
                     errors[partition.index] = error
             if len(errors) == len(cursors):
                 raise errors[0]
+            damage = [message for cursor in cursors.values() for message in cursor.damage]
             # A change is in all three logs. Prefer the copy of the partition that served it.
             entries = sorted(
                 (entry for cursor in cursors.values() for entry in cursor.records),
@@ -115,7 +122,7 @@ class AuditFeed:
             )
         unique = {entry.record.correlation_id: entry for entry in entries}
         ordered = sorted(unique.values(), key=lambda entry: (entry.record.time, entry.position), reverse=True)
-        return ordered[:RECORDS_SHOWN], {index: error.message for index, error in errors.items()}
+        return ordered[:RECORDS_SHOWN], {index: error.message for index, error in errors.items()}, damage
 
 
 def _advance(pool: Pool, index: int, wanted: Filter, cursor: _Cursor, own_reads: OwnReads) -> None:
@@ -123,12 +130,13 @@ def _advance(pool: Pool, index: int, wanted: Filter, cursor: _Cursor, own_reads:
     if size < cursor.next_index:  # the partition was replaced and has a new log
         cursor.next_index = 0
         cursor.records.clear()
+        cursor.damage.clear()
     if cursor.next_index and size <= cursor.next_index + 1:
         return  # the only new record is that of the previous query
     for window in WINDOWS:
         start = max(cursor.next_index, size - window)
         request = wanted.request(start)
-        entries = read_entries(pool, index, request)
+        entries = read_entries(pool, index, request, cursor.report_damage)
         admitted = deque(
             (entry for entry in entries if wanted.admits(entry.record, own_reads)), RECORDS_SHOWN
         )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import time
+import warnings
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -11,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.client import audit_calls, real_clock
+from hsm_pool.client.audit_records import parse_records
 from hsm_pool.client.errors import CallIndefinite, PoolUnreachable
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.region_files import condition
@@ -75,6 +77,8 @@ class Calls:
     def find(self, operation: str = "", *, name: str = "") -> list[AuditedCall]:
         """Return the audited calls in order, optionally filtered by ``operation`` or by object ``name``.
 
+        A damaged audit record is skipped with a warning.
+
         Raises:
             MHSMError: A partition is paused, or has not restarted within a minute.
             ValueError: ``operation`` is not a name of the audit log, such as GetSecret for SecretGet.
@@ -127,7 +131,7 @@ class Calls:
                     raise
                 time.sleep(_POLL_SECONDS)
                 continue
-            yield from ((record.index, AuditRecord.parse(record.json)) for record in page.records)
+            yield from parse_records(page.records, partition, warnings.warn)
             if not page.next_page_token:
                 return
             request.page_token = page.next_page_token

@@ -42,6 +42,7 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls, node_settings
 from hsm_pool.client.audit_calls import EXPORT_FILE, ROOT_FILE, partition_directory
+from hsm_pool.client.audit_records import ReportDamage, parse_records
 from hsm_pool.client.outages import Outages
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit_record import TOKEN_PREFIX, AuditRecord
@@ -143,8 +144,12 @@ def _skip_if_unavailable(outages: Outages, index: int) -> Iterator[None]:
         _warn_missing(index, outages.errors[index].message)
 
 
+def _warn(message: str) -> None:
+    echo(f"warning: {message}", err=True)
+
+
 def _warn_missing(index: int, cause: str) -> None:
-    echo(f"warning: the log of partition {index} could not be read: {cause}", err=True)
+    _warn(f"the log of partition {index} could not be read: {cause}")
 
 
 @audit_group.command("query")
@@ -487,7 +492,9 @@ def _partitions(pool: Pool, partition: int | None) -> list[int]:
     return [entry.index for entry in pool.connection.partitions if partition in {None, entry.index}]
 
 
-def read_entries(pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest) -> Iterator[Entry]:
+def read_entries(
+    pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest, report_damage: ReportDamage = _warn
+) -> Iterator[Entry]:
     """Yield the audit records of partition ``index`` that match the request.
 
     After the last record, ``request.start_index`` is set to the end of the log, so that the caller can
@@ -497,8 +504,8 @@ def read_entries(pool: Pool, index: int, request: audit_pb2.QueryRecordsRequest)
     request.from_time = request.from_time or audit_calls.view_start(pool.connection)
     while True:
         page = pool.call(audit_calls.query_records(request), index)
-        for record in page.records:
-            yield Entry(partition=index, position=record.index, record=AuditRecord.parse(record.json))
+        for position, record in parse_records(page.records, index, report_damage):
+            yield Entry(partition=index, position=position, record=record)
         request.page_token = page.next_page_token
         if not request.page_token:
             request.start_index = page.next_index

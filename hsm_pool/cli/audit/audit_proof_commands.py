@@ -28,7 +28,9 @@ from hsm_pool.cli.common.options import (
 from hsm_pool.cli.common.suggestions import quote
 from hsm_pool.cli.common.terminal import echo
 from hsm_pool.client import audit_calls
+from hsm_pool.client.audit_records import damage_message
 from hsm_pool.client.pool import Pool
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.partition.audit.checkpoint import Checkpoint, CheckpointInvalid, Note, SignerKey
 from hsm_pool.partition.audit.proof import Consistency, Inclusion, Proof
@@ -137,6 +139,8 @@ def _prove_inclusion(pool: Pool, partition: int, record: int) -> Proof:
     request = audit_pb2.QueryRecordsRequest(start_index=record, page_size=1)
     records = pool.call(audit_calls.query_records(request), partition).records
     text = records[0].json if records else ""
+    if records and AuditRecord.parse_or_none(text) is None:
+        fail(damage_message(partition, record), "mhsm audit verify", VERIFICATION)
     return Proof(note, signers, Inclusion(record, text, tuple(path)))
 
 

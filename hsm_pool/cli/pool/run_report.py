@@ -203,15 +203,18 @@ def explain_denials(
 def _denials(pool: Pool, since_ms: int, run_id: str) -> Iterator[AuditRecord]:
     """Yield the records of the data plane requests with a bearer token that were denied."""
     from hsm_pool.client import audit_calls
-    from hsm_pool.common.audit_record import AuditRecord
+    from hsm_pool.client.audit_records import parse_records
     from mhsm.audit.v1 import audit_pb2
+
+    def warn(message: str) -> None:
+        echo(f"warning: {message}", err=True)
 
     since = timestamps.from_unix(since_ms / 1000, "milliseconds")
     request = audit_pb2.QueryRecordsRequest(from_time=since, result_type="Failed", page_size=_RECORDS_MAX)
     for partition in pool.connection.partitions:
         with suppress(MHSMError):
-            for entry in pool.call(audit_calls.query_records(request), partition.index).records:
-                record = AuditRecord.parse(entry.json)
+            page = pool.call(audit_calls.query_records(request), partition.index)
+            for _, record in parse_records(page.records, partition.index, warn):
                 is_own = record.has_token and record.may_belong_to(run_id)
                 if is_own and record.is_denial and record.traits.data_plane:
                     yield record
@@ -257,8 +260,9 @@ def _diagnose(pool: Pool, name: str, caller: str, address: str, network: str) ->
     if network not in {"public", "private"}:
         address = network
     rules = [ip_network(rule) for rule in vault.allowed_networks]
-    if address and any(ip_address(address) in rule for rule in rules):
-        return cause, remedy
+    with suppress(ValueError):  # the record has no address, or a damaged one
+        if any(ip_address(address) in rule for rule in rules):
+            return cause, remedy
     if network == "private":  # the vault's settings do not list its private endpoints
         return f"{cause}, or the vault needs a private endpoint", remedy
     if rules and address:

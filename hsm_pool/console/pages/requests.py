@@ -11,6 +11,7 @@ from starlette.responses import Response
 
 from hsm_pool.cli.audit.audit_commands import Entry, full_identity
 from hsm_pool.client import audit_calls
+from hsm_pool.client.audit_records import damage_message
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.console import permissions
@@ -63,10 +64,11 @@ def _list(visit: Visit) -> Response:
     tools = (f"client/{ADMINISTRATOR}", visit.principals.caller(ADMINISTRATOR))
     wanted = Filter(given["operation"], identity, given["key"], given["result"], tools)
     rejected = None
+    damage: list[str] = []
     try:
         if wanted.result not in {"", *_RESULTS}:
             raise InvalidField(f"result must be one of {', '.join(_RESULTS)}", field="result")
-        entries, errors = visit.console.feed.newest(pool, wanted)
+        entries, errors, damage = visit.console.feed.newest(pool, wanted)
     except InvalidField as error:  # the page keeps the filters, so that the user can correct them
         entries, errors, rejected = [], {}, visit.problem(error)
     logs = {}
@@ -83,6 +85,7 @@ def _list(visit: Visit) -> Response:
         rejected=rejected,
         rows=[_row(entry) for entry in entries],
         errors=errors,
+        damage=damage,
         logs=logs,
         given=given,
         results=_RESULTS,
@@ -101,7 +104,10 @@ def _show(visit: Visit) -> Response:
     records = pool.call(audit_calls.query_records(request), partition).records
     if not records or records[0].index != index:
         raise AuditRecordNotFound(f"partition {partition} has no audit record {index}")
-    row = _row(Entry(partition=partition, position=index, record=AuditRecord.parse(records[0].json)))
+    record = AuditRecord.parse_or_none(records[0].json)
+    if record is None:
+        raise AuditRecordNotFound(damage_message(partition, index))
+    row = _row(Entry(partition=partition, position=index, record=record))
     visit.title = row.record.operation
     policy: list[str] = []
     if row.grants and (grant := row.grants[0]).vault:

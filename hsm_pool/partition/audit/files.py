@@ -121,6 +121,11 @@ def list_files(directory: Path, prefix: str) -> list[Path]:
     return sorted(directory.glob(f"{prefix}{'[0-9]' * 16}.jsonl"))
 
 
+def first_in_name(path: Path) -> int:
+    """Return the index of a file's first record, or the number of its first checkpoint."""
+    return int(path.stem.rpartition("-")[2])
+
+
 def read_header(path: Path) -> Header:
     """Read the header of a record file.
 
@@ -131,11 +136,10 @@ def read_header(path: Path) -> Header:
         return Header.parse(stream.readline(limits.AUDIT_LINE_BYTES_MAX), path.name)
 
 
-def read_lines(path: Path, *, skip_header: bool = False, offset: int = 0) -> Iterator[bytes]:
+def read_lines(path: Path, *, skip_header: bool = False) -> Iterator[bytes]:
     """Yield the complete lines of a file, without their newlines.
 
     A partial last line is skipped. It comes from an unfinished write, which was never acknowledged.
-    ``offset`` is the number of bytes to skip, in addition to the header.
 
     Raises:
         Unreadable: A line exceeds the maximum length.
@@ -143,8 +147,6 @@ def read_lines(path: Path, *, skip_header: bool = False, offset: int = 0) -> Ite
     with path.open("rb") as stream:
         if skip_header:
             stream.readline(limits.AUDIT_LINE_BYTES_MAX)
-        if offset:
-            stream.seek(stream.tell() + offset)
         while line := stream.readline(limits.AUDIT_LINE_BYTES_MAX):
             if not line.endswith(b"\n"):
                 if len(line) == limits.AUDIT_LINE_BYTES_MAX:

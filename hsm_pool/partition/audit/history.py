@@ -10,11 +10,14 @@ import threading
 from pathlib import Path
 from typing import Any
 
+import structlog
+
 from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.partition.audit import files
-from hsm_pool.partition.audit.checkpoint import FIRST_PREVIOUS, Checkpoint, Note, SignerKey
+from hsm_pool.partition.audit.checkpoint import FIRST_PREVIOUS, Checkpoint, CheckpointInvalid, Note, SignerKey
 from security_domain.encoding import canonical
 
+_log = structlog.get_logger()
 _FILE_BYTES = 4 * 1024 * 1024
 
 
@@ -37,7 +40,7 @@ class CheckpointHistory:
         # If the last file is still empty, the newest checkpoint is in the file before it.
         for path in existing[-2:-1]:
             for line in files.read_lines(path):
-                self._load_entry(files.parse(line, path.name))
+                self._load_line(line, path)
         if existing:
             self._resume(existing[-1])
 
@@ -46,10 +49,16 @@ class CheckpointHistory:
         valid_bytes = 0
         for line in files.read_lines(path):
             valid_bytes += len(line) + 1
-            self._load_entry(files.parse(line, path.name))
+            self._load_line(line, path)
         os.truncate(path, valid_bytes)
         # This incarnation has a new key, which is written with its first checkpoint.
         self._file = os.open(path, os.O_WRONLY | os.O_APPEND)
+
+    def _load_line(self, line: bytes, path: Path) -> None:
+        try:
+            self._load_entry(files.parse(line, path.name))
+        except (files.Unreadable, CheckpointInvalid, ValueError, KeyError, TypeError):
+            _log.error("skipping a damaged audit checkpoint; run mhsm audit verify", file=path.name)
 
     def _load_entry(self, value: dict[str, Any]) -> None:
         if "signer" in value:
@@ -131,7 +140,7 @@ class CheckpointHistory:
         while len(existing) > 1 and _first_size(existing[1]) <= first_record:
             del existing[0]
         newest = self.newest.checkpoint.number if self.newest else 1
-        return min(_first_number(existing[0]), newest) if existing else 1
+        return min(files.first_in_name(existing[0]), newest) if existing else 1
 
     def remove_before(self, number: int) -> None:
         """Remove the checkpoint files that start before this checkpoint number.
@@ -140,7 +149,7 @@ class CheckpointHistory:
             OSError: A file could not be removed. The next call tries again.
         """
         for path in files.list_files(self._directory, files.CHECKPOINTS):
-            if _first_number(path) < number:
+            if files.first_in_name(path) < number:
                 path.unlink()
 
     def close(self) -> None:
@@ -148,10 +157,6 @@ class CheckpointHistory:
             if self._file is not None:
                 os.close(self._file)
                 self._file = None
-
-
-def _first_number(path: Path) -> int:
-    return int(path.stem.removeprefix(files.CHECKPOINTS))
 
 
 def _first_size(path: Path) -> int:

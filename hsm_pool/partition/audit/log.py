@@ -25,7 +25,7 @@ import structlog
 from hsm_pool import limits
 from hsm_pool.common.atomic_write import fsync_path
 from hsm_pool.errors import AuditUnavailable
-from hsm_pool.partition.audit import files
+from hsm_pool.partition.audit import files, framing, reopening
 from hsm_pool.partition.audit.files import Header
 from hsm_pool.partition.audit.record import own_record
 from hsm_pool.partition.audit.tree import Forgotten, Tree, leaf_hash
@@ -219,10 +219,7 @@ class AuditLog:
     # -- files ---------------------------------------------------------------------------
 
     def _open(self) -> None:
-        """Open the newest record file for appending, or create a new log if there is none.
-
-        A partial record that a crash left at the end is removed. It was never acknowledged.
-        """
+        """Open the newest record file for appending, or create a new log if there is none."""
         existing = files.list_files(self.directory, files.RECORDS)
         if not existing:
             self.log_id, self.sequence, self._tree = uuid.uuid4().hex, 0, Tree()
@@ -231,16 +228,15 @@ class AuditLog:
             return
         path = existing[-1]
         header = files.read_header(path)
-        self.log_id, self.sequence = header.log_id, header.sequence
+        records = reopening.remove_unfinished_write(path)
+        self.log_id = header.log_id
+        self.sequence = reopening.last_sequence(header.sequence, records)
         self._tree = Tree(header.first, header.frontier)
-        self._offset = len(header.line())
-        for record in _complete_records(path):
+        for record in records:
             self._tree.append(leaf_hash(record))
-            self._offset += len(record) + 1
-            self.sequence = max(self.sequence, files.sequence_of(record)[0])
         self.file, self._size = path, self._tree.size
         self._file = os.open(path, os.O_WRONLY | os.O_APPEND)
-        os.ftruncate(self._file, self._offset)
+        self._offset = os.fstat(self._file).st_size
         # A killed process may have left unsynced records. Sync now, so that a checkpoint can cover them.
         self._dirty.set()
 
@@ -280,7 +276,7 @@ class AuditLog:
         self._rotated.append(finished)
         existing = files.list_files(self.directory, files.RECORDS)
         if len(existing) > 1:
-            self._tree.forget(files.read_header(existing[-2]).first)
+            self._tree.forget(files.first_in_name(existing[-2]))
 
     # -- syncing -------------------------------------------------------------------------
 
@@ -385,29 +381,10 @@ class AuditLog:
         start = max(number for number, header in enumerate(headers) if header.first <= index)
         tree = Tree(headers[start].first, headers[start].frontier)
         for path in existing[start:]:
-            for record in files.read_lines(path, skip_header=True):
+            for _, record in framing.read_records(path):
                 if tree.size == size:
                     break
                 tree.append(leaf_hash(record))
         if tree.size < size:
             raise files.Unreadable(f"records are missing from {existing[start].name} or a later file")
         return tree
-
-
-def _complete_records(path: Path) -> list[bytes]:
-    """Return the audit records in a file. If the last transaction is incomplete, omit its records.
-
-    A crash can interrupt the write of a transaction's records. It is safe to omit them, because the partition
-    had not applied that transaction yet. The partition will read the transaction from etcd again, and will
-    then write all of its records.
-    """
-    records = list(files.read_lines(path, skip_header=True))
-    last, count = 0, 0
-    for record in records:
-        sequence, expected = files.sequence_of(record)
-        if sequence:
-            count = count + 1 if sequence == last else 1
-            last, complete = sequence, count == expected
-    if last and not complete:
-        del records[-count:]
-    return records

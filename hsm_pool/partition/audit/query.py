@@ -9,7 +9,8 @@ from datetime import datetime
 from pathlib import Path
 
 from hsm_pool import limits
-from hsm_pool.partition.audit import files
+from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.partition.audit import files, framing
 
 _TIME = re.compile(r"(\d{4}-\d\d-\d\d)(?:T(\d\d)(?::(\d\d)(?::(\d\d)(?:\.(\d{1,3}))?)?)?Z?)?", re.ASCII)
 _RECORDS_PER_OFFSET = 256
@@ -17,7 +18,7 @@ _OFFSETS_MAX = 16_384
 
 Offsets = dict[tuple[int, int], int]
 """A sparse index of one log, so that paging does not rescan a file. It maps the indexes of a file's first
-record and of a later record to the number of bytes between them.
+record and of a later record to the later record's position in the file.
 """
 
 
@@ -51,21 +52,19 @@ class Filter:
     result_type: str = ""
     key_name: str = ""
 
-    def matches(self, record: bytes) -> bool:
-        if self.operation_name.encode() not in record:  # much faster than parsing
-            return False
-        fields = files.parse(record, "a line of the log")
+    def matches(self, line: bytes) -> bool:
+        """A damaged record matches every filter, so that the caller can report it."""
+        record = AuditRecord.parse_or_none(line)
+        if record is None:
+            return True
         return (
-            (not self.from_time or fields.get("time", "") >= self.from_time)
-            and (not self.until_time or fields.get("time", "") < self.until_time)
-            and self.operation_name in {"", fields.get("operationName")}
-            and self.identity in {"", fields.get("identity")}
-            and self.result_type in {"", fields.get("resultType")}
-            and (not self.key_name or self._matches_key_name(fields.get("properties", {}).get("keyName")))
+            self.operation_name in {"", record.operation}
+            and record.time >= self.from_time
+            and (not self.until_time or record.time < self.until_time)
+            and self.identity in {"", record.identity}
+            and self.result_type in {"", record.document["resultType"]}
+            and self.key_name.lower() in {"", record.object_id.lower()}
         )
-
-    def _matches_key_name(self, name: object) -> bool:
-        return isinstance(name, str) and name.lower() == self.key_name.lower()
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,13 +79,13 @@ class Page:
 def first_index(directory: Path) -> int:
     """Return the index of the oldest retained record."""
     existing = files.list_files(directory, files.RECORDS)
-    return files.read_header(existing[0]).first if existing else 0
+    return files.first_in_name(existing[0]) if existing else 0
 
 
 def records_from(directory: Path, start: int, offsets: Offsets | None = None) -> Iterator[tuple[int, bytes]]:
     """Yield (index, record) starting at ``start``, skipping records that are no longer retained."""
     existing = files.list_files(directory, files.RECORDS)
-    firsts = [files.read_header(path).first for path in existing]
+    firsts = [files.first_in_name(path) for path in existing]
     begin = max((number for number, first in enumerate(firsts) if first <= start), default=0)
     offsets = {} if offsets is None else offsets
     if len(offsets) > _OFFSETS_MAX:
@@ -94,11 +93,12 @@ def records_from(directory: Path, start: int, offsets: Offsets | None = None) ->
     nearest = max(start - 1, 0) // _RECORDS_PER_OFFSET * _RECORDS_PER_OFFSET
     for path, first in zip(existing[begin:], firsts[begin:], strict=True):
         offset = offsets.get((first, nearest), 0)
-        lines = files.read_lines(path, skip_header=True, offset=offset)
-        for index, record in enumerate(lines, start=nearest if offset else first):
+        if offset and not framing.starts_record(path, offset):
+            offset = 0  # the file was modified
+        entries = framing.read_records(path, offset)
+        for index, (position, record) in enumerate(entries, start=nearest if offset else first):
             if index % _RECORDS_PER_OFFSET == 0:
-                offsets[first, index] = offset
-            offset += len(record) + 1
+                offsets[first, index] = position
             if index >= start:
                 yield index, record
 
@@ -118,9 +118,10 @@ def page(
     for examined, (index, record) in enumerate(records_from(directory, start, offsets)):
         at_scan_limit = examined >= limits.AUDIT_SCAN_RECORDS_MAX
         if index >= end or len(records) == size or page_bytes >= limits.AUDIT_PAGE_BYTES or at_scan_limit:
-            break
+            return Page(records, next_index, more=index < end)
         next_index = index + 1
         if is_unfiltered or wanted.matches(record):
-            records.append((index, record))
+            records.append((index, record[: limits.AUDIT_LINE_BYTES_MAX]))
             page_bytes += len(record)
-    return Page(records, next_index, next_index < end)
+    # If damage has merged records, the files end before ``end``.
+    return Page(records, next_index, more=False)

@@ -11,6 +11,7 @@ from typing import Any, Final, TypeVar
 
 from hsm_pool import limits
 from hsm_pool.client import audit_calls
+from hsm_pool.client.audit_records import parse_records
 from hsm_pool.client.calls import Call
 from hsm_pool.client.pool import Pool
 from hsm_pool.common import timestamps
@@ -64,7 +65,7 @@ class Logs:
                 for end in range(indexes.stop, indexes.start, -limits.AUDIT_SCAN_RECORDS_MAX):
                     window = range(max(indexes.start, end - limits.AUDIT_SCAN_RECORDS_MAX), end)
                     pages = self._pages(partition, window, operation_name="Reset", until_time=until)
-                    resets = (record for page in pages for record in page)
+                    resets = (record for page in pages for record in self._parse(partition, page))
                     if committed := [reset.time for reset in resets if reset.is_replicated]:
                         times.append(_shift(max(committed), timedelta(milliseconds=1)))
                         break
@@ -79,7 +80,8 @@ class Logs:
                 low, high = indexes.start, indexes.stop
                 while since and high - low > limits.AUDIT_PAGE_RECORDS_MAX:
                     middle = (low + high) // 2
-                    is_before = _shift(self._time_at(partition, middle), _DISORDER) < since
+                    found = self._time_at(partition, middle)
+                    is_before = bool(found) and _shift(found, _DISORDER) < since
                     low, high = (middle, high) if is_before else (low, middle)
                 self._indexes[partition] = range(low, indexes.stop)
         return sum(map(len, self._indexes.values()))
@@ -95,10 +97,12 @@ class Logs:
         active: dict[int, list[str]] = {partition: [] for partition in self._indexes}
         for partition, indexes in self._indexes.items():
             with self._reading(partition):
-                for offset, record in enumerate(next(self._pages(partition, indexes), [])):
+                page = next(self._pages(partition, indexes), [])
+                # :meth:`read` reports the damage that can affect the period.
+                for index, record in parse_records(page, partition, lambda _: None):
                     begins.setdefault(partition, record.time)
                     for peer, times in active.items():
-                        if _implies_running(peer, indexes.start + offset, record):
+                        if _implies_running(peer, index, record):
                             times.append(record.time)
         for partition, begin in begins.items():
             is_replaced = min(active[partition], default=begin) < _shift(begin, -_CLOCK_SKEW)
@@ -113,7 +117,7 @@ class Logs:
         remaining = len(self._indexes[partition])
         with self._reading(partition):
             for page in self._pages(partition, self._indexes[partition]):
-                for record in page:
+                for record in self._parse(partition, page):
                     if record.time < self._since or record.partition not in origins:
                         continue
                     if record.lost_records:
@@ -125,21 +129,26 @@ class Logs:
             if remaining:
                 self._report_gap(f"{remaining} records are missing from the log of partition {partition}")
 
-    def _pages(self, partition: int, indexes: range, **filters: Any) -> Iterator[list[AuditRecord]]:
+    def _pages(self, partition: int, indexes: range, **filters: Any) -> Iterator[list[audit_pb2.AuditRecord]]:
         request = audit_pb2.QueryRecordsRequest(
             start_index=indexes.start, page_size=limits.AUDIT_PAGE_RECORDS_MAX, **filters
         )
         while request.start_index < indexes.stop:
             page = self._call(audit_calls.query_records(request), partition)
-            yield [AuditRecord.parse(entry.json) for entry in page.records if entry.index < indexes.stop]
+            yield [entry for entry in page.records if entry.index < indexes.stop]
             if page.next_index <= request.start_index:
                 return
             request.start_index = page.next_index
 
+    def _parse(self, partition: int, page: list[audit_pb2.AuditRecord]) -> Iterator[AuditRecord]:
+        return (record for _, record in parse_records(page, partition, self._report_gap))
+
     def _time_at(self, partition: int, index: int) -> str:
+        """Return "" if the record is missing or damaged."""
         request = audit_pb2.QueryRecordsRequest(start_index=index, page_size=1)
         records = self._call(audit_calls.query_records(request), partition).records
-        return AuditRecord.parse(records[0].json).time if records else ""
+        record = AuditRecord.parse_or_none(records[0].json) if records else None
+        return record.time if record else ""
 
     def _call(self, call: Call[T], partition: int) -> T:
         """Call one partition. The client retries only the calls that any partition can serve."""
@@ -155,8 +164,6 @@ class Logs:
             yield
         except MHSMError as error:
             self._report_missing(partition, error.reason)
-        except (ValueError, KeyError, TypeError):
-            self._report_missing(partition, "a record is damaged")
 
     def _report_missing(self, partition: int, reason: str) -> None:
         self._report_gap(f"the log of partition {partition} could not be read ({reason})")

@@ -224,7 +224,9 @@ def _check_logs(pool: Pool, positions_file: Path) -> None:
             if not page.records:
                 raise _NotReusable("the audit log is incomplete")
             for entry in page.records:
-                record = AuditRecord.parse(entry.json)
+                record = AuditRecord.parse_or_none(entry.json)
+                if record is None:
+                    raise _NotReusable(f"audit record {entry.index} of partition {index} is damaged")
                 # A request that was rejected has changed nothing, but one that failed may have.
                 if record.traits.effect is Effect.LASTING and record.status not in {401, 403, 404}:
                     raise _NotReusable(f"a reset does not undo the operation {record.operation}")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import difflib
 import time
+import warnings
 from collections.abc import Callable
 from contextlib import closing, suppress
 from dataclasses import replace
@@ -196,7 +197,7 @@ class _Sweep:
         """A failed run is not compared, so an endless retry loop need not end the sweep."""
         records: list[AuditRecord] = []
         for index, start in enumerate(starts):
-            for record in read_records(self._pool, index, start):
+            for record in read_records(self._pool, index, start, warnings.warn):
                 # A write is in every partition's log.
                 if record.partition != index or not requests.is_from_program(record):
                     continue

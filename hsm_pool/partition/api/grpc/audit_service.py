@@ -29,7 +29,8 @@ class AuditService:
         page = self._records.query(record_filter, _start_index(request), request.page_size)
         return audit_pb2.QueryRecordsResponse(
             records=[
-                audit_pb2.AuditRecord(index=index, json=record.decode(errors="replace"))
+                # Invalid UTF-8 becomes invalid JSON. A replacement character would hide the damage.
+                audit_pb2.AuditRecord(index=index, json=record.decode(errors="backslashreplace"))
                 for index, record in page.records
             ],
             next_page_token=str(page.next_index) if page.more else "",

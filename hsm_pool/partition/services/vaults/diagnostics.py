@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import itertools
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,7 +12,7 @@ from hsm_pool import limits
 from hsm_pool.common import cloud_identity, diagnostic_feed
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.errors import InvalidField, PermissionDenied
-from hsm_pool.partition.audit import files, query
+from hsm_pool.partition.audit import files, framing, query
 from hsm_pool.partition.audit.log import AuditLog
 from hsm_pool.partition.audit.record import timestamp
 from hsm_pool.partition.core.access.resource_scopes import DEFAULT_GROUP
@@ -64,20 +64,25 @@ def read_page(log: AuditLog, vault: str, since: str, cursor: str, offsets: query
     position = int(digits) if log_id == log.log_id else _start_index(log.directory, since)
     # After a power failure, other records would reuse the indexes of those that were not synced.
     end, lost, records = log.synced_size, 0, []
+    damaged = []
+    more = False
     lines = query.records_from(log.directory, position, offsets) if position < end else ()
-    for index, line in itertools.islice(lines, limits.DIAGNOSTIC_SCAN_RECORDS_MAX):
-        if index >= end:
+    for examined, (index, line) in enumerate(lines):
+        if index >= end or examined == limits.DIAGNOSTIC_SCAN_RECORDS_MAX:
+            more = index < end
             break
         lost, position = lost + index - position, index + 1
-        if vault.encode() in line:
-            record = AuditRecord.parse(line)
-            if record.time >= since and diagnostic_feed.source_of(record) == vault:
-                records.append(record.document)
+        record = AuditRecord.parse_or_none(line)
+        if record is None:
+            damaged.append(index)
+        elif record.time >= since and diagnostic_feed.source_of(record) == vault:
+            records.append(record.document)
     return {
         "records": records,
         "cursor": f"{log.log_id}-{position}",
-        "more": position < end,
-        "lost": lost,
+        "more": more,
+        "lost": lost + len(damaged),
+        "damaged": damaged,
         "replaced": bool(cursor) and log_id != log.log_id,
     }
 
@@ -88,17 +93,22 @@ def _start_index(directory: Path, since: str) -> int:
     for path in paths:
         if timestamp(path.stat().st_mtime_ns // 1_000_000 + _FILE_TIME_SLACK_MS) >= since:
             break
-    oldest = next(files.read_lines(paths[0], skip_header=True), None)
-    return files.read_header(path).first if oldest and AuditRecord.parse(oldest).time < since else 0
+    oldest = next(_readable_records(paths[0]), None)
+    return files.first_in_name(path) if oldest and oldest.time < since else 0
 
 
 def _latest_reset_time(directory: Path) -> str:
     for path in reversed(files.list_files(directory, files.RECORDS)):
-        lines = files.read_lines(path, skip_header=True)
-        resets = [line for line in lines if b'"operationName":"Reset"' in line and files.sequence_of(line)[0]]
-        if resets:
-            return AuditRecord.parse(resets[-1]).time
+        resets = _readable_records(path, containing=b'"operationName":"Reset"')
+        if times := [reset.time for reset in resets if reset.is_replicated]:
+            return times[-1]
     return ""
+
+
+def _readable_records(path: Path, containing: bytes = b"") -> Iterator[AuditRecord]:
+    for _, line in framing.read_records(path):
+        if containing in line and (record := AuditRecord.parse_or_none(line)):
+            yield record
 
 
 def _describe(state: View, vault: str) -> dict[str, Any] | None:

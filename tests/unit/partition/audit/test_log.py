@@ -364,7 +364,7 @@ def test_time_filter_treats_all_formats_alike(text: str) -> None:
     """The start is inclusive and the end exclusive, to the millisecond."""
     time = query.normalize_time(f"2026-11-26T{text}")
     for shown, after in (("04:59:59.999", False), ("05:00:00.000", True), ("05:00:00.500", True)):
-        record = json.dumps({"time": f"2026-11-26T{shown}Z"}).encode()
+        record = json.dumps(json.loads(_record()) | {"time": f"2026-11-26T{shown}Z"}).encode()
         assert Filter(from_time=time).matches(record) == after
         assert Filter(until_time=time).matches(record) != after
 

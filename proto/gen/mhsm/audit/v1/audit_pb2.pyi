@@ -108,7 +108,7 @@ class AuditRecord(_message.Message):
     index: _builtins.int
     """Zero-based index of the record."""
     json: _builtins.str
-    """The record, canonical JSON."""
+    """The record, canonical JSON. A damaged record matches every filter, and may not be valid JSON."""
     def __init__(
         self,
         *,
