@@ -76,10 +76,18 @@ def _check_data(changes: list[_Change], peers: list[Minor]) -> None:
     can_go_back = all(
         found < V3_REQUESTS_SINCE for found in (*peers, *(item.stored.version for item in changes))
     )
-    for stored, node, binary, version in sorted(changes, reverse=True):  # the newest data first
+    newest_first = sorted(changes, key=lambda change: change.stored.version, reverse=True)
+    for stored, node, binary, version in newest_first:
         problem = f"etcd {text(version)} ({binary}) cannot open the data in {node.parent.parent}"
         if recorded := version_record.read(node):
             problem += f", which etcd {text(recorded)} has used"
+        if stored.intermediate:
+            fail(
+                f"{problem}: first run the pool with etcd {text(stored.intermediate)} until it has taken a "
+                f"snapshot, which takes up to {store_member.SNAPSHOT_COUNT:,} writes. The data is unchanged",
+                f"{_steps_to_get(stored.intermediate)}\nmhsm help pools",
+                reason=ETCD_UNUSABLE,
+            )
         if not stored.opens:
             _reject(problem, stored.version)
         if can_go_back and not stored.is_upgradable:
@@ -113,14 +121,18 @@ def version_of(binary: str) -> Version:
         fail(str(error), f"mhsm setup\n{_CHOOSE}", reason=ETCD_UNUSABLE)
 
 
-def _reject(problem: str, needed: Minor) -> NoReturn:
+def _steps_to_get(needed: Minor) -> str:
     steps = [_CHOOSE]
     built = etcd_versions.parse(etcd_package.RELEASE.removeprefix("v"))
     if built and needed <= built[:2]:
         steps.append(f"to get etcd {text(built)}, run mhsm setup --build")
+    return "\n".join(steps)
+
+
+def _reject(problem: str, needed: Minor) -> NoReturn:
     fail(
         f"{problem}: install etcd {text(needed)} or newer. The data is unchanged",
-        "\n".join(steps),
+        _steps_to_get(needed),
         reason=ETCD_UNUSABLE,
     )
 
@@ -137,6 +149,12 @@ def _check_other_machines(member: StoreMemberSettings, version: Version) -> list
             fail(
                 f"{problem} and would crash: install etcd 3.4 or 3.5 here",
                 f"{_CHOOSE}\nor stop all three machines, and upgrade them together",
+                reason=ETCD_UNUSABLE,
+            )
+        if intermediate := member_data.intermediate_version(server[:2], version[:2]):
+            fail(
+                f"{problem}: first upgrade all three machines to etcd {text(intermediate)}",
+                _steps_to_get(intermediate),
                 reason=ETCD_UNUSABLE,
             )
         would_crash = version[:2] == (3, 4) and server[:2] >= V3_REQUESTS_SINCE

@@ -1,6 +1,6 @@
 """Gets etcd with Go, apt or a conda client. No package is installed, so no service starts.
 
-``python -m hsm_pool.node.etcd.etcd_package DIRECTORY [--build]`` writes the binary to DIRECTORY.
+``python -m hsm_pool.node.etcd.etcd_package DIRECTORY [--build [RELEASE]]`` writes the binary to DIRECTORY.
 ``mhsm setup`` writes it to the user's data directory.
 """
 
@@ -15,6 +15,7 @@ import sys
 import tempfile
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from hsm_pool.common.atomic_write import create_directories, publish
@@ -50,21 +51,26 @@ class NotFetched(Exception):
 
 
 def fetch(
-    binary: Path, on_progress: Callable[[str], None], *, build: bool = False, packages: bool = True
+    binary: Path,
+    on_progress: Callable[[str], None],
+    *,
+    build: bool = False,
+    packages: bool = True,
+    release: str = RELEASE,
 ) -> None:
     """Write etcd to ``binary`` from the fastest source that has a usable one.
 
-    ``packages`` allows apt and conda-forge. ``build`` allows Go, which takes minutes but gives a newer etcd.
+    ``packages`` allows apt and conda-forge. ``build`` allows Go, which takes minutes but gives ``release``.
 
     Raises:
         NotFetched: No source provided a usable binary. The message says why each one failed.
         OSError: The destination cannot be written.
     """
-    sources = {}
+    sources: dict[str, Callable[[Path, Callable[[str], None]], bytes]] = {}
     if packages:
         sources = {"apt": _from_apt, "conda-forge": _from_conda}
     if build:
-        sources["Go"] = _from_go
+        sources["Go"] = partial(_from_go, release=release)
     reasons = []
     for name, source in sources.items():
         with tempfile.TemporaryDirectory(prefix="mhsm-etcd-") as directory:
@@ -115,14 +121,14 @@ def install(content: bytes, binary: Path) -> None:
         new.unlink(missing_ok=True)
 
 
-def _from_go(work: Path, on_progress: Callable[[str], None]) -> bytes:
+def _from_go(work: Path, on_progress: Callable[[str], None], release: str) -> bytes:
     if shutil.which("go") is None:
         raise NotFetched("go was not found")
-    on_progress(f"building etcd {RELEASE} with Go, which can take minutes")
+    on_progress(f"building etcd {release} with Go, which can take minutes")
     # go install rejects etcd's module because of its replace directives, so it is built as a dependency.
     for arguments in (
         ("mod", "init", "etcd-build"),
-        ("get", f"{_GO_MODULE}@{RELEASE}"),
+        ("get", f"{_GO_MODULE}@{release}"),
         ("build", "-trimpath", "-o", "etcd", _GO_MODULE),
     ):
         if failure := _run(work, "go", *arguments, **_GO_VARIABLES):
@@ -219,6 +225,7 @@ def main() -> int:
             lambda line: print(f"setup: {line}", file=sys.stderr),
             build=build,
             packages=not build,
+            release=sys.argv[3] if sys.argv[3:] else RELEASE,
         )
     except (NotFetched, OSError) as error:
         print(f"setup: {error}; put etcd 3.4 or newer on the PATH, and try again", file=sys.stderr)

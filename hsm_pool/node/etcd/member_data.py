@@ -18,14 +18,18 @@ from google.protobuf.empty_pb2 import Empty
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
+from hsm_pool.common.etcd_versions import OLDEST
+
 Minor = tuple[int, int]
 """A version without its patch number, such as (3, 5)."""
 V3_REQUESTS_SINCE: Final[Minor] = (3, 6)
 """From this version on, a starting member writes a request that crashes etcd 3.4 if it has to apply it."""
+_NO_V2_REQUESTS_SINCE: Final[Minor] = (3, 7)
+"""From this version on, etcd crashes on a v2 request that follows its snapshot. 3.4 and 3.5 write them."""
 _UNSET: Final[Minor] = (0, 0)
 _SNAPSHOT_VERSION: Final = re.compile(rb'"Path":"/0/version"[^{}]{0,200}"Value":"([0-9.]{5,20})"')
-_CLUSTER_REQUEST: Final = re.compile(rb"/0/version|peerURLs|[\xa2\xaa]\x51")
-"""Matches the version's v2 path, a new member and the two v3 requests' tags, so few entries are parsed."""
+_CLUSTER_REQUEST: Final = re.compile(rb"/0/version|/0/members/|peerURLs|[\xa2\xaa]\x51")
+"""Matches the v2 paths, a new member and the two v3 requests' tags, so few entries are parsed."""
 _CLUSTER_REQUEST_BYTES_MAX: Final = 1024
 _SET_VERSION: Final = 1300
 _SET_MEMBER: Final = 1301
@@ -37,9 +41,19 @@ class StoredVersion(NamedTuple):
     version: Minor
     """The highest cluster version in the snapshot and the log."""
     opens: bool
-    """Whether the binary is new enough."""
+    """Whether the binary is neither too old nor too new."""
     is_upgradable: bool = True
     """False if the binary would add a member twice; see :func:`_adds_member_again`."""
+    intermediate: Minor | None = None
+    """If the binary is too new, the version that must first run and take a snapshot."""
+
+
+def intermediate_version(current: Minor, binary: Minor) -> Minor | None:
+    """Return the next version that an upgrade must not skip, if any. Only 3.5 is known to be optional."""
+    following = max(V3_REQUESTS_SINCE, (current[0], current[1] + 1))
+    if OLDEST[:2] <= current and following < binary:  # a new cluster can begin at 3.0
+        return following
+    return None
 
 
 def read(data_directory: Path, binary: Minor) -> StoredVersion | None:
@@ -63,8 +77,10 @@ def _read(member: Path, binary: Minor) -> StoredVersion | None:
             if match := _SNAPSHOT_VERSION.search(content):
                 v2 = _minor(match[1])
     last_v3_index = 0
+    has_v2_requests = False
     added: dict[int, int] = {}
     for index, request in _cluster_requests(member / "wal", snapshot_index):
+        has_v2_requests |= request.get(2) == b"PUT"  # Request.Method
         if request.get(3) == b"/0/version":  # Request.Path and Request.Val
             v2 = max(v2, _minor(request[4]))
         if isinstance(request.get(3), int):  # ConfChange.NodeID
@@ -74,6 +90,10 @@ def _read(member: Path, binary: Minor) -> StoredVersion | None:
         if request.keys() & {_SET_VERSION, _SET_MEMBER}:
             last_v3_index = max(last_v3_index, index)
     newest = max(newest, v2)
+    if has_v2_requests and binary >= _NO_V2_REQUESTS_SINCE:
+        return StoredVersion(newest, opens=False, intermediate=V3_REQUESTS_SINCE)
+    if intermediate := intermediate_version(newest, binary):
+        return StoredVersion(newest, opens=False, intermediate=intermediate)
     if newest == _UNSET:
         return None
     if newest < V3_REQUESTS_SINCE <= binary:

@@ -25,7 +25,7 @@ _CIPHERS = ",".join(
 """TLS cipher suites that every etcd accepts. ChaCha20 is omitted: its name depends on the Go version."""
 _HEARTBEAT_MS = 100
 _ELECTION_MS = 1000
-_SNAPSHOT_COUNT = 1000
+SNAPSHOT_COUNT = 1000
 """The number of transactions between etcd's snapshots. etcd keeps this many transactions, plus 5,000, in
 memory.
 """
@@ -157,7 +157,7 @@ def command_of(
         "peer-cert-file": settings.peer_identity.certificate_file,
         "peer-key-file": settings.peer_identity.key_file,
         "peer-trusted-ca-file": settings.peer_identity.ca_file,
-        "snapshot-count": str(_SNAPSHOT_COUNT),
+        "snapshot-count": str(SNAPSHOT_COUNT),
         "quota-backend-bytes": str(settings.quota_bytes),
         "max-request-bytes": str(limits.MESSAGE_BYTES_MAX),  # see limits.MERGE_BYTES_MAX
         "cipher-suites": _CIPHERS,

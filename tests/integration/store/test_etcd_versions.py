@@ -1,4 +1,4 @@
-"""G1: with etcd 3.4, 3.5 or 3.6, a stored pool has all its keys, or is rejected unchanged."""
+"""G1: with etcd 3.4 to 3.7, a stored pool has all its keys, or is rejected unchanged."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import pytest
 
 from hsm_pool.node.etcd import member_data
 from tests.support.etcd_releases import etcd
-from tests.support.running_pool import mhsm, until
+from tests.support.running_pool import ROOT, mhsm, until
 
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.needs("etcd-versions")]
 
@@ -47,7 +47,7 @@ class StoredPool:
         ended = mhsm("up", "--etcd", etcd(minor), "--data-dir", str(self.directory), check=False)
         if ended.returncode:
             assert self._files() == before, ended.stderr
-            minor = re.search(r"install etcd (3\.\d) or newer", ended.stderr)[1]
+            minor = re.search(r"(?:install|run the pool with) etcd (3\.\d) ", ended.stderr)[1]
             mhsm("up", "--etcd", etcd(minor), "--data-dir", str(self.directory))
         self._use(minor)
         return ended.stderr
@@ -68,3 +68,17 @@ def test_two_minor_versions_in_each_direction(make_pool):
     assert "upgrading the pool's data from etcd 3.4 to 3.6" in pool.open("3.6")
     # The result depends on whether each member had updated its database when it was stopped.
     assert re.search(r"store: etcd 3\.4|install etcd 3\.6", pool.open("3.4"))
+
+
+@pytest.mark.timeout(600)
+def test_the_documented_upgrade_to_3_7(make_pool):
+    pool = StoredPool(make_pool, "3.4")
+    for _ in range(2):  # the second time, 3.6 has run but has not taken a snapshot
+        assert "first run the pool with etcd 3.6" in pool.open("3.7")
+    recipe = re.search(
+        r"```python\n(.*?)```", (ROOT / "docs/guides/operating/pools.md").read_text(), re.DOTALL
+    )[1]
+    mhsm("up", "--data-dir", str(pool.directory))
+    exec(recipe.replace("DATA_DIRECTORY", str(pool.directory)), {})  # noqa: S102
+    mhsm("down", "--data-dir", str(pool.directory))
+    assert "upgrading the pool's data from etcd 3.6 to 3.7" in pool.open("3.7")

@@ -81,6 +81,13 @@ def is_accepted(pool, binary):
         ("3.6:kill 3.4", False),
         ("3.6 3.6:snapshot 3.4", False),
         ("3.5:kill 3.6 3.5", False),
+        ("3.4:write 3.7", False),
+        ("3.5:write 3.7", False),
+        ("3.5:write 3.6:write 3.7", False),
+        ("3.6 3.4 3.7", False),
+        ("3.4:write 3.6:snapshot 3.7", True),
+        ("3.6:kill 3.7 3.7", True),
+        ("3.7 3.6", False),
     ],
 )
 def test_exactly_the_changes_that_fail_are_rejected(tmp_path, history, opens):
@@ -98,7 +105,7 @@ def test_exactly_the_changes_that_fail_are_rejected(tmp_path, history, opens):
 @pytest.mark.full
 @pytest.mark.needs("etcd-versions")
 @pytest.mark.parametrize(
-    ("running", "accepted"), [("3.4", ["3.4", "3.5"]), ("3.5", ["3.5", "3.6"]), ("3.6", ["3.6"])]
+    ("running", "accepted"), [("3.4", ["3.4", "3.5"]), ("3.5", ["3.5", "3.6"]), ("3.6", ["3.6", "3.7"])]
 )
 def test_a_machine_is_compared_with_the_running_members(tmp_path, running, accepted):
     pool = tmp_path / "data"
@@ -110,7 +117,7 @@ def test_a_machine_is_compared_with_the_running_members(tmp_path, running, accep
         for index in (1, 2):
             node_settings.agent_file(pool, index).unlink()
         (pool / "inventory.json").unlink(missing_ok=True)
-        assert [minor for minor in ("3.4", "3.5", "3.6") if is_accepted(pool, etcd(minor))] == accepted
+        assert [minor for minor in ("3.4", "3.5", "3.6", "3.7") if is_accepted(pool, etcd(minor))] == accepted
         if running == "3.4":
             store.rename(pool / "nodes/0/store")
             members.start(0, binary=etcd("3.6"))
@@ -124,8 +131,11 @@ def test_an_upgrade_is_announced_without_a_record_and_damage_is_left_to_etcd(tmp
     assert serves(pool, shutil.which("etcd"), "kill")
     etcd_change.check(pool)
     assert capsys.readouterr().err.count("\n") == 1
-    etcd_change.check(pool, fake_etcd(tmp_path, "3.99.0"))
-    assert "use etcd 3.99 or newer" in capsys.readouterr().err
+    following = etcd_change.version_of(shutil.which("etcd"))[1] + 1
+    etcd_change.check(pool, fake_etcd(tmp_path, f"3.{following}.30"))
+    assert f"use etcd 3.{following} or newer" in capsys.readouterr().err
+    with pytest.raises(Failure, match=f"first run the pool with etcd 3.{max(following, 6)} "):
+        etcd_change.check(pool, fake_etcd(tmp_path, "3.99.0"))
     (log,) = pool.glob("nodes/0/store/member/wal/*.wal")
     for damaged in (b"", b"\xff" * 99, (10).to_bytes(8, "little") + b"/0/version"):
         log.write_bytes(damaged)
