@@ -96,19 +96,25 @@ def credentials(connection: Connection, client: str) -> grpc.ChannelCredentials:
                 raise NotAClientDirectory
             raise NoClient(f"the pool has no client {client}")
     certificate = Path(identity.certificate_file).read_bytes()
-    expiry = _expiry(certificate)
-    if expiry and expiry.timestamp() < real_clock.time():
-        # The TLS handshake would fail without giving the reason.
-        raise PoolUnreachable(
-            f"the certificate of client/{client} expired on {expiry:%Y-%m-%d}; "
-            f"renew it with: mhsm client renew {client}",
-            expired_client=client,
-        )
+    reject_expired(certificate, client)
     return grpc.ssl_channel_credentials(
         root_certificates=Path(connection.client_ca_file).read_bytes(),
         private_key=Path(identity.key_file).read_bytes(),
         certificate_chain=certificate,
     )
+
+
+def reject_expired(
+    certificate_pem: bytes, client: str, error: type[PoolUnreachable] = PoolUnreachable
+) -> None:
+    """Raise ``error`` if a client's certificate has expired. The TLS handshake would not say so."""
+    expiry = _expiry(certificate_pem)
+    if expiry and expiry.timestamp() < real_clock.time():
+        raise error(
+            f"the certificate of client/{client} expired on {expiry:%Y-%m-%d}; "
+            f"renew it with: mhsm client renew {client}",
+            expired_client=client,
+        )
 
 
 def _expiry(certificate_pem: bytes) -> datetime | None:

@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from hsm_pool.client.calls import Call, Kind
+from hsm_pool.client.channels import reject_expired
 from hsm_pool.client.connection import Connection, NoClient, PaymentConnection, load_running
+from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.messages import request_id_or_new
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import OperationNotPermitted, PayloadTooLarge
@@ -19,6 +21,10 @@ __all__ = ["PaymentAdmin", "PaymentHost"]
 
 _FRAME_BYTES_MAX: Final = 0xFFFF
 _SHORT_ATTEMPT_SECONDS: Final = 2.0
+
+
+class _CertificateExpired(PoolUnreachable, OSError):
+    """It is also an OSError, because callers of :class:`PaymentHost` catch that for a failed connection."""
 
 
 def payment_of(connection: Connection) -> PaymentConnection:
@@ -61,6 +67,7 @@ class PaymentHost:
 
     Raises:
         OSError: The connection failed. :meth:`send` and :meth:`receive` also raise it.
+        PoolUnreachable: The client's certificate has expired. This error is an OSError too.
     """
 
     def __init__(
@@ -77,6 +84,7 @@ class PaymentHost:
             files = files[0].parent / f"{client}.crt", files[1].parent / f"{client}.key"
         if not files[0].is_file():
             raise NoClient(f"the pool has no client {client or files[0].stem}")
+        reject_expired(files[0].read_bytes(), files[0].stem, _CertificateExpired)
         context = ssl.create_default_context(cafile=payment.ca_file)
         context.load_cert_chain(*files)
         if partition is None:

@@ -54,8 +54,12 @@ def _await_listener(data_directory: Path) -> None:
     """
     until = time.monotonic() + _READY_SECONDS
     while time.monotonic() < until:
-        with suppress(OSError), PaymentHost.connect(data_directory) as host:
-            if host.command(b"NO00").startswith(b"NP00"):
-                return
+        try:
+            with PaymentHost.connect(data_directory) as host:
+                if host.command(b"NO00").startswith(b"NP00"):
+                    return
+        except OSError as error:
+            if isinstance(error, PoolUnreachable):  # the certificate has expired
+                raise
         time.sleep(_POLL_SECONDS)
     raise PoolUnreachable(f"the Payment HSM did not respond within {_READY_SECONDS:.0f} s")

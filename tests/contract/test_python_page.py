@@ -78,6 +78,7 @@ def test_every_client_error_is_documented() -> None:
         (name, definite) for name, definite in re.findall(r"^\| `(\w+)` \| (yes|no) \|", PAGE, re.MULTILINE)
     }
     kinds = [kind for direct in ClientError.__subclasses__() for kind in (direct, *direct.__subclasses__())]
+    kinds = [kind for kind in kinds if not kind.__name__.startswith("_")]
     assert shown == {(kind.__name__, "yes" if kind.definite else "no") for kind in kinds}
 
 

@@ -13,6 +13,7 @@ from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.options import directory_options, partition_option
 from hsm_pool.cli.common.output import report
 from hsm_pool.client.connection import load_running
+from hsm_pool.client.errors import PoolUnreachable
 from hsm_pool.client.payment import PaymentHost
 from hsm_pool.partition.payment import limits
 from hsm_pool.partition.payment.error_codes import Code
@@ -67,6 +68,8 @@ def send(request: str, host_name: str, partition: int | None, data_dir: Path, as
     try:
         with PaymentHost(connection, host_name, partition=partition) as host:
             response = host.command(message.encode("latin-1")).decode("latin-1")
+    except PoolUnreachable:
+        raise  # it names the expired certificate and the remedy
     except OSError as error:
         target = "the Payment HSM"
         if partition is not None:

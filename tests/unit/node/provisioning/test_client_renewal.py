@@ -16,9 +16,12 @@ from cryptography import x509
 
 from hsm_pool.cli.access.client_commands import client_group
 from hsm_pool.cli.common.failures import failure_of
+from hsm_pool.cli.main import mhsm
 from hsm_pool.client import channels
+from hsm_pool.client.connection import PaymentConnection
 from hsm_pool.client.data_directory import pool_settings
 from hsm_pool.client.errors import PoolUnreachable
+from hsm_pool.client.payment import PaymentHost
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.provisioning.pki import Authority
 
@@ -142,3 +145,16 @@ def test_a_certificate_that_is_not_valid_yet_is_renewed(
         file = issue(directory, "reports", timedelta(days=400 + 825))
     assert renew(directory, "reports").stdout.startswith("renewed client/reports")
     assert load(file).not_valid_before_utc < datetime.now(UTC)
+
+
+def test_an_expired_payment_client_names_the_remedy(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    file = issue(directory, "payment-host", EXPIRED)
+    issue(directory, "switch", EXPIRED)
+    connection: Any = SimpleNamespace(
+        payment=PaymentConnection("", "", str(file), str(file.with_suffix(".key")), [], None, 4)
+    )
+    with pytest.raises(OSError, match=r"expired on .*mhsm client renew switch$"):
+        PaymentHost(connection, "switch")
+    monkeypatch.setattr("hsm_pool.cli.payment.send_command.load_running", lambda _: connection)
+    result = CliRunner().invoke(mhsm, ["payment", "send", "NC"])
+    assert (result.exit_code, "next: mhsm client renew payment-host" in result.stderr) == (5, True)
