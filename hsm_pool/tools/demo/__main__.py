@@ -133,7 +133,11 @@ class Demo:
         )
         self.say("the controller drains, patches and confirms one partition at a time, under load")
         began = time.monotonic()
-        maintenance.patch(self._pool, version)
+        maintenance.patch(
+            self._pool,
+            version,
+            lambda index: self.say(f"patched partition {index}: it serves with firmware version {version}"),
+        )
         patch_ms = _ms_since(began)
         self._await_load(workload, "the patch")
         gap_ms = max(workload.crypto.gap_ms(), workload.writes.gap_ms())

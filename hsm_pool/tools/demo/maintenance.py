@@ -2,10 +2,16 @@
 
 from __future__ import annotations
 
+import json
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from hsm_pool.limits import PARTITIONS
 from hsm_pool.tools.attended_pool import AttendedPool, wait_for
+
+_POLL_SECONDS = 0.1
 
 
 def release(pool: AttendedPool, signing_keys: Path) -> int:
@@ -13,12 +19,35 @@ def release(pool: AttendedPool, signing_keys: Path) -> int:
     return int(pool.mhsm("firmware", "release", "--keys", str(signing_keys))["version"])
 
 
-def patch(pool: AttendedPool, version: int) -> None:
-    """Install a firmware version. Raise RuntimeError unless all partitions then run it."""
-    pool.mhsm("fabric", "patch", str(version))
+def patch(pool: AttendedPool, version: int, on_patched: Callable[[int], None]) -> None:
+    """Install a firmware version. Raise RuntimeError unless all partitions then run it.
+
+    ``on_patched`` gets each partition's index as soon as it serves that version, usually in another thread.
+    """
+    remaining = list(range(PARTITIONS))
+    finished = threading.Event()
+
+    def watch() -> None:
+        while remaining and not finished.wait(_POLL_SECONDS):
+            # A status command for each poll would take CPU time from the patch.
+            status = json.loads((pool.data / "fabric/status.json").read_bytes())
+            for index in status["work"].get("done", ()):
+                if index in remaining:
+                    remaining.remove(index)
+                    on_patched(index)
+
+    with ThreadPoolExecutor(1) as executor:
+        watcher = executor.submit(watch)
+        try:
+            pool.mhsm("fabric", "patch", str(version))
+        finally:
+            finished.set()
+        watcher.result()
     running = _reported(pool, "firmware_version")
     if running != [version] * PARTITIONS:
         raise RuntimeError(f"after the patch to version {version}, the partitions run versions {running}")
+    for index in remaining:
+        on_patched(index)
 
 
 def fail_over(pool: AttendedPool) -> tuple[int, int]:

@@ -35,6 +35,10 @@ def test_the_demo_succeeds_and_its_output_matches_the_docs() -> None:
     assert summary["ok"] is True
     assert summary["acknowledged_writes_lost"] == 0
     assert summary["operations_acknowledged"] > 10
+    patched = re.findall(r"([\d.]+) s\] patched partition (\d)", completed.stdout)
+    assert sorted(index for _, index in patched) == ["0", "1", "2"]
+    # The confirmation of each image separates the lines, unless they are printed at the end.
+    assert float(patched[-1][0]) - float(patched[0][0]) > 2
     shown = re.search(
         r"<!-- demo -->\n```\n(.*?)\n```",
         (ROOT / "docs/guides/testing/demo.md").read_text(),
