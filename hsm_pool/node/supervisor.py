@@ -47,12 +47,13 @@ from hsm_pool.common.settings import (
 )
 from hsm_pool.identity.issuer_key_cache import KeyCache, stored_source
 from hsm_pool.node.etcd import etcd_binary
-from hsm_pool.node.files import damage, inventory, repair
+from hsm_pool.node.files import damage, inventory, repair, table
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings, single_port_settings
 from hsm_pool.node.provisioning.machines import Machines, remote_entry
-from hsm_pool.node.supervision import installation, ownership, region_state
+from hsm_pool.node.supervision import firmware_renewal, installation, ownership, region_state
 from hsm_pool.node.supervision import users as users_module
+from hsm_pool.node.supervision.admission_policy_spare import AdmissionPolicySpare
 from hsm_pool.node.supervision.bind_mounts import PathNotReachable, refresh_mounts
 from hsm_pool.node.supervision.local_cloud import LocalCloud
 from hsm_pool.node.supervision.processes import (
@@ -77,6 +78,8 @@ _STOP_SECONDS = 15.0
 _KILL_SECONDS = 5.0
 _LOOP_SECONDS = 5.0
 _INVENTORY_SECONDS = 5.0
+_RENEWAL_CHECK_SECONDS = 5.0
+_RENEWAL_RETRY_SECONDS = 600.0
 _CONTROLLER_DELAY_SECONDS_MAX = 5.0
 _LOCK_SECONDS = 1.0
 _LOCK_POLL_SECONDS = 0.02
@@ -140,6 +143,9 @@ class Supervisor:
         self._directory_status = directory.stat()
         self._damage_at_start = repair.before_start(directory)
         self._next_inventory_at = 0.0
+        self._next_renewal_at = 0.0
+        self._is_extension = table.is_extension(directory)
+        self._policy_spare = AdmissionPolicySpare(directory)
         self._pool = pool_settings(directory)
         self._indexes = local_nodes(self._pool)
         if not self._indexes:
@@ -272,6 +278,7 @@ class Supervisor:
         While they are starting, test whether the controller's sandbox works on this machine.
         """
         record_version(self._directory)
+        self._maintain_policy_directory()
         self._order_agents()
         for child in self._children():
             if child.due():
@@ -344,6 +351,7 @@ class Supervisor:
                 self._stop()
                 return 1
             rotate_log_if_full(self._directory, "supervisor")
+            self._maintain_policy_directory()
             changed = self._apply_region_controls() or changed
             if self._cloud:
                 self._cloud.reconcile()
@@ -376,6 +384,16 @@ class Supervisor:
         inventory.record(self._directory)
         (self._directory / "connection.json").unlink(missing_ok=True)
         return 0
+
+    def _maintain_policy_directory(self) -> None:
+        if self._is_extension:
+            return  # it gets its admission policy and firmware repository from the primary
+        self._policy_spare.update()
+        if time.monotonic() >= self._next_renewal_at:
+            self._next_renewal_at = time.monotonic() + _RENEWAL_CHECK_SECONDS
+            if failure := firmware_renewal.renew_if_due(self._directory):
+                _log.warning("the development firmware repository was not renewed", reason=failure)
+                self._next_renewal_at += _RENEWAL_RETRY_SECONDS
 
     def _update_inventory(self) -> None:
         if time.monotonic() >= self._next_inventory_at:

@@ -1,7 +1,7 @@
 """Creates the firmware repository of a pool that has development officers.
 
 Its signing keys are stored beside the officers' keys. Like those, they are hidden from the pool's processes,
-but not from a user who can read the data directory.
+but not from a user who can read the data directory. Only ``mhsm firmware`` commands read them.
 """
 
 from __future__ import annotations

@@ -118,9 +118,15 @@ class Repository:
 
         Raises:
             FirmwareRefused: The version is not higher than all published ones, the security version
-                (anti-rollback number) is lower than a published one, the image is too large, or the keys are
-                not this repository's.
+                (anti-rollback number) is lower than a published one, the image is too large, the root has
+                expired, or the keys are not this repository's.
         """
+        root = self._newest("root").signed
+        if root.is_expired(_now()):
+            raise FirmwareRefused(
+                f"the repository's root expired on {root.expires:%Y-%m-%d}; "
+                "renew it with mhsm firmware renew-root"
+            )
         if len(content) > IMAGE_BYTES_MAX:
             raise FirmwareRefused(f"the image must be at most {IMAGE_BYTES_MAX} bytes, got {len(content)}")
         signers = [load_key(path) for path in offline]
@@ -167,8 +173,7 @@ class Repository:
         Raises:
             FirmwareRefused: A key does not belong to this repository.
         """
-        ends = self.expirations()
-        ending = {role for role in ("snapshot", "targets") if ends[role] < _now() + RENEWED_BEFORE}
+        ending = set(self.expiring()) - {"root"}
         online = {"timestamp": load_key(timestamp)}
         if not ending or snapshot is None:
             self._publish_timestamp(self._newest("timestamp").signed.snapshot_meta.version, online)
@@ -203,6 +208,11 @@ class Repository:
         Partitions reject the repository as soon as the metadata of any role has expired.
         """
         return {role: self._newest(role).signed.expires for role in (*_OFFLINE_ROLES, *_ONLINE_ROLES)}
+
+    def expiring(self) -> list[str]:
+        """Return the roles, except the short-lived timestamp, that expire within ``RENEWED_BEFORE``."""
+        limit = _now() + RENEWED_BEFORE
+        return [role for role, end in self.expirations().items() if role != "timestamp" and end < limit]
 
     def images(self) -> dict[int, Published]:
         """Return the published images by version, without verifying signatures."""
@@ -253,7 +263,7 @@ class Repository:
         If the file exists, it was left by an interrupted publication, and is replaced.
         """
         path.unlink(missing_ok=True)
-        write_new_file(path, content)
+        write_new_file(path, content, 0o644)
         path.chmod(0o644)  # regardless of the umask, because partitions may run as another user
 
     def _sign(self, role: str, metadata: Metadata[Any], signers: Sequence[Signer]) -> None:

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import json
 import shutil
+from datetime import timedelta
 from pathlib import Path
+from unittest.mock import patch
 
+from hsm_pool.common.file_locks import try_lock
+from hsm_pool.tools import firmware_repository
 from tests.support.running_pool import ROOT, mhsm, until
 
 
@@ -18,6 +22,19 @@ def edited_sources(directory: Path, name: str, old: str, new: str) -> Path:
     assert text.count(old) == 1
     (sources / name).write_text(text.replace(old, new))
     return sources
+
+
+def expire(repository: Path, keys: Path) -> None:
+    """Sign all metadata of a repository again, as of 400 days ago."""
+    past = firmware_repository._now() - timedelta(days=400)
+    offline = list(keys.glob("offline-*"))
+    opened = firmware_repository.Repository(repository)
+    with (
+        try_lock(repository),
+        patch.multiple(firmware_repository, _now=lambda: past, RENEWED_BEFORE=timedelta(days=800)),
+    ):
+        opened.renew_root(offline)
+        opened.renew(keys / "timestamp.key", keys / "snapshot.key", offline)
 
 
 def release(pool: Path, *options: str) -> int:

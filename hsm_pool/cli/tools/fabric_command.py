@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
+from pathlib import Path
 
 import click
 
@@ -15,4 +17,24 @@ def fabric(arguments: tuple[str, ...]) -> None:
 
     This starts the program mhsm-fabric with ARGUMENTS.
     """
+    if arguments[:1] in {("patch",), ("replace",), ("resume",), ("rollback",)}:
+        _renew_repository(arguments)
     os.execv(sys.executable, [sys.executable, "-P", "-m", "fabric_controller", *arguments])  # noqa: S606
+
+
+def _renew_repository(arguments: tuple[str, ...]) -> None:
+    """The supervisor does this too, but not at once after the machine has been suspended."""
+    from hsm_pool.cli.common.options import data_directory_option  # the other commands need none of these
+    from hsm_pool.cli.common.terminal import echo
+    from hsm_pool.node.supervision.firmware_renewal import renew_if_due
+
+    @click.command(
+        context_settings={"ignore_unknown_options": True, "allow_extra_args": True}, add_help_option=False
+    )
+    @data_directory_option
+    def renew(data_dir: Path) -> None:
+        if failure := renew_if_due(data_dir):
+            echo(f"warning: the development firmware repository was not renewed: {failure}", err=True)
+
+    with suppress(click.UsageError):  # mhsm-fabric reports it
+        renew.main(arguments, standalone_mode=False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -45,6 +46,8 @@ if TYPE_CHECKING:
     from hsm_pool.partition.firmware.published_images import Published
     from hsm_pool.tools.firmware_repository import Repository
 
+_LOCK_ATTEMPTS_MAX = 20
+_LOCK_POLL_SECONDS = 0.1
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 _repository = click.option(
     "--repository", type=_DIRECTORY, help="Directory of the firmware repository; by default the pool's."
@@ -110,6 +113,7 @@ def release(
     repository = repository or _pools_repository(data_dir)
     keys = keys or _development_keys(repository, data_dir)
     with _exclusive(repository):
+        _renew_development_root(repository, keys, data_dir)
         images = Repository(repository).images()
         latest = max([SECURITY_VERSION, *(each.manifest.security_version for each in images.values())])
         manifest = Manifest(max(images, default=0) + 1, security_version or latest)
@@ -121,10 +125,13 @@ def release(
 
 @contextmanager
 def _exclusive(path: Path) -> Iterator[None]:
-    with try_lock(path) as lock:
-        if lock is None:
-            fail("another command is publishing firmware", "wait for it to finish, and try again")
-        yield
+    for _ in range(_LOCK_ATTEMPTS_MAX):  # an automatic renewal holds the lock briefly
+        with try_lock(path) as lock:
+            if lock is not None:
+                yield
+                return
+        time.sleep(_LOCK_POLL_SECONDS)
+    fail("another command is publishing firmware", "wait for it to finish, and try again")
 
 
 def _pools_repository(data_dir: Path) -> Path:
@@ -156,6 +163,18 @@ def _development_keys(repository: Path, data_dir: Path) -> Path:
     if not is_same_file(repository, data_dir / DEVELOPMENT_REPOSITORY):
         raise click.UsageError(f"--keys must name the directory with the signing keys of {repository}")
     return development_firmware.primary_of(data_dir) / development_firmware.KEYS
+
+
+def _renew_development_root(repository: Path, keys: Path, data_dir: Path) -> list[str]:
+    """Renew a development repository's root if it expires soon, and return the renewed roles."""
+    from hsm_pool.node.provisioning.pool_firmware import DEVELOPMENT_REPOSITORY
+    from hsm_pool.tools.firmware_repository import Repository
+
+    repo = Repository(repository)
+    if not is_same_file(repository, data_dir / DEVELOPMENT_REPOSITORY) or "root" not in repo.expiring():
+        return []
+    repo.renew_root(_offline_keys(keys))
+    return ["root"]
 
 
 @firmware_group.command("new-repository")
@@ -254,6 +273,7 @@ def publish(
     repository = repository or _pools_repository(data_dir)
     keys = keys or _development_keys(repository, data_dir)
     with _exclusive(repository):
+        _renew_development_root(repository, keys, data_dir)
         published = _publish(read_bounded(image_file, IMAGE_BYTES_MAX), repository, keys)
     _report_published(published, repository, as_json=as_json)
 
@@ -297,7 +317,7 @@ def renew(repository: Path | None, keys: Path | None, data_dir: Path, as_json: b
 
     The key directory must hold timestamp.key. The snapshot metadata is also re-signed if it expires within 60
     days and the directory holds snapshot.key. The targets metadata is re-signed if it expires within 60 days
-    and the directory also holds two offline keys.
+    and the directory also holds two offline keys. So is the root of a development repository.
     """
     from hsm_pool.tools.firmware_repository import Repository
 
@@ -305,9 +325,11 @@ def renew(repository: Path | None, keys: Path | None, data_dir: Path, as_json: b
     keys = keys or _development_keys(repository, data_dir)
     repo = Repository(repository)
     snapshot = keys / "snapshot.key"
-    renewed = repo.renew(
-        keys / "timestamp.key", snapshot if snapshot.is_file() else None, _offline_keys(keys)
-    )
+    with _exclusive(repository):
+        renewed = _renew_development_root(repository, keys, data_dir)
+        renewed += repo.renew(
+            keys / "timestamp.key", snapshot if snapshot.is_file() else None, _offline_keys(keys)
+        )
     _report_renewed(repo, repository, renewed, as_json=as_json)
 
 
@@ -327,7 +349,8 @@ def renew_root(repository: Path | None, keys: Path | None, data_dir: Path, as_js
 
     repository = repository or _pools_repository(data_dir)
     repo = Repository(repository)
-    repo.renew_root(_offline_keys(keys or _development_keys(repository, data_dir)))
+    with _exclusive(repository):
+        repo.renew_root(_offline_keys(keys or _development_keys(repository, data_dir)))
     _report_renewed(repo, repository, ["root"], as_json=as_json)
 
 
@@ -339,14 +362,11 @@ def _offline_keys(keys: Path) -> list[Path]:
 
 def _report_renewed(repo: Repository, repository: Path, renewed: list[str], *, as_json: bool) -> None:
     """Print which TUF roles were re-signed and when each expires; warn about those that expire soon."""
-    from hsm_pool.tools.firmware_repository import RENEWED_BEFORE
-
     ends = repo.expirations()
-    soon = [
-        role for role, end in ends.items() if role != "timestamp" and end < datetime.now(UTC) + RENEWED_BEFORE
-    ]
+    soon = repo.expiring()
     for role in soon:
-        echo(f"warning: the {role} expires on {ends[role]:%Y-%m-%d}: renew it with its keys", err=True)
+        verb = "expired" if ends[role] <= datetime.now(UTC) else "expires"
+        echo(f"warning: the {role} {verb} on {ends[role]:%Y-%m-%d}: renew it with its keys", err=True)
     command = "renew-root" if "root" in soon else "renew"
     times = _expiry_times(repo)
     report(

@@ -44,8 +44,8 @@ def set_leaving(pool: Path, *, is_leaving: bool) -> None:
 
 def copy_policies(primary: Path, extension: Path) -> None:
     """Give the extension the primary's admission policy, network rules and Azure Policy assignments."""
-    rules = (copy.name for copy in spare_files.copies(_POLICIES / firewall.FILE))
-    for name in (Path(ADMISSION_POLICY).name, *rules, pool_policy.FILE):
+    with_spares = (*spare_files.copies(Path(ADMISSION_POLICY)), *spare_files.copies(Path(firewall.FILE)))
+    for name in (*(file.name for file in with_spares), pool_policy.FILE):
         source = spare_files.find(primary / _POLICIES / name)
         copy = extension / _POLICIES / name
         if source is None or not source.exists():

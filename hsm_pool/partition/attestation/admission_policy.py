@@ -10,9 +10,11 @@ at least the pool's minimum security version, and have debugging disabled.
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from pathlib import Path
 
 from hsm_pool import limits
+from hsm_pool.common import spare_files
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.attestation.claims import DebugStatus
 from hsm_pool.partition.attestation.evidence import measurement
@@ -50,16 +52,17 @@ def default_document(security_version_floor: int | None = None, image: bytes | N
 
 
 def own_policy(path: Path) -> ReleasePolicy | None:
-    """Read the pool's custom admission policy, or return None if the file does not exist.
+    """Read the pool's custom admission policy, or return None if neither the file nor its spare exists.
 
     Raises:
         InvalidField: The file is not a valid policy. Its operators must be equals or greaterOrEquals.
         OSError: The file cannot be read.
     """
-    try:
-        with path.open("rb") as stream:
+    for copy in spare_files.copies(path):
+        with suppress(FileNotFoundError), copy.open("rb") as stream:
             document = stream.read(2 * limits.RELEASE_POLICY_BYTES_MAX + 1)  # allows for UTF-16
-    except FileNotFoundError:
+            break
+    else:
         return None
     try:
         text = decode(document)

@@ -35,6 +35,8 @@ from hsm_pool.partition.firmware.image import IMAGE_BYTES_MAX
 from hsm_pool.partition.firmware.published_images import Published, images_of, target_path
 
 _METADATA_BYTES_MAX = 512 * 1024
+_NEW_ROOTS_MAX = 256
+"""How many root versions one refresh downloads. The next one continues from there."""
 _CHUNK_BYTES = 64 * 1024
 
 
@@ -161,8 +163,10 @@ class FirmwareSource:
     def _updater(self) -> Updater:
         """Return a TUF updater that has just refreshed the repository's metadata."""
         self._state.mkdir(mode=0o700, parents=True, exist_ok=True)
+        # python-tuf counts rotations from the pinned root, including those that it has cached.
+        cached_roots = len(list(self._state.glob("root_history/*.root.json")))
         config = UpdaterConfig(
-            max_root_rotations=32,
+            max_root_rotations=cached_roots + _NEW_ROOTS_MAX,
             max_delegations=1,
             root_max_length=_METADATA_BYTES_MAX,
             snapshot_max_length=_METADATA_BYTES_MAX,

@@ -273,7 +273,7 @@ def test_a_stolen_peer_tls_identity_cannot_obtain_pool_keys(pool: RunningPool, t
 
 
 def test_the_admission_policy_controls_healing(pool: RunningPool) -> None:
-    """G5: a partition gets no keys while no peer meets its policy; it heals once the policy is removed."""
+    """G5: a partition gets no keys while no peer meets its policy; it heals once the policy is relaxed."""
     policy = pool.directory / "policy/admission-policy.json"
     strict = json.loads(admission.default_document())
     strict["anyOf"][0]["allOf"].append({"claim": "mhsm.security_version", "greaterOrEquals": 99})
@@ -290,7 +290,7 @@ def test_the_admission_policy_controls_healing(pool: RunningPool) -> None:
             "no quorum is needed"
         )
     finally:
-        policy.unlink()
+        policy.write_text(admission.default_document())
     mhsm("kill", "1", "--data-dir", str(pool.directory))
     pool.await_states(["SERVING"] * 3)
 

@@ -363,7 +363,7 @@ for process_id in process_ids:
         pass
 print(json.dumps({"readable": readable, "writable": writable, "signalled": signalled}))
 """
-PUBLIC = ["pki/*.crt", "trusted-cas.crt", "policy/admission-policy.json", "gateway", "gateway/routes.json"]
+PUBLIC = ["pki/*.crt", "trusted-cas.crt", "policy/admission-policy.json*", "gateway", "gateway/routes.json"]
 OF_PARTITION = [
     *(f"nodes/?/{name}*" for name in ("partition", "platform", "owner", "audit", "firmware")),
     *(f"nodes/?/pki/{name}*" for name in ("client", "cloud", "fabric", "node", "peer", "store-client")),

@@ -11,7 +11,11 @@ import pytest
 from click.testing import CliRunner, Result
 
 from hsm_pool.cli.main import mhsm
+from hsm_pool.node.supervision.firmware_renewal import renew_if_due
+from hsm_pool.partition.firmware.update import FirmwareSource
 from hsm_pool.tools import firmware_repository as repository_module
+from hsm_pool.tools.development_firmware import KEYS
+from tests.support.firmware import expire
 
 
 def firmware(*arguments: str) -> Result:
@@ -63,3 +67,50 @@ def test_renew_reports_when_the_repository_metadata_expires(
         Path(name).rename(Path("keys") / name)
     assert json.loads(firmware("renew-root", *of_repository, "--json").stdout)["renewed"] == ["root"]
     assert (Path("repository") / "metadata" / "2.root.json").is_file()
+
+
+def test_nothing_is_published_under_an_expired_root(of_repository: list[str]) -> None:
+    expire(Path("repository"), Path("keys"))
+    assert "the root expired on" in firmware("renew", *of_repository).stderr
+    rejected = firmware("release", *of_repository)
+    assert (rejected.exit_code, "mhsm firmware renew-root" in rejected.stderr) == (1, True)
+    assert firmware("renew-root", *of_repository).exit_code == 0
+    assert "published version 1" in firmware("release", *of_repository).stdout
+
+
+@pytest.fixture
+def expired(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FirmwareSource:
+    """A new node's view of the expired development repository of the current directory."""
+    monkeypatch.chdir(tmp_path)
+    path = tmp_path / "policy/firmware"
+    KEYS.mkdir(parents=True)
+    repository_module.generate_keys(KEYS)
+    repository = repository_module.Repository.create(path, KEYS)
+    expire(path, KEYS)
+    return FirmwareSource(path, tmp_path / "cache", repository.root())
+
+
+@pytest.mark.parametrize("command", ["release", "publish --image 1.zip", "renew"])
+def test_a_development_repository_is_renewed_when_it_is_used(expired: FirmwareSource, command: str) -> None:
+    if "--image" in command:
+        firmware("build", "--version", "1", "--output", "1.zip")
+    result = firmware(*command.split(), "--repository", "policy/firmware", "--data-dir", ".")
+    assert (result.exit_code, "warning" in result.stderr) == (0, False)
+    expired.refresh()
+
+
+def test_a_patch_renews_it_in_another_process(
+    expired: FirmwareSource, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("os.execv", lambda *_: None)
+    monkeypatch.delattr(repository_module, "load_key")
+    assert CliRunner().invoke(mhsm, ["fabric", "patch", "1", "--json", "--data-dir", "."]).exit_code == 0
+    expired.refresh()
+    (KEYS / "timestamp.key").unlink()
+    assert renew_if_due(Path()) == "", "a valid repository is not signed again"
+
+
+@pytest.mark.usefixtures("expired")
+def test_a_failed_renewal_gives_its_reason() -> None:
+    (KEYS / "timestamp.key").unlink()
+    assert "timestamp.key" in renew_if_due(Path())

@@ -16,12 +16,14 @@ from hsm_pool.client.data_directory import ADMISSION_POLICY, PLATFORM_ROOT, Dire
 from hsm_pool.client.region_files import LinkReport, Observation, RegionFiles
 from hsm_pool.cloud import routes
 from hsm_pool.cloud.resource_manager import state
-from hsm_pool.common import region, rest_formats, settings
+from hsm_pool.common import region, rest_formats, settings, spare_files
 from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
 from hsm_pool.node import extension_pool
+from hsm_pool.node.files import losses
 from hsm_pool.node.provisioning import ports, stored_options, stored_rest_formats
 from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, provision
 from hsm_pool.node.supervision import extension, local_cloud, region_state
+from hsm_pool.node.supervision.admission_policy_spare import AdmissionPolicySpare
 from hsm_pool.partition.core.model import REFILL
 from tests.support.extended_pool import store_extension
 from tests.unit.partition.core.regions import pair
@@ -171,9 +173,16 @@ def test_later_policies_reach_the_extension(site: Site) -> None:
         assert (directory / ADMISSION_POLICY).read_text() == content
     assert (directory / "policy/firewall.json").read_text() == (primary / "policy/firewall.json").read_text()
     assert (directory / "nodes/2" / PURGE_PROTECTION_FILE).exists()
-    (primary / ADMISSION_POLICY).unlink()
+    spare = AdmissionPolicySpare(primary)
+    spare.update()
+    for file in spare_files.copies(primary / ADMISSION_POLICY):
+        file.unlink()
+        spare.update()
+        site.step()
+        assert {copy.read_text() for copy in spare_files.copies(directory / ADMISSION_POLICY)} == {content}
+    losses.accept(primary, ADMISSION_POLICY)
     site.step()
-    assert not (directory / ADMISSION_POLICY).exists()
+    assert spare_files.find(directory / ADMISSION_POLICY) is None
 
 
 def test_a_pool_with_an_external_store_is_not_extended(tmp_path: Path) -> None:

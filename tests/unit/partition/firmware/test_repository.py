@@ -343,3 +343,17 @@ def test_a_download_does_not_change_the_temporary_directory_of_the_process(tmp_p
     publisher.publish(1, b"an image")
     FirmwareSource(publisher.directory, publisher.state, publisher.root).fetch(1)
     assert tempfile.gettempdir() == before
+
+
+def test_any_number_of_root_renewals_is_followed(
+    publisher: Publisher, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def renew_and_refresh(count: int) -> int:
+        for _ in range(count):
+            publisher.repository.renew_root(list(publisher.keys.glob("offline-*")))
+        publisher.source.refresh()
+        return Metadata.from_file(str(publisher.state / "root.json")).signed.version
+
+    assert renew_and_refresh(33) == 34
+    monkeypatch.setattr("hsm_pool.partition.firmware.update._NEW_ROOTS_MAX", 2)
+    assert renew_and_refresh(2) == 36

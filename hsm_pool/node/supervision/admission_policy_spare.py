@@ -1,0 +1,33 @@
+"""Maintains the spare of the owner's admission policy, which applies if the policy file is deleted."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+from hsm_pool import limits
+from hsm_pool.client.data_directory import ADMISSION_POLICY
+from hsm_pool.common import spare_files
+from hsm_pool.common.atomic_write import write_atomically
+
+
+class AdmissionPolicySpare:
+    """Remembers the latest policy, so that deleting both files does not remove it either."""
+
+    def __init__(self, directory: Path) -> None:
+        self._file, self._spare = spare_files.copies(directory / ADMISSION_POLICY)
+        self._content = b""
+
+    def update(self) -> None:
+        self._content = _read(self._file) or self._content
+        if self._content and _read(self._spare) != self._content:
+            with suppress(OSError):  # such as a full disk; the next call retries
+                write_atomically(self._spare, self._content, 0o644)
+
+
+def _read(file: Path) -> bytes:
+    with suppress(OSError):
+        if file.is_file():
+            with file.open("rb") as stream:
+                return stream.read(2 * limits.RELEASE_POLICY_BYTES_MAX + 1)  # as much as a partition reads
+    return b""

@@ -1,0 +1,47 @@
+"""Keeps a development firmware repository valid, because a new node or region may need it at any time.
+
+``mhsm firmware renew`` signs in a separate process, so the caller never reads a signing key.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.client.data_directory import ADMISSION_POLICY
+from hsm_pool.partition.firmware import locations
+
+_REPOSITORY: Final = Path(ADMISSION_POLICY).with_name(locations.DIRECTORY)
+_MARGIN: Final = timedelta(days=3)
+_RENEWAL_SECONDS: Final = 30.0
+
+
+def renew_if_due(directory: Path) -> str:
+    """Renew the pool's development repository if it expires soon. Return why that failed, or ""."""
+    repository = directory / _REPOSITORY
+    if not _expires_soon(repository / "metadata"):
+        return ""
+    command = [sys.executable, "-P", "-m", "hsm_pool.cli", "firmware", "renew"]
+    command += [f"--repository={repository}", f"--data-dir={directory}"]
+    try:
+        subprocess.run(command, capture_output=True, text=True, timeout=_RENEWAL_SECONDS, check=True)
+    except subprocess.CalledProcessError as error:
+        return str(error.stderr or error).partition("\n")[0].removeprefix("mhsm: ")
+    except (subprocess.TimeoutExpired, OSError) as error:
+        return str(error)
+    return ""
+
+
+def _expires_soon(metadata: Path) -> bool:
+    """The snapshot and targets metadata need no check, because they are renewed with the timestamp."""
+    try:
+        root = max(metadata.glob("*.root.json"), key=lambda path: int(path.name.partition(".")[0]))
+        documents = [json.loads(file.read_bytes()) for file in (root, metadata / "timestamp.json")]
+        expiry = min(datetime.fromisoformat(document["signed"]["expires"]) for document in documents)
+        return expiry < datetime.now(UTC) + _MARGIN
+    except (OSError, ValueError, KeyError, TypeError):
+        return False  # there is no repository, or mhsm status reports its damage
