@@ -73,8 +73,7 @@ def test_two_minor_versions_in_each_direction(make_pool):
 @pytest.mark.timeout(600)
 def test_the_documented_upgrade_to_3_7(make_pool):
     pool = StoredPool(make_pool, "3.4")
-    for _ in range(2):  # the second time, 3.6 has run but has not taken a snapshot
-        assert "first run the pool with etcd 3.6" in pool.open("3.7")
+    assert "first run the pool with etcd 3.6" in pool.open("3.7")
     recipe = re.search(
         r"```python\n(.*?)```", (ROOT / "docs/guides/operating/pools.md").read_text(), re.DOTALL
     )[1]

@@ -231,7 +231,7 @@ def test_repository_with_expired_metadata_can_be_renewed(
 ) -> None:
     """G5: a pool can be updated after its root metadata expires, on both old and new nodes."""
     with monkeypatch.context() as a_year_ago:
-        a_year_ago.setattr(repository_module, "OFFLINE_VALIDITY", timedelta(seconds=-1))
+        a_year_ago.setattr(repository_module, "_now", lambda: datetime.now(UTC) - timedelta(days=366))
         publisher = Publisher(tmp_path)
         image = publisher.publish(1, b"image")
     keys, repository = publisher.keys, publisher.repository
