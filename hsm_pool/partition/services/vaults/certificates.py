@@ -212,7 +212,12 @@ class Certificates:
             record = object_names.find(view, certificate.object_id)
             if record is None or record.deleted:
                 return vault, record, []
-            return vault, record, certificates.linked_versions(view, lifecycle.version_of(view, record))
+            try:
+                return vault, record, certificates.linked_versions(view, lifecycle.version_of(view, record))
+            except VersionUnreadable:
+                if _policy(options, _stored_policy(record)).key_props.reuse_key:
+                    raise
+                return vault, record, []
 
         def prepare(found: _Predecessor) -> StoreCertificate:
             (vault, record, linked), keys = found, serving.keyring()
