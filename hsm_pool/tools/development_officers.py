@@ -96,15 +96,24 @@ def activate(
 def unlock(data_directory: Path, failed_node: int | None = None) -> list[PartitionState.ValueType]:
     """Unlock the pool with a quorum of the development officers, and return the partitions' new states.
 
+    If the unlocked partition is quarantined, it shares no keys, so the next one is unlocked.
+
     Raises:
         MHSMError: The pool rejected the recovery.
     """
     directory = data_directory / DIRECTORY
     with _lock_officers(directory), Pool.connect(data_directory, "administrator") as pool:
-        if not _is_done(pool):
+        for _ in range(3):
+            if _is_done(pool):
+                break
             partition = pool.choose_partition()
+            if _state(pool, partition) == enclave_pb2.PARTITION_STATE_QUARANTINED:
+                break
             _cancel_unfinished_ceremony(pool, partition)
             _submit(pool, pool.init_recovery(partition), directory, _REQUIRED)
+            state = _await_final_state(pool, partition, time.monotonic() + _SERVING_SECONDS)
+            if state != enclave_pb2.PARTITION_STATE_QUARANTINED:
+                break
         return _await_serving(pool, failed_node)
 
 
@@ -176,14 +185,13 @@ def _await_serving(pool: Pool, failed_node: int | None = None) -> list[Partition
     Return without an error on timeout, because clients can use the partitions that are already serving.
     """
     until = time.monotonic() + _SERVING_SECONDS
-    states = []
-    for index in range(3):
-        while (state := _state(pool, index)) not in _FINAL_STATES and time.monotonic() < until:
-            if index == failed_node:
-                break
-            time.sleep(_POLL_SECONDS)
-        states.append(state)
-    return states
+    return [_await_final_state(pool, index, 0.0 if index == failed_node else until) for index in range(3)]
+
+
+def _await_final_state(pool: Pool, index: int, until: float) -> PartitionState.ValueType:
+    while (state := _state(pool, index)) not in _FINAL_STATES and time.monotonic() < until:
+        time.sleep(_POLL_SECONDS)
+    return state
 
 
 def _state(pool: Pool, index: int) -> PartitionState.ValueType:

@@ -13,7 +13,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from hsm_pool.cli.pool import bytecode, start_failures
+from hsm_pool.cli.pool import bytecode, outage, start_failures
 from hsm_pool.client import region_files
 from hsm_pool.client.command_failures import STILL_STARTING
 from hsm_pool.client.connection import NoConnection, load_connection
@@ -82,9 +82,12 @@ class PoolStart:
         self.on_progress = on_progress
         self._process: subprocess.Popen[bytes] | None = None
         self._log_size = 0
+        self._has_run_before = (directory / "supervisor.log").exists()
         self.joined = self._is_supervised()
         self.awaited: list[str] = []
         """The hosts of a three-machine pool's other machines, if the start waits for one of them."""
+        self.serves = False
+        """Whether a partition had a lease when the pool became ready."""
         self.failed_node: int | None = None
         """The one node that does not start, if any. The pool starts without it."""
         self.node_failure = ""
@@ -160,7 +163,8 @@ class PoolStart:
         """Wait, with a timeout, until every partition on this machine has finished starting.
 
         A partition has finished starting when it is serving, awaiting activation, locked, drained or
-        quarantined. The result is empty if the pool is a region that was stopped on purpose.
+        quarantined. If any are serving, one of them must have a lease. The result is empty if the pool is a
+        region that was stopped on purpose.
 
         In a three-machine pool, a partition cannot finish starting until a second machine is running. If no
         other machine responds, the method returns without waiting and lists the other machines in
@@ -182,7 +186,7 @@ class PoolStart:
                 if connection := self._connection():
                     if region_files.condition(self._directory) != "running":
                         return []
-                    states, waits_for, awaited = readiness.check(
+                    states, waits_for, awaited, self.serves = readiness.check(
                         connection,
                         first_only=first_only and self.failed_node is None,
                         skipped=self.failed_node,
@@ -198,7 +202,15 @@ class PoolStart:
                 self._check_supervisor()
                 self._check_processes()
                 time.sleep(_EARLY_POLL_SECONDS if elapsed < _EARLY_SECONDS else _POLL_SECONDS)
-        raise self._timed_out(waits_for)
+        raise self._with_way_back(self._timed_out(waits_for))
+
+    def _with_way_back(self, failure: NotStarted) -> NotStarted:
+        """Add the latest patch and the recovery guide, unless this is the pool's first start."""
+        if not self._has_run_before:
+            return failure
+        text = outage.with_patch(str(failure), outage.latest_patch(self._directory))
+        steps = [*outage.firmware_problems(self._directory), failure.next_steps, outage.LAST_RESORT]
+        return NotStarted(text, "\n".join(steps), permanent=failure.permanent, reason=failure.reason)
 
     def _timed_out(self, waits_for: str) -> NotStarted:
         return NotStarted(
@@ -318,7 +330,7 @@ class PoolStart:
             hint = start_failures.hardening_hint(connection, why)
             raise NotStarted(why, hint or "mhsm status", permanent=False)
         if len(failed) > 1:
-            raise NotStarted(why, start_failures.hardening_hint(connection, why))
+            raise self._with_way_back(NotStarted(why, start_failures.hardening_hint(connection, why)))
         self.failed_node = failed[0]
         self.node_failure = why
 

@@ -12,6 +12,7 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.common.settings import listened_on
 from hsm_pool.errors import MHSMError
 from mhsm.enclave.v1 import enclave_pb2
+from mhsm.pool.v1 import pool_pb2
 
 if TYPE_CHECKING:
     from hsm_pool.client.connection import Connection
@@ -34,6 +35,8 @@ class Progress(NamedTuple):
     waits_for: str = ""
     awaited_machines: tuple[str, ...] = ()
     """The hosts of a three-machine pool's other machines, if one of them must start first."""
+    serves: bool = False
+    """Whether a partition was seen with a lease."""
 
 
 class Readiness:
@@ -45,6 +48,8 @@ class Readiness:
 
     def __init__(self) -> None:
         self._clients: dict[int, Pool] = {}
+        self._statuses: dict[int, pool_pb2.GetPartitionStatusResponse] = {}
+        """The responses to the current check."""
 
     def close(self) -> None:
         while self._clients:
@@ -56,6 +61,7 @@ class Readiness:
         The partition ``skipped`` is not awaited, and is reported as starting.
         """
         states: list[PartitionState.ValueType] = []
+        self._statuses.clear()
         for entry in filter(lambda entry: entry.is_here, connection.partitions):
             if entry.index == skipped:
                 continue
@@ -70,13 +76,17 @@ class Readiness:
             if first_only:
                 return Progress(states)
         locked = enclave_pb2.PARTITION_STATE_LOCKED
-        if locked in states and len({*states, *self._states_elsewhere(connection)} - {None}) > 1:
+        without_keys = {None, locked, enclave_pb2.PARTITION_STATE_QUARANTINED}
+        if locked in states and {*states, *self._states_elsewhere(connection)} - without_keys:
             # One partition may unseal or heal a moment later than the first: then it is not locked.
             index = states.index(locked)
             return Progress(None, f"partition {index} is getting the pool's keys from its peers")
+        serves = any(status.fresh for status in self._statuses.values())
+        if not serves and any(map(_expects_lease, self._statuses.values())):
+            return Progress(None, "no partition has a lease yet")
         if skipped is not None:
             states.insert(skipped, enclave_pb2.PARTITION_STATE_STARTING)
-        return Progress(states)
+        return Progress(states, serves=serves)
 
     def is_ready(self, connection: Connection, index: int) -> bool:
         return self._state(connection, index)[0] in _READY
@@ -110,8 +120,15 @@ class Readiness:
         except MHSMError:
             self._clients.pop(index).close()  # it would wait before it reconnects
             return None, _SILENT
+        self._statuses[index] = status
         name = enclave_pb2.PartitionState.Name(status.state).removeprefix("PARTITION_STATE_").lower()
         return status.state, f"{name}, {status.state_reason}" if status.state_reason else name
+
+
+def _expects_lease(status: pool_pb2.GetPartitionStatusResponse) -> bool:
+    """A partition reports SERVING before it has verified the store, which may still quarantine it."""
+    is_corrupt = status.state_cause == pool_pb2.STATE_CAUSE_STORE_CORRUPT
+    return status.state == enclave_pb2.PARTITION_STATE_SERVING and not is_corrupt
 
 
 def accepts_connections(url: str) -> bool:

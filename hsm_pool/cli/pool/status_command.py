@@ -28,7 +28,7 @@ from hsm_pool.cli.common.output import format_count
 from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo, escape
-from hsm_pool.cli.pool import damaged_files, start_failures, strict_options
+from hsm_pool.cli.pool import damaged_files, outage, start_failures, strict_options
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.ceremony_progress import purpose
 from hsm_pool.cli.testing import region_commands
@@ -152,12 +152,37 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
             _show_pool_activity(connection, restore, may_be_starting=is_silent and not _resume_commands(rows))
         for line in region_commands.status_lines(regions):
             echo(line)
-        steps = [region_commands.next_steps(regions), *next_steps(rows, ceremonies)]
-        if code and not any(steps) and not restore:
-            steps = ["to see whether the pool recovers by itself:\nmhsm status --watch\nmhsm help trouble"]
-        for step in steps:
+        region_steps = region_commands.next_steps(regions)
+        steps = list(next_steps(rows, ceremonies))
+        if code and not (steps or region_steps or restore):
+            steps = [_fallback_steps(rows)]
+        for step in (region_steps, *_report_outage(connection, rows, steps)):
             print_next_steps(with_pool_options(step))
     context.exit(code)
+
+
+def _report_outage(connection: Connection, rows: list[dict[str, Any]], steps: list[str]) -> list[str]:
+    """Say so if the pool is lost or cannot serve. Return the ``steps`` that can work, and the way back."""
+    lost = start_failures.explain_lost_pool(connection)
+    if lost:
+        echo(lost)
+    found = outage.find(rows, Path(connection.data_directory))
+    if found is None:
+        return [*steps, start_failures.RECOVER] if lost else steps
+    echo(found.message)
+    if found.permanent:
+        return [found.next_steps]
+    return [*steps, found.next_steps]
+
+
+def _fallback_steps(rows: list[dict[str, Any]]) -> str:
+    """Return the steps for a pool with fewer than two serving partitions, if no command repairs it."""
+    if sum(row["state"] == "QUARANTINED" for row in rows) < _OTHERS_MIN or not _serving(rows):
+        return "to see whether the pool recovers by itself:\nmhsm status --watch\nmhsm help trouble"
+    return (
+        "a replacement needs two serving partitions, so back up the pool while one still serves\n"
+        f"mhsm backup create --output DIRECTORY\n{start_failures.RECOVER}"
+    )
 
 
 def _serving(rows: list[dict[str, Any]]) -> list[int]:
@@ -222,7 +247,10 @@ def _document(
     from hsm_pool.cli.security_domain.attempts import to_document  # slow: it imports the evidence verifier
 
     keys = issuer_key_cache.status(Path(connection.data_directory))
+    failure = outage.find(rows, Path(connection.data_directory))
     problems = {
+        "outage": asdict(failure) | {"next": ["mhsm help recovery"]} if failure else None,
+        "firmware_problems": outage.firmware_problems(Path(connection.data_directory)),
         "disabled_hardening": connection.disabled_hardening,
         "cloud_failures": start_failures.cloud_failures(connection, _FAILURES_SHOWN),
         "damaged_files": damaged_files.to_documents(
@@ -262,6 +290,8 @@ def _show(
     for line in (*outage_lines(rows), *_machines(connection), *cloud_failures.values()):
         echo(line)
     directory = Path(connection.data_directory)
+    for line in outage.firmware_problems(directory):
+        echo(line)
     damaged_files.show(directory, damage.find_in_all_pools(directory))
     if connection.disabled_hardening:
         echo(f"disabled hardening: {', '.join(connection.disabled_hardening)}")
@@ -287,9 +317,6 @@ def _show(
     elif warning := server_expiry_warning(Path(connection.data_directory)):
         echo(warning)
         print_next_steps("mhsm down\nmhsm up")
-    if lost := start_failures.explain_lost_pool(connection):
-        echo(lost)
-        print_next_steps(start_failures.RECOVER)
     for index, ceremony in ceremonies.items():
         echo(f"partition {index}: ceremony in progress: {ceremony_progress.progress(ceremony)}")
 
@@ -314,12 +341,14 @@ def next_steps(
     rows: list[dict[str, Any]], ceremonies: dict[int, security_domain_pb2.Ceremony]
 ) -> Iterator[str]:
     yield from _resume_commands(rows)
+    if any(map(outage.has_firmware_fault, rows)):
+        yield "mhsm fabric status"
     if ceremonies:  # starting another one would fail
         yield "mhsm security-domain status"
         return
     yield from repair_commands(rows)
     failing = [row for row in rows if row["failures"].get("store_member", 0) >= _FAILURES_SHOWN]
-    if len(failing) == 1 and not any(repair_commands(rows)):
+    if len(failing) == 1 and _can_replace(rows, failing[0]) and not any(repair_commands(rows)):
         yield start_failures.store_remedy(failing[0]["index"])
     states = {row["state"] for row in rows}
     if _SERVING in states:  # a locked partition heals from a serving one
@@ -487,11 +516,16 @@ def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
     serving = set(_serving(rows))
     for row in rows:
         lost = row["state"] == "LOCKED" and row["cause"] == Cause.DISK_IS_EMPTY.name
-        needed = row["half_replaced"] or lost or row["state"] == "QUARANTINED" or row["store_disk_lost"]
-        if needed and len(serving - {row["index"]}) >= _OTHERS_MIN:
+        has_bad_data = row["state"] == "QUARANTINED" and not outage.has_firmware_fault(row)
+        needed = row["half_replaced"] or lost or has_bad_data or row["store_disk_lost"]
+        if needed and _can_replace(rows, row):
             if row["index"] in serving:  # it serves through the other store members
                 yield f"mhsm-fabric drain {row['index']}"
             yield f"mhsm-fabric replace {row['index']}"
+
+
+def _can_replace(rows: list[dict[str, Any]], row: dict[str, Any]) -> bool:
+    return len(set(_serving(rows)) - {row["index"]}) >= _OTHERS_MIN
 
 
 def annotate_activation(

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from hsm_pool.cli.common import programs
-from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, LOCKED, UNREACHABLE, fail
+from hsm_pool.cli.common.exit_codes import FAILED, INTERRUPTED, LOCKED, UNREACHABLE, Failure, fail
 from hsm_pool.cli.common.input_files import read_token
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.runner import typed_errors
@@ -31,6 +31,7 @@ from hsm_pool.cli.pool import (
     cloud_options,
     damaged_files,
     hardening_option,
+    outage,
     pool_settings,
     pool_start,
     prerequisites,
@@ -93,6 +94,8 @@ def up(
 
     Each option can also be set by an environment variable: MHSM_PORT=8443 for --port, MHSM_ACTIVATE=true for
     --activate.
+
+    The exit code is 5 if no partition can serve, unless the pool waits for its officers.
     """
     directory = data_dir.absolute()
     damaged_files.check_before_start(directory, accept_loss)
@@ -134,11 +137,13 @@ def up(
             is_stopped = region_files.condition(directory) != "running"
             if activate and not is_stopped:
                 states = _start_and_activate(directory, start, generated, as_json=as_json)
+                _report_outage(directory, start, states)
                 _prepare_payment(directory)
             else:
                 with _starting(start, as_json=as_json):
                     start.begin()
                     states = start.await_ready()
+                _report_outage(directory, start, states)
             with _starting(start, as_json=as_json):
                 start.await_cloud()
             if gateway := load_connection(directory).gateway:
@@ -157,6 +162,34 @@ def up(
         from hsm_pool.cli.pool import up_report
 
         up_report.report_started(directory, states, start, created=created, as_json=as_json)
+
+
+def _report_outage(
+    directory: Path, start: pool_start.PoolStart, states: list[PartitionState.ValueType]
+) -> None:
+    """Exit if no partition can serve. A background pool keeps running, so that it can be examined."""
+    from mhsm.enclave.v1.enclave_pb2 import PARTITION_STATE_LOCKED, PARTITION_STATE_PROVISIONED
+
+    if start.serves or start.awaited or set(states) <= {PARTITION_STATE_LOCKED, PARTITION_STATE_PROVISIONED}:
+        return
+    from hsm_pool.cli.pool import status_command
+    from hsm_pool.client.pool import Pool
+
+    connection = load_connection(directory)
+    with Pool(connection, connection.observer) as pool:
+        rows = status_command.read_status_rows(pool, connection)
+    found = outage.find(rows, directory)
+    if found is None:
+        return
+    steps = [found.next_steps]
+    if not found.permanent:
+        steps = [*status_command.next_steps(rows, {}), "mhsm status", *steps]
+    failure = Failure(found.message, "\n".join(steps), UNREACHABLE, reason=outage.REASON)
+    failure.details = tuple(f"partition {row['index']}: {row['reason']}" for row in rows if row["reason"])
+    if start.attached and not found.permanent:  # an error would stop the pool, which a repair needs
+        failure.show()
+        return
+    raise failure
 
 
 def _report_failed_node(start: pool_start.PoolStart) -> None:
@@ -237,9 +270,14 @@ def _start_and_activate(
             return start.await_ready()
 
     with start.starting_controller():
-        return _activate_or_unlock(
+        after = _activate_or_unlock(
             directory, states, generated, await_all, start.failed_node, as_json=as_json
         )
+    from mhsm.enclave.v1.enclave_pb2 import PARTITION_STATE_SERVING
+
+    if after != states:  # a ceremony reports a partition as serving only once it has a lease
+        start.serves = PARTITION_STATE_SERVING in after
+    return after
 
 
 def _activate_or_unlock(

@@ -137,7 +137,8 @@ def await_unlocked(pool: Pool, ceremony: security_domain_pb2.Ceremony) -> None:
             fail(
                 f"the quorum is complete, but partition {index} may not serve: {status.state_reason}",
                 "unlock the pool at another partition\n"
-                f"mhsm security-domain init-recovery --partition {following} --output attempt.json",
+                f"mhsm security-domain init-recovery --partition {following} --output attempt.json\n"
+                "if all partitions are quarantined, see mhsm help recovery",
                 LOCKED,
             )
         drained = status.state == enclave_pb2.PARTITION_STATE_DRAINED

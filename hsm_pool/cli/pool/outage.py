@@ -1,0 +1,77 @@
+"""Describes a pool in which no partition can serve, and the way back, for ``mhsm up`` and ``mhsm status``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from hsm_pool.cli.pool.start_failures import RECOVER
+
+REASON: Final = "NO_PARTITION_CAN_SERVE"
+"""The ``error.reason`` of ``mhsm up --json``."""
+LAST_RESORT: Final = f"if the pool does not return to service, {RECOVER}"
+_EXPECTED_STATES: Final = frozenset({"PROVISIONED", "LOCKED", "STOPPED"})
+"""The pool waits for its officers, or is a region that was stopped on purpose."""
+
+
+@dataclass(frozen=True, slots=True)
+class Outage:
+    message: str
+    permanent: bool
+    """Whether only a recovery in a new pool helps."""
+    latest_patch: str
+
+    @property
+    def next_steps(self) -> str:
+        if self.permanent:
+            return f"keep the pool's data directory, and {RECOVER}"
+        return LAST_RESORT
+
+
+def find(rows: list[dict[str, Any]], directory: Path) -> Outage | None:
+    """Return the outage that the partitions' status rows show, if any."""
+    states = {row["state"] for row in rows}
+    if any(row["state"] == "SERVING" and row["fresh"] for row in rows):
+        return None
+    if "SERVING" not in states and states & _EXPECTED_STATES:
+        return None
+    message = "no partition can serve"
+    permanent = 2 * sum(row["store_disk_lost"] for row in rows) > len(rows)
+    if states == {"QUARANTINED"} and not any(map(has_firmware_fault, rows)):
+        message += ": all are quarantined, which neither a restart nor a replacement repairs"
+        permanent = True
+    patch = latest_patch(directory)
+    return Outage(with_patch(message, patch), permanent, patch)
+
+
+def has_firmware_fault(row: dict[str, Any]) -> bool:
+    """Return whether a partition reports a fault of its code. The reason then includes the remedy."""
+    return bool(row["reason"].startswith("firmware: "))
+
+
+def with_patch(message: str, patch: str) -> str:
+    if patch:
+        return f"{message}; a faulty patch may be the cause: {patch}"
+    return message
+
+
+def latest_patch(directory: Path) -> str:
+    if not _was_patched(directory):
+        return ""
+    from hsm_pool.node.provisioning import pool_firmware  # slow, and most pools are never patched
+
+    return pool_firmware.latest_patch(directory)
+
+
+def firmware_problems(directory: Path) -> list[str]:
+    """Describe the faults that a partition cannot report, because its image does not start."""
+    if not _was_patched(directory):
+        return []
+    from hsm_pool.node.provisioning import pool_firmware
+
+    return pool_firmware.problems(directory)
+
+
+def _was_patched(directory: Path) -> bool:
+    return any(directory.glob("nodes/*/firmware/active.json"))

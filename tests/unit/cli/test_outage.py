@@ -1,0 +1,79 @@
+"""mhsm status tells an outage from a pool that waits for its officers, and suggests only what can work."""
+
+from __future__ import annotations
+
+import json
+from contextlib import closing
+
+import pytest
+from click.testing import CliRunner
+
+from hsm_pool.cli.pool import status_command
+from hsm_pool.cli.pool.start_readiness import Readiness
+from hsm_pool.client.pool import Pool
+from mhsm.pool.v1 import pool_pb2
+
+
+def reporting(state: str, **fields) -> pool_pb2.GetPartitionStatusResponse:
+    return pool_pb2.GetPartitionStatusResponse(state=f"PARTITION_STATE_{state}", **fields)
+
+
+SERVING = reporting("SERVING", fresh=True)
+LOADING = reporting("SERVING")
+LOCKED = reporting("LOCKED")
+QUARANTINED = reporting("QUARANTINED", state_reason="a record does not decrypt")
+FAULTY = reporting("QUARANTINED", state_reason="firmware: a write failed; run the remedy")
+
+
+@pytest.fixture
+def status(api_pool, monkeypatch):
+    def run(responses, *options):
+        monkeypatch.setattr(Pool, "partition_status", lambda _, index: responses[index])
+        return CliRunner().invoke(status_command.status, ["--data-dir", str(api_pool.directory), *options])
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("responses", "exit_code", "permanent", "shown", "hidden"),
+    [
+        ([QUARANTINED] * 3, 5, True, ["mhsm help recovery"], ["--watch", "fabric replace"]),
+        ([LOADING] * 3, 5, False, ["--watch", "mhsm help recovery"], []),
+        ([FAULTY] * 3, 5, False, ["run the remedy", "mhsm help recovery"], ["--watch"]),
+        ([QUARANTINED, QUARANTINED, reporting("DRAINED")], 5, False, ["resume 2"], ["--watch"]),
+        ([QUARANTINED, QUARANTINED, SERVING], 5, None, ["backup create"], ["--watch", "fabric replace"]),
+        ([SERVING, SERVING, FAULTY], 0, None, ["run the remedy", "fabric status"], ["replace", "tamper"]),
+        ([QUARANTINED, LOCKED, LOCKED], 3, None, ["init-recovery --partition 1"], ["help recovery"]),
+        ([reporting("PROVISIONED")] * 3, 3, None, [], ["no partition can serve"]),
+    ],
+)
+def test_the_status_names_the_way_back(status, responses, exit_code, permanent, shown, hidden):
+    result = status(responses)
+    assert result.exit_code == exit_code
+    assert [text for text in shown + hidden if text in result.output] == shown
+    result = status(responses, "--json")
+    assert result.exit_code == exit_code
+    assert json.loads(result.stdout).get("outage", {}).get("permanent") is permanent
+
+
+@pytest.mark.parametrize(
+    ("responses", "is_ready", "serves"),
+    [
+        ([QUARANTINED, QUARANTINED, LOADING], False, False),
+        ([LOADING, SERVING, LOADING], True, True),
+        ([QUARANTINED, LOCKED, LOCKED], True, False),
+        ([SERVING, LOCKED, LOCKED], False, False),
+        ([reporting("SERVING", state_cause="STATE_CAUSE_STORE_CORRUPT")] * 3, True, False),
+    ],
+)
+def test_a_start_waits_until_it_is_known_whether_the_pool_serves(
+    api_pool, monkeypatch, responses, is_ready, serves
+):
+    monkeypatch.setattr(Pool, "partition_status", lambda _, index: responses[index])
+    connection = api_pool.connection
+    monkeypatch.setattr(type(connection.partitions[0]), "is_here", True)
+    for entry in connection.partitions:
+        entry.process_ids["partition"] = 1
+    with closing(Readiness()) as readiness:
+        progress = readiness.check(connection, first_only=False)
+    assert (progress.states is not None, progress.serves) == (is_ready, serves)
