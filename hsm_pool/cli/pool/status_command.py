@@ -292,6 +292,7 @@ def _show(
     directory = Path(connection.data_directory)
     for line in outage.firmware_problems(directory):
         echo(line)
+    _show_unreadable_versions(rows)
     damaged_files.show(directory, damage.find_in_all_pools(directory))
     if connection.disabled_hardening:
         echo(f"disabled hardening: {', '.join(connection.disabled_hardening)}")
@@ -319,6 +320,19 @@ def _show(
         print_next_steps("mhsm down\nmhsm up")
     for index, ceremony in ceremonies.items():
         echo(f"partition {index}: ceremony in progress: {ceremony_progress.progress(ceremony)}")
+
+
+def _show_unreadable_versions(rows: list[dict[str, Any]]) -> None:
+    reporting = [row for row in rows if row["unreadable_versions"]]
+    if not reporting:
+        return
+    count = format_count(max(row["unreadable_versions"] for row in reporting), "unreadable version")
+    where = f"partition {reporting[0]['index']}: " if len(reporting) == 1 else ""
+    echo(
+        f"{where}{count} of a key, secret or certificate, probably because of faulty firmware; "
+        "a full backup names them"
+    )
+    print_next_steps(with_pool_options("mhsm backup create --output DIRECTORY\nmhsm help backup"))
 
 
 def _strict_rules(rows: list[dict[str, Any]]) -> list[str]:
@@ -461,6 +475,7 @@ def _reported_fields(response: pool_pb2.GetPartitionStatusResponse) -> dict[str,
         "secret_memory": response.secret_memory,
         "store_version": response.store_version,
         "key_count": response.key_count,
+        "unreadable_versions": response.unreadable_versions,
         "recovery_path": response.recovery_path,
         "required": response.required,
         "accepted_shares": response.accepted_shares,

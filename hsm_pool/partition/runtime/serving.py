@@ -170,7 +170,7 @@ class Serving:
         """Return a version's parsed private key, from the cache if possible.
 
         Raises:
-            Tampered: The key material fails to decrypt.
+            VersionUnreadable: The key material fails to decrypt.
         """
         return self._loaded.get(
             (version.object_id, version.version_id),
@@ -182,6 +182,6 @@ class Serving:
         """Decrypt a version's private or secret material.
 
         Raises:
-            Tampered: The material fails to decrypt.
+            VersionUnreadable: The material fails to decrypt.
         """
         return open_version(self.keyring(), version)

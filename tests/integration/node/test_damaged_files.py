@@ -135,6 +135,7 @@ def test_a_file_that_a_replacement_rebuilds(stopped, index, name, way, reported)
 
 
 @pytest.mark.full
+@pytest.mark.failed_thread("nodes/0/logs: thread key-search failed with OSError")
 def test_a_file_that_one_node_requires(stopped):
     file = stopped.directory / "nodes/0/platform/sealing.key"
     copy = file.read_bytes()

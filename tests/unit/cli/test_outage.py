@@ -19,6 +19,7 @@ def reporting(state: str, **fields) -> pool_pb2.GetPartitionStatusResponse:
 
 
 SERVING = reporting("SERVING", fresh=True)
+UNREADABLE = reporting("SERVING", fresh=True, unreadable_versions=2)
 LOADING = reporting("SERVING")
 LOCKED = reporting("LOCKED")
 QUARANTINED = reporting("QUARANTINED", state_reason="a record does not decrypt")
@@ -44,6 +45,13 @@ def status(api_pool, monkeypatch):
         ([QUARANTINED, QUARANTINED, SERVING], 5, None, ["backup create"], ["--watch", "fabric replace"]),
         ([SERVING, SERVING, FAULTY], 0, None, ["run the remedy", "fabric status"], ["replace", "tamper"]),
         ([QUARANTINED, LOCKED, LOCKED], 3, None, ["init-recovery --partition 1"], ["help recovery"]),
+        (
+            [SERVING, SERVING, UNREADABLE],
+            0,
+            None,
+            ["partition 2: 2 unreadable versions", "backup create"],
+            [],
+        ),
         ([reporting("PROVISIONED")] * 3, 3, None, [], ["no partition can serve"]),
     ],
 )
