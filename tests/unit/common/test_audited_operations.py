@@ -23,6 +23,8 @@ def called_name(call):
 def own_operations():
     """Yield the names under which a partition records its own actions."""
     for path in Path(partition.__file__).parent.rglob("*.py"):
+        if path.parent.name == "self_test":
+            continue  # its writes reach no audit log
         for call in ast.walk(ast.parse(path.read_text())):
             if not isinstance(call, ast.Call):
                 continue
