@@ -7,7 +7,6 @@ no file contains key material.
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import time
 from collections import Counter
@@ -15,6 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
+from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.partition.audit import query
 from hsm_pool.tools.chaos.checkers import audit
 from hsm_pool.tools.chaos.checkers.chain import differing_heads
@@ -86,9 +86,9 @@ class Invariants:
         for entry, refused in zip(pool.connection.partitions, writes.refused, strict=True):
             recorded = set()
             for _, record in query.records_from(Path(entry.data_directory) / "audit", 0):
-                if b"KeyCreate" in record or b"KeyGet" in record:
-                    content = json.loads(record)
-                    recorded.add((content["operationName"], content["properties"].get("keyName")))
+                is_relevant = b"KeyCreate" in record or b"KeyGet" in record
+                if is_relevant and (parsed := AuditRecord.parse_or_none(record)):
+                    recorded.add((parsed.operation, parsed.object_id))
             for operation, name in audit.missing(recorded, writes.created, refused, pool.power_cuts):
                 text = f"partition {entry.index} has no record of {operation} of {name}"
                 self._findings.add("broken invariant", text)

@@ -216,7 +216,10 @@ class LostWrites:
         while True:
             page = self._client.call(audit_calls.query_records(request), index)
             for record in page.records:
-                log.add(AuditRecord.parse(record.json))
+                if parsed := AuditRecord.parse_or_none(record.json):
+                    log.add(parsed)
+                else:
+                    log.has_gap = True
                 self._next_record[index] = record.index + 1
             if not page.next_page_token:
                 log.has_gap |= log.sequence < applied

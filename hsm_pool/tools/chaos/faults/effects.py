@@ -65,5 +65,6 @@ def clock_is_shifted(pool: PoolUnderTest, index: int, seconds: float) -> bool:
             records = client.call(audit_calls.query_records(request), index).records
         except MHSMError:
             return False
-    times = (datetime.fromisoformat(AuditRecord.parse(record.json).time) for record in records)
+    parsed = (AuditRecord.parse_or_none(record.json) for record in records)
+    times = (datetime.fromisoformat(record.time) for record in parsed if record)
     return any(earliest <= moment.timestamp() <= latest for moment in times)
