@@ -211,7 +211,8 @@ def _all_fault_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
     lines = [line for view in snapshot.partitions for line in _fault_hints(snapshot, view)]
     if lines:
         lines += recovery_hints(snapshot, work, None)
-    return [line for line in dict.fromkeys(lines) if line != work.halted]
+    unique = dict.fromkeys(reversed(lines))  # a shared remedy follows the last partition that needs it
+    return [line for line in reversed(unique) if line != work.halted]
 
 
 def recovery_hints(snapshot: PoolSnapshot, work: Work, besides: int | None) -> Iterator[str]:

@@ -107,7 +107,7 @@ def test_other_mixtures_have_no_rollback(statuses):
         ((WITHDRAWN, OLD, OLD), "mhsm-fabric rollback"),
         ((OLD, OLD, WITHDRAWN), "mhsm-fabric rollback"),
         ((FAULTY, NEW, OLD), "mhsm firmware release"),
-        ((FAULTY, NEW, NEW), "mhsm firmware release"),
+        ((FAULTY, FAULTY, NEW), "mhsm firmware release"),
     ],
 )
 def test_a_failed_read_back_halts_the_patch_at_once_with_a_remedy(statuses, remedy):
