@@ -83,6 +83,7 @@ class Partition:
         self.firmware = SimpleNamespace(
             refresh=lambda: None, note_restart=lambda: None, confirmed=True, failure=Failure.UNSPECIFIED
         )
+        self.faults = SimpleNamespace(fault=None)
         self.key_provider = SimpleNamespace(begin=lambda: b"nonce", give=self.give)
         self.on_giving: Callable[[], None] = lambda: None
 
