@@ -161,7 +161,7 @@ class Partition:
         serving: _Serving = object.__new__(_Serving)
         serving.pool = self.pool
         serving.replica = replica
-        confirmations = Confirmations(replica, state)
+        confirmations = Confirmations(replica, state, self.pool.fail)
         follower = Follower(cast("Any", self.link), replica, state, confirmations, self._tampered)
         serving.committer = new_committer(self.link, replica, partial(self._confirmation, confirmations))
         self.incarnation = state.incarnation

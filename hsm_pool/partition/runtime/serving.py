@@ -81,7 +81,7 @@ class Serving:
             on_header=on_header,
             on_loaded=on_loaded,
         )
-        confirmations = Confirmations(self.replica, state)
+        confirmations = Confirmations(self.replica, state, on_faulty_write)
         self._follower = Follower(
             store, self.replica, state, confirmations, on_tampered, partial(hold_epoch, is_active=True)
         )

@@ -252,7 +252,7 @@ def _catch_thread_failures(test: Callable[[], None]) -> None:
 def _renewal(keys: PoolKeys, directory: Path) -> None:
     pool = MemoryPool(keys)
     with scratch_state(directory, {}) as state:
-        sender = confirmations.Confirmations(pool.replica, state)
+        sender = confirmations.Confirmations(pool.replica, state, ignore)
         for epoch in (1, 2):  # the state file has two slots
             pool.write({model.POOL: replace(pool.replica.snapshot.state.pool(), epoch=epoch)})
             head = pool.replica.snapshot.head

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Callable
 
 import structlog
 
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.replica import Replica
+from hsm_pool.partition.store.sealing import Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
 from mhsm.record.v1 import record_pb2
 
@@ -21,22 +23,30 @@ def as_puts(renewal: record_pb2.Renewal) -> dict[str, bytes]:
 class Confirmations:
     """Thread-safe: both the renewer and the committer send renewals."""
 
-    def __init__(self, replica: Replica, state: StateDirectory) -> None:
+    def __init__(
+        self, replica: Replica, state: StateDirectory, on_faulty_write: Callable[[str], None]
+    ) -> None:
         self._replica = replica
         self._state = state
+        self._on_faulty_write = on_faulty_write
         self._lock = threading.Lock()
         self._counter = 0
         self._disk_writable = True
         self.saved_sequence = 0
 
     def next_renewal(self) -> record_pb2.Renewal | None:
-        """Return a renewal that may be sent, or None if the local disk cannot be written."""
+        """Return a renewal that may be sent, or None if it is invalid or the local disk cannot be written."""
         with self._lock:
             self._counter += 1
             renewal = self._replica.renewals.build(self._counter)
             if not self._save_head(renewal.applied_sequence, renewal.head_digest):
                 return None
-            return renewal
+        try:
+            self._replica.renewals.parse(renewal.SerializeToString())
+        except Tampered:  # once stored, it would quarantine every partition
+            self._on_faulty_write("a lease renewal did not read back as written")
+            return None
+        return renewal
 
     def for_transaction(self) -> dict[str, bytes]:
         """Return the puts of the renewal that this partition's next transaction carries, if there is one.

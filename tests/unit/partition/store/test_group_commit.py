@@ -154,7 +154,7 @@ class Partitions:
         self.committers = []
         for replica in self.replicas:
             state = StateDirectory(directory / str(replica.index))
-            confirmations = Confirmations(replica, state)
+            confirmations = Confirmations(replica, state, self.tampered.append)
             self.followers.append(Follower(store, replica, state, confirmations, self.tampered.append))
             self.committers.append(new_committer(store, replica, confirmations.for_transaction))
         for follower in self.followers:

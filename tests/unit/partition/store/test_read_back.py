@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -10,7 +11,11 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import WriteNotVerified
 from hsm_pool.partition.core.model import POOL, ObjectRecord, ObjectVersion, SecretPayload, name_of
 from hsm_pool.partition.store import chain, codec, read_back, sealing
+from hsm_pool.partition.store.confirmations import Confirmations
+from hsm_pool.partition.store.renewals import Renewals
+from hsm_pool.partition.store.state_file import StateDirectory
 from tests.support.core_commands import oid
+from tests.support.states import new_replica
 from tests.unit.partition.store.store_history import POOL_ID, StoreHistory, header_of, pool_of
 
 OLD = ObjectRecord(oid("old"), ("a" * 32,))
@@ -81,3 +86,15 @@ def test_a_bug_is_found(snapshot, monkeypatch, module, function, bug, part):
 def test_material_that_is_sealed_for_another_object_is_found(snapshot):
     with pytest.raises(WriteNotVerified):
         build(snapshot, sealed_for=OLD.object_id)
+
+
+def test_a_renewal_with_an_invalid_mac_is_not_sent(snapshot, tmp_path, monkeypatch):
+    faults = []
+    with closing(StateDirectory(tmp_path)) as state:
+        confirmations = Confirmations(new_replica(snapshot.keys, 0, 1), state, faults.append)
+        renewal = confirmations.next_renewal()
+        assert not faults
+        renewal.idle = not renewal.idle
+        monkeypatch.setattr(Renewals, "build", lambda *_: renewal)
+        assert confirmations.next_renewal() is None
+    assert len(faults) == 1
