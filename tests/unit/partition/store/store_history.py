@@ -5,7 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
-from hsm_pool.partition.core.model import ObjectRecord, PoolRecord, Record, RecordName, object_name
+from hsm_pool.partition.core.model import (
+    Curve,
+    KeyPayload,
+    KeyType,
+    ObjectRecord,
+    ObjectVersion,
+    PoolRecord,
+    Record,
+    RecordName,
+    SealedMaterial,
+    object_name,
+)
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest, Transaction
 from hsm_pool.partition.store.etcd_client import KeyValue, Revision
@@ -61,6 +72,25 @@ class StoreHistory:
         for revision, transaction in enumerate(self.transactions, start=2):
             replica.apply(revision_of(transaction.puts, revision))
         return replica
+
+
+def version(number: int, tags: dict[str, str] | None = None) -> ObjectVersion:
+    return ObjectVersion(
+        oid(f"key-{number}"),
+        "a" * 32,
+        KeyPayload(KeyType.EC, Curve.P256, 0, public_key_der=b"public"),
+        SealedMaterial(1, b"n" * 12, b"c" * 32),
+        created_ms=1,
+        updated_ms=1,
+        tags=tags or {},
+    )
+
+
+def loaded(history: StoreHistory, **callbacks) -> Replica:
+    replica = new_replica(history.new, 0, 1, **callbacks)
+    # As read from the store, in the order of the ids, which are random.
+    replica.load(100, dict(sorted(history.store.items())), (history.head.sequence, history.head.digest))
+    return replica
 
 
 def copy_of(keys: PoolKeys, epoch: int) -> PoolKeys:

@@ -8,15 +8,10 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.idempotency import find_stored_request
 from hsm_pool.partition.core.model import (
     POOL,
-    Curve,
-    KeyPayload,
-    KeyType,
     ObjectRecord,
-    ObjectVersion,
     Record,
     RecordName,
     RequestRecord,
-    SealedMaterial,
     name_of,
     object_name,
     request_name,
@@ -24,29 +19,23 @@ from hsm_pool.partition.core.model import (
 )
 from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.store import chain, lazy_records
-from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import PoolKeys
 from tests.support.core_commands import oid
-from tests.support.states import new_replica
-from tests.unit.partition.store.store_history import POOL_ID, StoreHistory, header_of, pool_of, revision_of
+from tests.unit.partition.store.store_history import (
+    POOL_ID,
+    StoreHistory,
+    header_of,
+    loaded,
+    pool_of,
+    revision_of,
+    version,
+)
 
 RESPONSES = 12
 
 
 def request_record(number: int, reply: bytes = b"reply") -> RequestRecord:
     return RequestRecord(bytes([number]) * 32, b"d" * 32, reply, number)
-
-
-def version(number: int, tags: dict[str, str] | None = None) -> ObjectVersion:
-    return ObjectVersion(
-        oid(f"key-{number}"),
-        "a" * 32,
-        KeyPayload(KeyType.EC, Curve.P256, 0, public_key_der=b"public"),
-        SealedMaterial(1, b"n" * 12, b"c" * 32),
-        created_ms=1,
-        updated_ms=1,
-        tags=tags or {},
-    )
 
 
 @pytest.fixture
@@ -76,13 +65,6 @@ def opened(monkeypatch: pytest.MonkeyPatch) -> list[RecordName]:
 
     monkeypatch.setattr(lazy_records, "open_as_record", noted)
     return found
-
-
-def loaded(history: StoreHistory, **callbacks) -> Replica:
-    replica = new_replica(history.new, 0, 1, **callbacks)
-    # As read from the store, in the order of the ids, which are random.
-    replica.load(100, dict(sorted(history.store.items())), (history.head.sequence, history.head.digest))
-    return replica
 
 
 def test_retry_gets_the_stored_response_and_decrypts_only_that_record(

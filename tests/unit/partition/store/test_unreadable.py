@@ -8,8 +8,15 @@ from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.core.model import POOL, ObjectRecord, PrincipalRecord, name_of
 from hsm_pool.partition.store import chain, codec
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
-from tests.unit.partition.store.store_history import POOL_ID, StoreHistory, header_of, pool_of, revision_of
-from tests.unit.partition.store.test_unopened import loaded, version
+from tests.unit.partition.store.store_history import (
+    POOL_ID,
+    StoreHistory,
+    header_of,
+    loaded,
+    pool_of,
+    revision_of,
+    version,
+)
 
 PRINCIPAL = PrincipalRecord("someone", ())
 
