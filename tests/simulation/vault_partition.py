@@ -91,6 +91,8 @@ class VaultPartition(Partition):
         partition.audit.history = None
         partition.key_generator, partition._wall_time_ms = _KEY_GENERATOR, system_time_ms
         partition.quarantine = self._tampered
+        partition.faults = _Omitted()
+        partition.on_faulty_write = self.pool.fail
         storage = SimpleNamespace(read_seal=state.read_seal, write_seal=self._write_seal)
         seal = PlatformSeal(cast("Any", storage), lambda: _SEALING_KEY, POOL_ID)
         partition.lifecycle = Lifecycle(self.index, seal, self._create_runtime)
