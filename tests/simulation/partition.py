@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 from greenlet import getcurrent
 
 from hsm_pool import limits
+from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import AuditUnavailable, MHSMError
 from hsm_pool.partition.audit.record import Operation
 from hsm_pool.partition.core.commands import (
@@ -28,7 +29,6 @@ from hsm_pool.partition.core.model import (
     KeyPayload,
     KeyType,
     ObjectVersion,
-    SealedMaterial,
 )
 from hsm_pool.partition.crypto import loaded_keys
 from hsm_pool.partition.crypto.key_generation import generate
@@ -48,7 +48,7 @@ from hsm_pool.partition.store.confirmations import Confirmations
 from hsm_pool.partition.store.follower import Follower
 from hsm_pool.partition.store.peers import Stopped
 from hsm_pool.partition.store.replica import Replica
-from hsm_pool.partition.store.sealing import PoolKeys
+from hsm_pool.partition.store.sealing import PoolKeys, seal_material
 from hsm_pool.partition.store.state_file import StateDirectory
 from tests.simulation import stand_ins
 from tests.simulation.scheduler import Machine
@@ -69,7 +69,7 @@ METHODS = {
     "sign": "/mhsm.crypto.v1.CryptoService/Sign",
 }
 RULES = {verb: authorize(CALLER, method) for verb, method in METHODS.items()}
-MATERIAL = SealedMaterial(1, b"n" * 12, b"c" * 32)
+PAYLOAD = KeyPayload(KeyType.EC, Curve.P256, 256, b"public", (KeyOperation.SIGN, KeyOperation.VERIFY))
 DIGEST = bytes(32)
 _WAITS = {"wait_seconds": "waits for a turn", "confirmation_wait_seconds": "delayed confirmations"}
 _CARRYING_SHARE = 0.25
@@ -273,18 +273,9 @@ class Partition:
         stored = mutations.stored_response(serving, call, access, request)
         if stored is not None:
             return stored
+        version_id = os.urandom(16).hex()
+        sealed = seal_material(serving.keyring(), key.object_id, version_id, PAYLOAD, SecretBytes(b"unused"))
         command = CreateObjectVersion(
-            serving.now_ms(),
-            key.object_id,
-            os.urandom(16).hex(),
-            KeyPayload(
-                KeyType.EC,
-                Curve.P256,
-                256,
-                public_key_der=b"public",
-                key_operations=(KeyOperation.SIGN, KeyOperation.VERIFY),
-            ),
-            MATERIAL,
-            must_not_exist=must_not_exist,
+            serving.now_ms(), key.object_id, version_id, PAYLOAD, sealed, must_not_exist=must_not_exist
         )
         return mutations.commit(serving, call, access, command, request)

@@ -43,6 +43,10 @@ def new_replica(keys: PoolKeys, index: int, incarnation: int, **arguments: Any) 
     return Replica(keys, index, incarnation, **defaults | arguments)
 
 
+def _fail(reason: str) -> None:
+    raise AssertionError(reason)
+
+
 def new_committer(store: Any, replica: Replica, confirmation: Any = dict) -> Committer:
     return Committer(
         store,
@@ -50,7 +54,7 @@ def new_committer(store: Any, replica: Replica, confirmation: Any = dict) -> Com
         confirmation=confirmation,
         update_policy=ignore,
         on_violation=ignore,
-        on_faulty_write=ignore,
+        on_faulty_write=_fail,
     )
 
 

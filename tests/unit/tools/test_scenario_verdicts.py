@@ -85,12 +85,13 @@ def test_the_demo_fails_if_a_locked_pool_serves(
         scenario._lock_and_unlock(attended_pool.Domain(tmp_path / "unused", []))
 
 
-def test_the_demo_fails_if_the_partitions_contradict_the_controller() -> None:
+def test_the_demo_fails_if_the_partitions_contradict_the_controller(monkeypatch) -> None:
     partitions = [{"firmware_version": min(index, 1), "housekeeper": index == 0} for index in range(3)]
     results = {"patch": {}, "failover": {"from": 0, "to": 1}, "status": {"partitions": partitions}}
+    monkeypatch.setattr(maintenance, "_POLL_SECONDS", 3600)  # this pool has no status file
     pool = SimpleNamespace(mhsm=lambda *command: results[command[1]])
     with pytest.raises(RuntimeError, match=r"run versions \[0, 1, 1\]"):
-        maintenance.patch(pool, 1)
+        maintenance.patch(pool, 1, print)
     with pytest.raises(RuntimeError, match=r"the housekeepers are \[0\]"):
         maintenance.fail_over(pool)
 

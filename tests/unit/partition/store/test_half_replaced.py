@@ -64,6 +64,7 @@ def service_of(replica: Replica, directory: Path, *, healthy: bool = False) -> E
         holding_keys=lambda: serving,
         state=PartitionState.DRAINED,
         firmware=SimpleNamespace(confirmed=True, failure=Failure.UNSPECIFIED),
+        faults=SimpleNamespace(fault=None),
         state_directory=SimpleNamespace(incarnation=replica.renewals.incarnation),
     )
     commands = Commands(cast("Partition", cast("Any", partition)), CommandCounter(directory))
