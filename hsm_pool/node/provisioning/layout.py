@@ -253,7 +253,7 @@ class _Builder:
 
     def _copy_firmware(self, primary: Path) -> None:
         """Start an extension with the primary's firmware images, trusted metadata and security version."""
-        for source in primary.glob("nodes/[0-9]/firmware"):
+        for target, source in pool_firmware.sources_for_extension(primary).items():
             # Partitions can write to this directory, so no link in it may be followed.
             for parent, directories, names, descriptor in os.fwalk(source):
                 directories[:] = [name for name in directories if name != "__pycache__"]
@@ -261,7 +261,7 @@ class _Builder:
                     file = Path(f"/proc/self/fd/{descriptor}", name)
                     if not file.is_symlink():  # python-tuf recreates its link to the newest root
                         content = read_own_file(file, _FIRMWARE_FILE_BYTES_MAX)
-                        self._write(str(Path(parent, name).relative_to(primary)), content)
+                        self._write(str(target / Path(parent, name).relative_to(source)), content)
 
     def _machines_and_operator(self, machines: Machines, pool: dict[str, Any]) -> None:
         """Write the files that only a three-machine pool has.

@@ -84,6 +84,23 @@ def use_development_repository(directory: Path) -> None:
     node_settings.write(changed)
 
 
+def sources_for_extension(primary: Path) -> dict[Path, Path]:
+    """Map the relative path of each node's firmware directory to the primary's directory to copy there.
+
+    A canary is not copied, because a rollback in the primary would not undo it in the extension.
+    """
+    sources = {path.relative_to(primary): path for path in primary.glob("nodes/[0-9]/firmware")}
+    versions = {}
+    for target, source in sources.items():
+        with suppress(FirmwareRefused, OSError):  # the node reports its damaged files
+            versions[target] = Slots(source).active().version
+    if len(versions) > 1:
+        *_, second, newest = sorted(versions, key=versions.__getitem__)
+        if versions[newest] > versions[second]:
+            sources[newest] = sources[second]
+    return sources
+
+
 def latest_patch(directory: Path) -> str:
     """Describe the newest image that a node on this machine runs or has rolled back, or return ""."""
     found = []

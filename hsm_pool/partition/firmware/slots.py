@@ -14,6 +14,7 @@ terminates it and rolls back.
 from __future__ import annotations
 
 import json
+import os
 import shutil
 from collections.abc import Collection
 from contextlib import suppress
@@ -22,7 +23,7 @@ from pathlib import Path
 
 from hsm_pool.common import logs
 from hsm_pool.common.atomic_write import write_atomically
-from hsm_pool.common.regular_files import read_own_file
+from hsm_pool.common.regular_files import open_regular_file, read_own_file
 from hsm_pool.errors import FirmwareRefused
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.image import (
@@ -90,11 +91,16 @@ class Slots:
             FirmwareRefused: The state file is malformed.
         """
         try:
-            return Active(**json.loads(self._file.read_bytes()))
+            return Active(**json.loads(self._read_state()))
         except FileNotFoundError:
             return Active()
         except (ValueError, TypeError):
             raise FirmwareRefused("the firmware state file active.json is malformed") from None
+
+    def _read_state(self) -> bytes:
+        # The partition's user can write here, and a pipe would block the supervisor.
+        with os.fdopen(open_regular_file(self._file, os.O_RDONLY), "rb") as file:
+            return file.read(IMAGE_BYTES_MAX)
 
     def has_state(self) -> bool:
         return self._file.exists()

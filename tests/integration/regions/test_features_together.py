@@ -65,11 +65,13 @@ def test_keys_and_roles_survive_each_operation(make_pool, tmp_path):
     assert ("client/from-extension", CRYPTO_USER.role_definition_id) in expected[1]
     run("backup create --output backup")
 
-    release(primary.directory)
-    for region in regions:
-        patch = mhsm_fabric(region, "patch", "1", seconds=300)
-        assert patch.returncode == 0, patch.stderr
+    def patch(region, version, *options):
+        patched = mhsm_fabric(region, "patch", str(version), *options, seconds=300)
+        assert patched.returncode == 0, patched.stderr
         check("patch")
+
+    for _ in range(2):  # the primary must still trust the extension's installed code afterwards
+        patch(primary, release(primary.directory))
 
     mhsm("officers", "create", "--output-dir", "new", cwd=tmp_path)
     certificates = " ".join(f"new/officer-{number}.crt" for number in (1, 2, 3))
@@ -78,6 +80,7 @@ def test_keys_and_roles_survive_each_operation(make_pool, tmp_path):
     run("security-domain fetch-file --output new/security-domain.json")
     submit_shares("change.json", "new")
     check("change of officers")
+    patch(extension, 2)
 
     for region in regions:
         with region.client("administrator") as administrator:
@@ -102,9 +105,11 @@ def test_keys_and_roles_survive_each_operation(make_pool, tmp_path):
     run("backup restore --from backup --yes")
     check("restore")
 
+    patch(primary, release(primary.directory), "--partition", "0")  # the new region must not follow a canary
     run("region remove --yes")
     run("region add uksouth")
     check("extension of a patched pool")
+    run("fabric rollback")
     for region in regions:
-        assert versions(region.directory) == [1, 1, 1]
+        assert versions(region.directory) == [2, 2, 2]
         run("audit verify", region)

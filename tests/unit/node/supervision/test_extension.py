@@ -25,6 +25,7 @@ from hsm_pool.node.provisioning.layout import ExternalStore, NewPool, provision
 from hsm_pool.node.supervision import extension, local_cloud, region_state
 from hsm_pool.node.supervision.admission_policy_spare import AdmissionPolicySpare
 from hsm_pool.partition.core.model import REFILL
+from hsm_pool.partition.firmware.slots import Slots
 from tests.support.extended_pool import store_extension
 from tests.unit.partition.core.regions import pair
 from tests.unit.partition.core.regions.schedules import Link, Workload
@@ -144,6 +145,14 @@ def test_the_extension_inherits_the_settings_but_has_its_own_identity(tmp_path: 
         pinned = region.read(pool / region_state.REGION_FILE)
         assert pinned.other_platform_root == (other / PLATFORM_ROOT).read_text()
         assert pinned.is_primary == (pool == primary)
+
+
+def test_an_extension_does_not_inherit_a_canary(site: Site) -> None:
+    names = [f"nodes/{index}/firmware" for index in range(3)]
+    for name, version in zip(names, (2, 3, 2), strict=True):
+        Slots(site.files.primary / name).revert(version)
+    site.add()
+    assert [Slots(site.files.extension / name).active().version for name in names] == [2, 2, 2]
 
 
 def test_changed_options_and_a_moved_directory_reach_the_extension(site: Site, tmp_path: Path) -> None:
