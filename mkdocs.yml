@@ -127,6 +127,7 @@ nav:
       - reference/status.md
       - reference/clients.md
       - reference/python.md
+      - reference/python-methods.md
       - reference/public-api.md
       - reference/algorithms.md
       - reference/audit-format.md

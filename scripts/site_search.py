@@ -7,7 +7,13 @@ from __future__ import annotations
 
 from typing import Any
 
-_LOW_RANKED = ("development/", "reference/cli.md", "reference/glossary.md", "reference/python.md")
+_LOW_RANKED = (
+    "development/",
+    "reference/cli.md",
+    "reference/glossary.md",
+    "reference/python.md",
+    "reference/python-methods.md",
+)
 
 
 def on_page_markdown(markdown: str, page: Any, **_: object) -> str:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from hsm_pool.client import stubs
+from hsm_pool.client import key_names, stubs
 from hsm_pool.client.calls import Call, Kind
+from hsm_pool.client.declarations import client_method
 from hsm_pool.client.messages import message, request_id_or_new
 from mhsm.backup.v1 import backup_pb2
 from mhsm.keys.v1 import keys_pb2
@@ -87,19 +88,32 @@ def restore_key_from_part(
         manifest=manifest,
         index=index,
         content=content,
-        name=name,
+        name=key_names.resource_name(name),
         request_id=request_id,
         accept_existing=accept_existing,
     )
     return _backup("RestoreKeyFromPart", request, "mutation", lambda response: response)
 
 
+@client_method
 def backup_key(name: str) -> Call[bytes]:
-    request = message(keys_pb2.BackupKeyRequest, name=name)
+    """Return a backup of a key and all its versions, encrypted with a key from the security domain.
+
+    Args:
+        name: The key: ``NAME``, ``keys/NAME`` or ``vaults/VAULT/keys/NAME``.
+    """
+    request = message(keys_pb2.BackupKeyRequest, name=key_names.resource_name(name))
     return Call(stubs.key_service, "BackupKey", request, "read", lambda response: response.backup)
 
 
-def restore_key(backup: bytes, request_id: str | None = None, vault: str = "") -> Call[keys_pb2.Key]:
+@client_method
+def restore_key(backup: bytes, request_id: str | None = None, *, vault: str = "") -> Call[keys_pb2.Key]:
+    """Restore a key from a backup. The key must not exist in the destination.
+
+    Args:
+        backup: The result of :meth:`backup_key`.
+        vault: For a vault key, the destination, which can be any vault. Leave it empty for a Managed HSM key.
+    """
     request = message(
         keys_pb2.RestoreKeyRequest, backup=backup, request_id=request_id_or_new(request_id), vault=vault
     )

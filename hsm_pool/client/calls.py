@@ -14,7 +14,9 @@ from typing import Any, Generic, Literal, Self, TypeVar
 import grpc
 
 from hsm_pool.client import key_names, stubs
+from hsm_pool.client.declarations import client_method, paged_method
 from hsm_pool.client.errors import SignatureInvalid, for_read, from_rpc
+from hsm_pool.client.key_names import resource_name
 from hsm_pool.client.messages import message, named_fields, request_id_or_new
 from hsm_pool.errors import MHSMError
 from mhsm.crypto.v1 import crypto_pb2
@@ -92,6 +94,21 @@ def _crypto(method: str, request: Any, parse: Callable[[Any], T]) -> Call[T]:
     return Call(stubs.crypto_service, method, request, "crypto", parse)
 
 
+ARGUMENTS = {
+    "algorithm": 'The algorithm\'s name, such as "ES256", "A256GCM" or "RSA-OAEP-256".',
+    "digest": "The hash of the message.",
+    "key_attributes": "The result of ``hsm_pool.client.calls.attributes``.",
+    "key_id": "The key's plain name: 1 to 127 letters, digits and hyphens.",
+    "key_operations": 'The permitted operations, such as "sign". The default depends on the key type.',
+    "must_not_exist": "Whether to raise KeyExists if the key exists, instead of adding a version.",
+    "name": "The key: ``NAME``, ``keys/NAME`` or ``vaults/VAULT/keys/NAME``.",
+    "release_policy": "For key release, the result of ``hsm_pool.client.calls.release_policy``.",
+    "target_attestation_token": "The environment's JWT, from an attestation authority that the pool trusts.",
+    "vault": 'The vault\'s name, or "" for the Managed HSM.',
+}
+"""Descriptions of the arguments that several methods share."""
+
+
 def attributes(
     *,
     enabled: bool | None = None,
@@ -102,6 +119,12 @@ def attributes(
     """Build a KeyAttributes message.
 
     If an argument is None, its field is left unset. A naive datetime is treated as UTC.
+
+    Args:
+        enabled: Whether the key version can be used.
+        not_before: The activation time.
+        expires: The expiry time.
+        exportable: Whether the key version can be released. It requires a release policy.
     """
     return message(
         keys_pb2.KeyAttributes,
@@ -113,9 +136,16 @@ def attributes(
 
 
 def release_policy(data: bytes, *, immutable: bool = False) -> keys_pb2.KeyReleasePolicy:
+    """Build a KeyReleasePolicy message.
+
+    Args:
+        data: The policy, in Azure's JSON format.
+        immutable: Whether to reject later changes to the policy.
+    """
     return message(keys_pb2.KeyReleasePolicy, data=data, immutable=immutable)
 
 
+@client_method
 @named_fields
 def create_key(
     key_id: str,
@@ -132,7 +162,14 @@ def create_key(
     vault: str = "",
     request_id: str | None = None,
 ) -> Call[keys_pb2.Key]:
-    """Build a CreateKey call for the Managed HSM, or for ``vault`` if given."""
+    """Create a key or a new key version.
+
+    Args:
+        key_type: "RSA", "EC", "oct" or "AKP", with or without "-HSM", or a ``keys_pb2.KeyType``.
+        curve: Required for EC keys: "P-256", "P-384", "P-521", "P-256K" or a ``keys_pb2.Curve``.
+        size_bits: The key size. It is required for all types except EC.
+        public_exponent: For RSA keys: 3, 5, 17, 257 or 65537; 0 selects 65537.
+    """
     request = message(
         keys_pb2.CreateKeyRequest,
         key_id=key_id,
@@ -151,6 +188,7 @@ def create_key(
     return _key("CreateKey", request, "mutation", lambda response: response.key)
 
 
+@client_method
 @named_fields
 def import_key(
     key_id: str,
@@ -167,12 +205,13 @@ def import_key(
     vault: str = "",
     request_id: str | None = None,
 ) -> Call[keys_pb2.Key]:
-    """Build an ImportKey call for the Managed HSM, or for ``vault`` if given.
+    """Import key material.
 
-    ``key_bytes`` is a raw symmetric key; ``octets`` is an older name for the same argument.
-
-    Raises:
-        TypeError: Both ``key_bytes`` and ``octets`` are given.
+    Args:
+        pkcs8_der: An unencrypted private key in PKCS #8 DER.
+        key_bytes: A raw symmetric key.
+        octets: An alias for ``key_bytes``. Passing both raises TypeError.
+        key_transfer_blob: A BYOK file that is encrypted to one of the pool's key exchange keys.
     """
     if key_bytes is not None and octets is not None:
         raise TypeError("import_key() got both key_bytes and its alias octets; pass only key_bytes")
@@ -201,29 +240,49 @@ def _material(
     return message(keys_pb2.KeyMaterialSecret, octets=key_bytes or b"")
 
 
+@client_method
 def get_key(name: str) -> Call[keys_pb2.Key]:
-    return _key("GetKey", message(keys_pb2.GetKeyRequest, name=name), "read", lambda response: response.key)
+    """Get the key version that ``name`` specifies, or the newest version if it specifies only a key."""
+    return _key(
+        "GetKey",
+        message(keys_pb2.GetKeyRequest, name=resource_name(name)),
+        "read",
+        lambda response: response.key,
+    )
 
 
-def list_keys(page_size: int, page_token: str, vault: str = "") -> Call[keys_pb2.ListKeysResponse]:
+@paged_method("keys", keys_pb2.Key)
+def list_keys(
+    page_size: int = 0, page_token: str = "", *, vault: str = ""
+) -> Call[keys_pb2.ListKeysResponse]:
+    """Yield the newest version of each key in the Managed HSM or a vault, sorted by name."""
     request = message(keys_pb2.ListKeysRequest, page_size=page_size, page_token=page_token, vault=vault)
     return _key("ListKeys", request, "read", lambda response: response)
 
 
-def list_key_versions(name: str, page_size: int, page_token: str) -> Call[keys_pb2.ListKeyVersionsResponse]:
-    request = message(keys_pb2.ListKeyVersionsRequest, name=name, page_size=page_size, page_token=page_token)
+@paged_method("keys", keys_pb2.Key)
+def list_key_versions(
+    name: str, page_size: int = 0, page_token: str = ""
+) -> Call[keys_pb2.ListKeyVersionsResponse]:
+    """Yield all versions of a key, oldest first."""
+    request = message(
+        keys_pb2.ListKeyVersionsRequest, name=resource_name(name), page_size=page_size, page_token=page_token
+    )
     return _key("ListKeyVersions", request, "read", lambda response: response)
 
 
+@paged_method("deleted_keys", keys_pb2.DeletedKey)
 def list_deleted_keys(
-    page_size: int, page_token: str, vault: str = ""
+    page_size: int = 0, page_token: str = "", *, vault: str = ""
 ) -> Call[keys_pb2.ListDeletedKeysResponse]:
+    """Yield the soft-deleted keys in the Managed HSM or a vault, sorted by name."""
     request = message(
         keys_pb2.ListDeletedKeysRequest, page_size=page_size, page_token=page_token, vault=vault
     )
     return _key("ListDeletedKeys", request, "read", lambda response: response)
 
 
+@client_method
 @named_fields
 def update_key(
     name: str,
@@ -236,9 +295,17 @@ def update_key(
     release_policy: keys_pb2.KeyReleasePolicy | None = None,
     request_id: str | None = None,
 ) -> Call[keys_pb2.Key]:
+    """Update a key version's properties.
+
+    Args:
+        key_operations: The new permitted operations. If it is empty, they are unchanged.
+        clear_not_before: Whether to remove the activation time.
+        clear_expires: Whether to remove the expiry time.
+        release_policy: A new release policy. The version must already have one that is not immutable.
+    """
     request = message(
         keys_pb2.UpdateKeyRequest,
-        name=name,
+        name=resource_name(name),
         attributes=key_attributes,
         key_operations=key_names.key_operations(key_operations),
         tags=tags,
@@ -251,32 +318,56 @@ def update_key(
     return _key("UpdateKey", request, "mutation", lambda response: response.key)
 
 
+@client_method
 def delete_key(name: str, request_id: str | None = None) -> Call[keys_pb2.DeletedKey]:
-    request = message(keys_pb2.DeleteKeyRequest, name=name, request_id=request_id_or_new(request_id))
+    """Soft-delete a key."""
+    request = message(
+        keys_pb2.DeleteKeyRequest, name=resource_name(name), request_id=request_id_or_new(request_id)
+    )
     return _key("DeleteKey", request, "mutation", lambda response: response.deleted_key)
 
 
+@client_method
 def get_deleted_key(name: str) -> Call[keys_pb2.DeletedKey]:
-    request = message(keys_pb2.GetDeletedKeyRequest, name=name)
+    """Read a soft-deleted key."""
+    request = message(keys_pb2.GetDeletedKeyRequest, name=resource_name(name))
     return _key("GetDeletedKey", request, "read", lambda response: response.deleted_key)
 
 
+@client_method
 def recover_deleted_key(name: str, request_id: str | None = None) -> Call[keys_pb2.Key]:
-    request = message(keys_pb2.RecoverDeletedKeyRequest, name=name, request_id=request_id_or_new(request_id))
+    """Recover a soft-deleted key."""
+    request = message(
+        keys_pb2.RecoverDeletedKeyRequest, name=resource_name(name), request_id=request_id_or_new(request_id)
+    )
     return _key("RecoverDeletedKey", request, "mutation", lambda response: response.key)
 
 
+@client_method
 def purge_deleted_key(name: str, request_id: str | None = None) -> Call[None]:
-    request = message(keys_pb2.PurgeDeletedKeyRequest, name=name, request_id=request_id_or_new(request_id))
+    """Permanently delete a soft-deleted key."""
+    request = message(
+        keys_pb2.PurgeDeletedKeyRequest, name=resource_name(name), request_id=request_id_or_new(request_id)
+    )
     return _key("PurgeDeletedKey", request, "mutation", lambda _: None)
 
 
+@client_method
 def release_key(
     name: str, target_attestation_token: str, encryption_algorithm: str = "", nonce: str = ""
 ) -> Call[str]:
+    """Release an exportable key version to an attested environment.
+
+    Return a signed token (JWS) that contains the encrypted key.
+
+    Args:
+        encryption_algorithm: "CKM_RSA_AES_KEY_WRAP" (the default), "RSA_AES_KEY_WRAP_256" or
+            "RSA_AES_KEY_WRAP_384".
+        nonce: A string that the response repeats.
+    """
     request = message(
         keys_pb2.ReleaseKeyRequest,
-        name=name,
+        name=resource_name(name),
         target_attestation_token=target_attestation_token,
         encryption_algorithm=encryption_algorithm,
         nonce=nonce,
@@ -284,21 +375,30 @@ def release_key(
     return _key("ReleaseKey", request, "crypto", lambda response: response.value)
 
 
+@client_method
 def get_key_attestation(name: str) -> Call[keys_pb2.GetKeyAttestationResponse]:
-    request = message(keys_pb2.GetKeyAttestationRequest, name=name)
+    """Get a key version with its attestation. The attestation is not verified."""
+    request = message(keys_pb2.GetKeyAttestationRequest, name=resource_name(name))
     return _key("GetKeyAttestation", request, "read", lambda response: response)
 
 
+@client_method
 def rotate_key(name: str, request_id: str | None = None) -> Call[keys_pb2.Key]:
-    request = message(keys_pb2.RotateKeyRequest, name=name, request_id=request_id_or_new(request_id))
+    """Create a new key version of the same type and size; the key must have a rotation policy."""
+    request = message(
+        keys_pb2.RotateKeyRequest, name=resource_name(name), request_id=request_id_or_new(request_id)
+    )
     return _key("RotateKey", request, "mutation", lambda response: response.key)
 
 
+@client_method
 def get_key_rotation_policy(name: str) -> Call[keys_pb2.KeyRotationPolicy]:
-    request = message(keys_pb2.GetKeyRotationPolicyRequest, name=name)
+    """Get a key's rotation policy; the policy is empty if none is set."""
+    request = message(keys_pb2.GetKeyRotationPolicyRequest, name=resource_name(name))
     return _key("GetKeyRotationPolicy", request, "read", lambda response: response.policy)
 
 
+@client_method
 @named_fields
 def update_key_rotation_policy(
     name: str,
@@ -308,9 +408,12 @@ def update_key_rotation_policy(
     expiry_time: str = "",
     request_id: str | None = None,
 ) -> Call[keys_pb2.KeyRotationPolicy]:
-    """Build an UpdateKeyRotationPolicy call.
+    """Set a key's rotation policy. To clear it, omit all three durations.
 
-    The three durations are in ISO 8601 format, such as "P90D". To clear the policy, omit all of them.
+    Args:
+        time_after_create: Rotate this long after a version is created, in ISO 8601 format, such as "P90D".
+        time_before_expiry: Rotate this long before a version expires. It excludes ``time_after_create``.
+        expiry_time: The lifetime of each new version, at least "P28D".
     """
     policy = message(keys_pb2.KeyRotationPolicy, expiry_time=expiry_time)
     rotate = keys_pb2.LIFETIME_ACTION_TYPE_ROTATE
@@ -320,7 +423,7 @@ def update_key_rotation_policy(
         policy.lifetime_actions.add(action=rotate, time_before_expiry=time_before_expiry)
     request = message(
         keys_pb2.UpdateKeyRotationPolicyRequest,
-        name=name,
+        name=resource_name(name),
         policy=policy,
         request_id=request_id_or_new(request_id),
     )
@@ -345,8 +448,26 @@ Made = VersionedBytes
 """The former name of VersionedBytes. Programs may still use it in type annotations and pickled data."""
 
 
+def _single(batch: Call[list[T]]) -> Call[T]:
+    return Call(
+        batch.stub, batch.method, batch.request, batch.kind, lambda response: batch.parse(response)[0]
+    )
+
+
+@client_method
+def sign(name: str, algorithm: str, digest: bytes) -> Call[VersionedBytes]:
+    """Sign a digest."""
+    return _single(sign_batch(name, algorithm, [digest]))
+
+
+@client_method
 def sign_batch(name: str, algorithm: str, digests: Sequence[bytes]) -> Call[list[VersionedBytes]]:
-    request = message(crypto_pb2.SignRequest, name=name, algorithm=algorithm, digests=digests)
+    """Sign several digests in one request.
+
+    Args:
+        digests: The hashes of the messages.
+    """
+    request = message(crypto_pb2.SignRequest, name=resource_name(name), algorithm=algorithm, digests=digests)
     return _crypto("Sign", request, lambda response: _with_key_name(response.signatures, response))
 
 
@@ -354,16 +475,27 @@ def _with_key_name(values: Iterable[bytes], response: Any) -> list[VersionedByte
     return [VersionedBytes(value, response.name) for value in values]
 
 
+@client_method
 def verify_batch(name: str, algorithm: str, items: Sequence[tuple[bytes, bytes]]) -> Call[list[bool]]:
+    """Verify (digest, signature) pairs and return whether each is valid.
+
+    Args:
+        items: The (digest, signature) pairs.
+    """
     pairs = [
         message(crypto_pb2.DigestSignature, digest=digest, signature=signature) for digest, signature in items
     ]
-    request = message(crypto_pb2.VerifyRequest, name=name, algorithm=algorithm, items=pairs)
+    request = message(crypto_pb2.VerifyRequest, name=resource_name(name), algorithm=algorithm, items=pairs)
     return _crypto("Verify", request, lambda response: list(response.valid))
 
 
+@client_method
 def verify(name: str, algorithm: str, digest: bytes, signature: bytes) -> Call[None]:
-    """Build a Verify call for one signature; the call raises SignatureInvalid if it does not match."""
+    """Verify a signature; raises SignatureInvalid if it does not match.
+
+    Args:
+        signature: The signature, as :meth:`sign` returns it.
+    """
 
     def parse(response: crypto_pb2.VerifyResponse) -> None:
         if list(response.valid) != [True]:
@@ -373,12 +505,20 @@ def verify(name: str, algorithm: str, digest: bytes, signature: bytes) -> Call[N
     return Call(batch.stub, batch.method, batch.request, batch.kind, parse)
 
 
+@client_method
 def encrypt(
-    name: str, algorithm: str, plaintext: bytes, additional_data: bytes, initialization_vector: bytes
+    name: str,
+    algorithm: str,
+    plaintext: bytes,
+    additional_data: bytes = b"",
+    initialization_vector: bytes = b"",
 ) -> Call[crypto_pb2.Ciphertext]:
-    """Build an Encrypt call for one plaintext.
+    """Encrypt data.
 
-    ``initialization_vector`` is used only by the AES-CBC algorithms, and may be empty.
+    Args:
+        plaintext: The data to encrypt.
+        additional_data: Additional authenticated data, for AES-GCM.
+        initialization_vector: A 16-byte IV, only for AES-CBC. The pool generates the IV for AES-GCM.
     """
     item = message(
         crypto_pb2.Plaintext,
@@ -386,17 +526,18 @@ def encrypt(
         additional_data=additional_data,
         initialization_vector=initialization_vector,
     )
-    request = message(crypto_pb2.EncryptRequest, name=name, algorithm=algorithm, items=[item])
+    request = message(crypto_pb2.EncryptRequest, name=resource_name(name), algorithm=algorithm, items=[item])
     return _crypto("Encrypt", request, lambda response: response.items[0])
 
 
+@client_method
 def encrypt_batch(
     name: str, algorithm: str, items: Sequence[tuple[bytes, bytes] | tuple[bytes, bytes, bytes]]
 ) -> Call[list[crypto_pb2.Ciphertext]]:
-    """Build an Encrypt call for a batch of plaintexts.
+    """Encrypt several plaintexts in one request.
 
-    Each item is a (plaintext, additional data) tuple. For AES-CBC, the tuple may have the initialization
-    vector as a third element.
+    Args:
+        items: (plaintext, additional data) tuples. For AES-CBC, a tuple may have the IV as a third element.
     """
     texts = [
         message(
@@ -407,38 +548,98 @@ def encrypt_batch(
         )
         for plaintext, data, *vector in items
     ]
-    request = message(crypto_pb2.EncryptRequest, name=name, algorithm=algorithm, items=texts)
+    request = message(crypto_pb2.EncryptRequest, name=resource_name(name), algorithm=algorithm, items=texts)
     return _crypto("Encrypt", request, lambda response: list(response.items))
 
 
+@client_method
+def decrypt(name: str, algorithm: str, ciphertext: crypto_pb2.Ciphertext) -> Call[bytes]:
+    """Decrypt a ciphertext.
+
+    Args:
+        ciphertext: The result of :meth:`encrypt`.
+    """
+    return _single(decrypt_batch(name, algorithm, [ciphertext]))
+
+
+@client_method
 def decrypt_batch(name: str, algorithm: str, items: Sequence[crypto_pb2.Ciphertext]) -> Call[list[bytes]]:
-    request = message(crypto_pb2.DecryptRequest, name=name, algorithm=algorithm, items=items)
+    """Decrypt several ciphertexts in one request.
+
+    Args:
+        items: The results of :meth:`encrypt` or :meth:`encrypt_batch`.
+    """
+    request = message(crypto_pb2.DecryptRequest, name=resource_name(name), algorithm=algorithm, items=items)
     return _crypto("Decrypt", request, lambda response: list(response.plaintexts))
 
 
-def wrap_batch(name: str, algorithm: str, keys: Sequence[bytes]) -> Call[list[VersionedBytes]]:
-    request = message(crypto_pb2.WrapKeyRequest, name=name, algorithm=algorithm, keys=keys)
+@client_method
+def wrap_key(name: str, algorithm: str, key: bytes) -> Call[VersionedBytes]:
+    """Wrap a key.
+
+    Args:
+        key: The key material to wrap.
+    """
+    return _single(wrap_key_batch(name, algorithm, [key]))
+
+
+@client_method
+def wrap_key_batch(name: str, algorithm: str, keys: Sequence[bytes]) -> Call[list[VersionedBytes]]:
+    """Wrap several keys.
+
+    Args:
+        keys: The material of each key to wrap.
+    """
+    request = message(crypto_pb2.WrapKeyRequest, name=resource_name(name), algorithm=algorithm, keys=keys)
     return _crypto("WrapKey", request, lambda response: _with_key_name(response.wrapped_keys, response))
 
 
-def unwrap_batch(name: str, algorithm: str, wrapped_keys: Sequence[bytes]) -> Call[list[bytes]]:
-    request = message(crypto_pb2.UnwrapKeyRequest, name=name, algorithm=algorithm, wrapped_keys=wrapped_keys)
+@client_method
+def unwrap_key(name: str, algorithm: str, wrapped_key: bytes) -> Call[bytes]:
+    """Unwrap a key.
+
+    Args:
+        wrapped_key: The result of :meth:`wrap_key`.
+    """
+    return _single(unwrap_key_batch(name, algorithm, [wrapped_key]))
+
+
+@client_method
+def unwrap_key_batch(name: str, algorithm: str, wrapped_keys: Sequence[bytes]) -> Call[list[bytes]]:
+    """Unwrap several keys.
+
+    Args:
+        wrapped_keys: The results of :meth:`wrap_key` or :meth:`wrap_key_batch`.
+    """
+    request = message(
+        crypto_pb2.UnwrapKeyRequest, name=resource_name(name), algorithm=algorithm, wrapped_keys=wrapped_keys
+    )
     return _crypto("UnwrapKey", request, lambda response: list(response.keys))
 
 
+@client_method
 def secure_wrap_key(name: str, algorithm: str) -> Call[VersionedBytes]:
-    request = message(crypto_pb2.SecureWrapKeyRequest, name=name, algorithm=algorithm)
+    """Generate a 256-bit AES key in the pool and return it only in wrapped form."""
+    request = message(crypto_pb2.SecureWrapKeyRequest, name=resource_name(name), algorithm=algorithm)
     return _crypto(
         "SecureWrapKey", request, lambda response: VersionedBytes(response.wrapped_key, response.name)
     )
 
 
+@client_method
 def secure_unwrap_key(
     name: str, algorithm: str, wrapped_key: bytes, target_attestation_token: str
 ) -> Call[str]:
+    """Release a key that :meth:`secure_wrap_key` generated to an attested environment.
+
+    Return a signed token (JWS) that contains the key, encrypted for that environment.
+
+    Args:
+        wrapped_key: The result of :meth:`secure_wrap_key`.
+    """
     request = message(
         crypto_pb2.SecureUnwrapKeyRequest,
-        name=name,
+        name=resource_name(name),
         algorithm=algorithm,
         wrapped_key=wrapped_key,
         target_attestation_token=target_attestation_token,
@@ -446,7 +647,13 @@ def secure_unwrap_key(
     return _crypto("SecureUnwrapKey", request, lambda response: response.value)
 
 
+@client_method
 def random_bytes(count: int) -> Call[bytes]:
+    """Return random bytes generated by the pool.
+
+    Args:
+        count: The number of bytes, from 1 to 128.
+    """
     request = message(crypto_pb2.GetRandomBytesRequest, count=count)
     return _crypto("GetRandomBytes", request, lambda response: response.random_bytes)
 

@@ -1,18 +1,40 @@
-"""Converts Azure's names of key types, curves and key operations to protobuf enum values.
+"""Converts Azure's names of keys, key types, curves and key operations to their forms in the gRPC API.
 
-Each function accepts a name or an enum value, and raises InvalidField for an unknown name.
+The functions for enums accept a name or an enum value, and raise InvalidField for an unknown name.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 
 from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.errors import InvalidField
+from mhsm.crypto.v1 import crypto_pb2
 
+_PLAIN_NAME = re.compile(r"[0-9a-zA-Z-]+")
 _TYPES = {key_type.azure_name: key_type for key_type in KeyType}
 _CURVES = {curve.azure_name: curve for curve in Curve if curve is not Curve.NONE}
 _OPERATIONS = {operation.azure_name: operation for operation in KeyOperation}
+
+
+def resource_name(name: str) -> str:
+    """Return keys/NAME for a Managed HSM key's plain name. Any other value is left for later validation."""
+    if isinstance(name, str) and _PLAIN_NAME.fullmatch(name):
+        return f"keys/{name}"
+    return name
+
+
+def with_resource_name(request: crypto_pb2.StreamOperationsRequest) -> crypto_pb2.StreamOperationsRequest:
+    """Apply :func:`resource_name` to a batch of a stream, without modifying the caller's message."""
+    operation = request.WhichOneof("operation")
+    if operation is None or not _PLAIN_NAME.fullmatch(getattr(request, operation).name):
+        return request
+    copy = crypto_pb2.StreamOperationsRequest()
+    copy.CopyFrom(request)
+    batch = getattr(copy, operation)
+    batch.name = resource_name(batch.name)
+    return copy
 
 
 def key_type(given: str | int) -> int:

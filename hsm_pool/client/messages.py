@@ -6,7 +6,7 @@ import functools
 import inspect
 import uuid
 from collections.abc import Callable
-from typing import Any, ParamSpec, TypeVar
+from typing import Any, NoReturn, ParamSpec, TypeVar, cast
 
 from google.protobuf.message import Message
 
@@ -41,23 +41,33 @@ def request_id_or_new(request_id: str | None) -> str:
     return request_id or str(uuid.uuid4())
 
 
-def named_fields(build: Callable[P, R]) -> Callable[P, R]:
-    """Decorate a call builder so that an unknown keyword argument raises InvalidField.
+def named_fields(function: Callable[P, R]) -> Callable[P, R]:
+    """Make an unknown keyword argument raise InvalidField, which lists the valid ones, instead of TypeError.
 
-    Client methods pass their keyword arguments on to a call builder. Without this check, an unknown keyword
-    would raise a TypeError that names the internal builder function instead of listing the valid fields.
-
-    Raises:
-        InvalidField: A keyword is unknown; the message lists the valid ones.
+    A coroutine function raises the error when it is awaited, like its other errors.
     """
-    known = inspect.signature(build).parameters
+    known = inspect.signature(function).parameters
 
-    @functools.wraps(build)
-    def checked(*arguments: P.args, **fields: P.kwargs) -> R:
+    def reject(name: str, arguments: tuple[Any, ...], fields: dict[str, Any]) -> NoReturn:
+        # A missing or extra positional argument takes precedence, and is a TypeError.
+        positional = [item for item in known.values() if item.kind is not item.KEYWORD_ONLY]
+        named = {item.name: fields[item.name] for item in positional if item.name in fields}
+        inspect.Signature(positional).bind(*arguments, **named)
+        valid = ", ".join(field for field in known if field != "self")
+        raise InvalidField(f"{function.__name__} has no field {name}; it has {valid}", field=name)
+
+    @functools.wraps(function)
+    def checked(*arguments: P.args, **fields: P.kwargs) -> Any:
         for name in fields:
             if name not in known:
-                text = f"{build.__name__} has no field {name}; it has {', '.join(known)}"
-                raise InvalidField(text, field=name)
-        return build(*arguments, **fields)
+                reject(name, arguments, fields)
+        return function(*arguments, **fields)
 
-    return checked
+    if not inspect.iscoroutinefunction(function):
+        return checked
+
+    @functools.wraps(function)
+    async def awaited(*arguments: P.args, **fields: P.kwargs) -> Any:
+        return await checked(*arguments, **fields)
+
+    return cast("Callable[P, R]", awaited)

@@ -8,6 +8,7 @@ from typing import Any, Final, Literal, TypedDict, TypeVar
 
 from hsm_pool.client import stubs
 from hsm_pool.client.calls import Call, Kind
+from hsm_pool.client.declarations import client_method, client_method_with
 from hsm_pool.client.messages import message, named_fields, request_id_or_new
 from hsm_pool.common import durations
 from hsm_pool.errors import CommitUnknown, InvalidField, Overloaded
@@ -27,7 +28,7 @@ _RESETS: Final = {
 
 
 class FaultFields(TypedDict, total=False):
-    """Keyword arguments of add_fault."""
+    """Keyword arguments of add_fault, for code that stores or forwards them."""
 
     status: int
     retry_after_seconds: int
@@ -56,7 +57,12 @@ def milliseconds(duration: object, field: str) -> int:
     raise InvalidField(f"{field} must be a timedelta or a string such as '30s'", field=field)
 
 
+@client_method
 def get_clock() -> Call[testing_pb2.Clock]:
+    """Return a testing pool's simulated time, and how far it is ahead of real time.
+
+    This clock decides when keys, secrets and certificates expire.
+    """
     return _call("GetClock", testing_pb2.GetClockRequest(), "read", lambda response: response.clock)
 
 
@@ -87,6 +93,7 @@ def check_progress(pending_actions: list[int]) -> None:
         )
 
 
+@client_method_with("_add_fault")
 @named_fields
 def add_fault(
     *,
@@ -104,7 +111,23 @@ def add_fault(
     name: str = "",
     request_id: str | None = None,
 ) -> Call[testing_pb2.Fault]:
-    """Build an AddFault call. The fields are those of ``mhsm.testing.v1.Fault``."""
+    """Make a pool that was created with --testing inject a fault, such as an error, into requests.
+
+    Args:
+        status: The HTTP status to return instead of running the request: 401, 403, 429, 500, 502, 503 or 504.
+        retry_after_seconds: The Retry-After header for a status of 429 or higher; 0 omits it.
+        latency: The delay before the request runs or fails: a timedelta, or a string such as "250ms".
+        connection_reset: Reset the connection "before" or "after" the request runs. It excludes ``status``.
+        count: The number of requests that get the fault. By default, there is no limit.
+        rate: The fraction of matching requests that get the fault. By default, all of them do.
+        seed: The random seed that determines which requests ``rate`` selects.
+        operations: The operations to match, by audit name or gRPC method. By default, all operations on keys,
+            secrets and certificates match.
+        vault: If given, only requests to this vault match.
+        failover: Whether to make ``vault`` read-only, as :meth:`fail_over_vault` does.
+        skip: The number of matching requests that run normally first.
+        name: If given, only requests for the key, secret or certificate with this plain name match.
+    """
     if connection_reset not in _RESETS:
         raise InvalidField("connection_reset must be 'before', 'after' or None", field="connection_reset")
     fault = message(
@@ -126,13 +149,33 @@ def add_fault(
     return _call("AddFault", request, "mutation", lambda response: response.fault)
 
 
+@client_method
+def fail_over_vault(name: str, request_id: str | None = None) -> Call[testing_pb2.Fault]:
+    """Make a vault of a testing pool read-only, as after a regional failover, and return that fault.
+
+    Args:
+        name: The vault's name.
+    """
+    return add_fault(failover=True, vault=name, request_id=request_id)
+
+
+@client_method
 def list_faults() -> Call[list[testing_pb2.Fault]]:
+    """Return a testing pool's faults, oldest first, with the number of requests that each affected."""
     return _call(
         "ListFaults", testing_pb2.ListFaultsRequest(), "read", lambda response: list(response.faults)
     )
 
 
+@client_method
 def set_role_delay(duration: Duration, request_id: str | None = None) -> Call[None]:
+    """Make a testing pool's new role assignments take effect only after a delay on its clock.
+
+    A change of the delay puts pending assignments into effect.
+
+    Args:
+        duration: A timedelta or a string, at most "10m". "0s" turns the delay off.
+    """
     request = message(
         testing_pb2.SetRoleDelayRequest,
         seconds=durations.whole_seconds(milliseconds(duration, "duration"), "duration"),
@@ -141,7 +184,13 @@ def set_role_delay(duration: Duration, request_id: str | None = None) -> Call[No
     return _call("SetRoleDelay", request, "mutation", lambda _: None)
 
 
+@client_method
 def clear_faults(fault_id: int | None = None, request_id: str | None = None) -> Call[list[testing_pb2.Fault]]:
+    """Remove injected faults, and return those that were removed.
+
+    Args:
+        fault_id: The ``id`` of one fault, or None for all faults. An unknown ID is not an error.
+    """
     request = message(testing_pb2.ClearFaultsRequest, id=fault_id, request_id=request_id_or_new(request_id))
     return _call("ClearFaults", request, "mutation", lambda response: list(response.faults))
 

@@ -7,10 +7,18 @@ from typing import Any, TypeVar
 
 from hsm_pool.client import stubs
 from hsm_pool.client.calls import Call, Kind
+from hsm_pool.client.declarations import client_method, paged_method
 from hsm_pool.client.messages import message, named_fields, request_id_or_new
 from mhsm.vaults.v1 import vaults_pb2
 
 T = TypeVar("T")
+
+ARGUMENTS = {
+    "name": "The vault's name.",
+    "purge_protection": "Whether to block purges during the retention period. It cannot be disabled later.",
+    "uses_access_policies": "True to control access with access policies, False to use roles.",
+}
+"""Descriptions of the arguments that several methods share."""
 
 
 def _call(method: str, request: Any, kind: Kind, parse: Callable[[Any], T]) -> Call[T]:
@@ -21,6 +29,7 @@ def _vault(method: str, request: Any, kind: Kind = "mutation") -> Call[vaults_pb
     return _call(method, request, kind, lambda response: response.vault)
 
 
+@client_method
 @named_fields
 def create_vault(
     name: str,
@@ -32,6 +41,13 @@ def create_vault(
     sku: str = "",
     request_id: str | None = None,
 ) -> Call[vaults_pb2.Vault]:
+    """Create a vault.
+
+    Args:
+        administrators: The IDs of the principals that get full access to the vault.
+        recoverable_days: The soft-delete retention, from 7 to 90 days; 0 selects 90.
+        sku: "standard" or "premium". It affects only the compatibility rules for REST requests.
+    """
     request = message(
         vaults_pb2.CreateVaultRequest,
         name=name,
@@ -45,17 +61,28 @@ def create_vault(
     return _vault("CreateVault", request)
 
 
+@client_method
 def get_vault(name: str) -> Call[vaults_pb2.Vault]:
+    """Get a vault, even if it is soft-deleted."""
     return _vault("GetVault", message(vaults_pb2.GetVaultRequest, name=name), "read")
 
 
-def list_vaults(deleted: bool, page_size: int, page_token: str) -> Call[vaults_pb2.ListVaultsResponse]:
+@paged_method("vaults", vaults_pb2.Vault)
+def list_vaults(
+    deleted: bool = False, page_size: int = 0, page_token: str = ""
+) -> Call[vaults_pb2.ListVaultsResponse]:
+    """Yield the vaults, sorted by name.
+
+    Args:
+        deleted: Whether to list the soft-deleted vaults instead of the active ones.
+    """
     request = message(
         vaults_pb2.ListVaultsRequest, deleted=deleted, page_size=page_size, page_token=page_token
     )
     return _call("ListVaults", request, "read", lambda response: response)
 
 
+@client_method
 @named_fields
 def update_vault(
     name: str,
@@ -66,10 +93,12 @@ def update_vault(
     allowed_networks: Sequence[str] | None = None,
     request_id: str | None = None,
 ) -> Call[vaults_pb2.Vault]:
-    """Build an UpdateVault call.
+    """Update a vault's settings. Omitted settings are unchanged.
 
-    ``access_policies`` maps each principal to its permissions. An empty list of permissions removes that
-    principal's access policy.
+    Args:
+        access_policies: The new permissions, such as "secrets/get", by principal ID. An empty list removes
+            that principal's policy.
+        allowed_networks: The networks that may access the vault. An empty list allows all.
     """
     request = message(
         vaults_pb2.UpdateVaultRequest,
@@ -87,19 +116,25 @@ def update_vault(
     return _vault("UpdateVault", request)
 
 
+@client_method
 def delete_vault(name: str, request_id: str | None = None) -> Call[vaults_pb2.Vault]:
+    """Soft-delete a vault and its contents."""
     request = message(vaults_pb2.DeleteVaultRequest, name=name, request_id=request_id_or_new(request_id))
     return _vault("DeleteVault", request)
 
 
+@client_method
 def recover_deleted_vault(name: str, request_id: str | None = None) -> Call[vaults_pb2.Vault]:
+    """Recover a soft-deleted vault."""
     request = message(
         vaults_pb2.RecoverDeletedVaultRequest, name=name, request_id=request_id_or_new(request_id)
     )
     return _vault("RecoverDeletedVault", request)
 
 
+@client_method
 def purge_deleted_vault(name: str, request_id: str | None = None) -> Call[None]:
+    """Permanently delete a soft-deleted vault and its contents."""
     request = message(
         vaults_pb2.PurgeDeletedVaultRequest, name=name, request_id=request_id_or_new(request_id)
     )

@@ -14,7 +14,6 @@ from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 
 from hsm_pool.client import calls, certificate_calls, secret_calls
 from hsm_pool.client.calls import Call
-from hsm_pool.client.fields import KeyFields
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.key_kinds import KeyOperation, KeyType
 from hsm_pool.common.secret_properties import property_values
@@ -146,7 +145,7 @@ def _secret(send: Send, pool: Pool, name: str, wanted: Secret, stored: secrets_p
 def _key(send: Send, pool: Pool, name: str, wanted: Key, stored: keys_pb2.Key | None) -> bool:
     entry = wanted.entry
     attributes = calls.attributes(enabled=entry.enabled, not_before=entry.not_before, expires=entry.expires)
-    fields: KeyFields = {
+    fields: dict[str, Any] = {
         "key_operations": wanted.operations,
         "key_attributes": attributes,
         "tags": entry.tags,

@@ -1,4 +1,4 @@
-"""The errors, timeouts and limits in docs/reference/python.md match the code."""
+"""The errors, timeouts and limits in docs/reference/python.md and grpc-api.md match the code."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from hsm_pool.client.retry import retriable
 from tests.support.running_pool import ROOT
 
 PAGE = (ROOT / "docs/reference/python.md").read_text()
+GRPC_PAGE = (ROOT / "docs/reference/grpc-api.md").read_text()
 TEXT = " ".join(PAGE.split())
 FAMILIES = (errors.RequestError, errors.StateError, errors.AvailabilityError, errors.AccessError)
 KINDS = {
@@ -25,9 +26,9 @@ KINDS = {
 }
 
 
-def table(name: str) -> list[str]:
+def table(name: str, page: str = PAGE) -> list[str]:
     """Return the table rows between two markers on the page, without the header."""
-    found = re.search(f"<!-- {name} -->\n(.*?)<!-- /{name} -->", PAGE, re.DOTALL)
+    found = re.search(f"<!-- {name} -->\n(.*?)<!-- /{name} -->", page, re.DOTALL)
     assert found
     return found[1].splitlines()[2:]
 
@@ -68,9 +69,9 @@ def test_the_documented_error_table_matches_the_code() -> None:
         meaning = (inspect.getdoc(kind) or "").splitlines()[0]
         columns = (f"`{reason}`", kind.code, retry_advice(kind), kind.__name__, family, names, meaning)
         rows.append(f"| {' | '.join(columns)} |")
-    assert table("errors") == rows, "the page should say:\n" + "\n".join(rows)
+    assert table("errors", GRPC_PAGE) == rows, "the page should say:\n" + "\n".join(rows)
     open_ones = [f"`{reason}`" for reason, kind in errors.BY_REASON.items() if not kind.definite]
-    assert f"Only {' and '.join(open_ones)} leave the outcome unknown;" in TEXT
+    assert f"Only {' and '.join(open_ones)} leave the outcome unknown;" in GRPC_PAGE
 
 
 def test_every_client_error_is_documented() -> None:

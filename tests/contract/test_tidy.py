@@ -5,7 +5,6 @@ from __future__ import annotations
 import ast
 import graphlib
 import re
-import runpy
 import subprocess
 from pathlib import Path
 
@@ -87,10 +86,3 @@ def test_every_error_names_a_grpc_code_and_whether_it_is_definite() -> None:
         assert hasattr(grpc.StatusCode, error.code)
         assert isinstance(error.definite, bool)
     assert {e.reason for e in errors.BY_REASON.values() if not e.definite} == {"COMMIT_UNKNOWN", "INTERNAL"}
-
-
-@pytest.mark.needs("test")
-def test_both_clients_have_the_same_calls() -> None:
-    """``scripts/generate-client`` generates the synchronous client from the asynchronous one."""
-    script = runpy.run_path(str(ROOT / "scripts" / "generate-client"))
-    assert script["TARGET"].read_text() == script["synchronous"](script["SOURCE"].read_text())

@@ -35,10 +35,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "a documented function loses an argument",
         "upgrade",
         "hsm_pool/client/methods.py",
-        "def purge_deleted_key(self, name: str, request_id: str | None = None) -> None:\n"
-        '        """Permanently delete a soft-deleted key."""\n'
-        "        self._run(calls.purge_deleted_key(name, request_id))\n",
-        "def purge_deleted_key(self, name: str) -> None:\n        self._run(calls.purge_deleted_key(name))\n",
+        "def purge_deleted_key(self, name: str, request_id: str | None = None) -> None:",
+        "def purge_deleted_key(self, name: str) -> None:",
         ("tests/upgrade/test_surface.py::test_the_documented_python_api_is_backward_compatible[961ec03]",),
     ),
 )

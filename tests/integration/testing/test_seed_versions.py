@@ -97,7 +97,7 @@ def test_a_reused_id_never_selects_the_cached_material_of_another_key(testing, t
     source = key_seed(tmp_path, "reused", second)
     with pytest.raises(seed.InvalidSeed, match="exists and differs"):
         seed.apply(testing, source)
-    wrap = calls.wrap_batch(f"keys/reused{SUFFIX}", "A256KW", [bytes(32)])
+    wrap = calls.wrap_key_batch(f"keys/reused{SUFFIX}", "A256KW", [bytes(32)])
     with testing.client() as pool:
         pool.delete_key("keys/reused")
         pool.purge_deleted_key("keys/reused")

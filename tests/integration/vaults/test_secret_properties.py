@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import inspect
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,7 +13,6 @@ from click.testing import CliRunner
 
 from hsm_pool import seed
 from hsm_pool.cli.main import mhsm
-from hsm_pool.client.fields import SecretFields
 from hsm_pool.client.pool import Pool
 from hsm_pool.common.secret_properties import PROPERTIES, Property, SecretProperties
 from hsm_pool.console.clients import Clients
@@ -52,7 +52,8 @@ def client(api_pool: InProcessPool, rest: VaultClient) -> Iterator[Pool]:
 def test_the_types_name_the_declared_properties() -> None:
     names = [declared.name for declared in PROPERTIES]
     assert [field.name for field in dataclasses.fields(SecretProperties)] == names
-    assert set(names) <= set(SecretFields.__annotations__)
+    for method in (Pool.set_secret, Pool.update_secret):
+        assert set(names) <= set(inspect.signature(method).parameters)
 
 
 def test_storage(declared: Property) -> None:

@@ -133,7 +133,7 @@ def test_validation_errors_do_not_contain_the_value() -> None:
     secret = "0123456789abcdef"
     for build in (
         lambda: calls.import_key("k", octets=secret),  # type: ignore[arg-type]
-        lambda: calls.wrap_batch("keys/k", "A256KW", [secret]),  # type: ignore[list-item]
+        lambda: calls.wrap_key_batch("keys/k", "A256KW", [secret]),  # type: ignore[list-item]
         lambda: backup_calls.restore_key(secret),  # type: ignore[arg-type]
     ):
         with pytest.raises(InvalidField) as refused:
