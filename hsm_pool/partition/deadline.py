@@ -8,9 +8,13 @@ run.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple, Protocol, Self
+
+from hsm_pool.errors import RequestLost
+
+_CALLER_CHECK_SECONDS = 0.1
 
 
 def boot_time() -> float:
@@ -48,6 +52,8 @@ class Deadline(NamedTuple):
     If so, a call may do about a millisecond of work there, which costs less than moving it to a worker
     thread.
     """
+    is_caller_waiting: Callable[[], bool] | None = None
+    """Returns False once the caller has cancelled the call, timed out or disconnected."""
 
     @classmethod
     def after(cls, seconds: float) -> Self:
@@ -56,6 +62,23 @@ class Deadline(NamedTuple):
     def remaining(self) -> float:
         """Return the seconds left, or 0 if the deadline has passed."""
         return max(0.0, self.at - boot_time())
+
+    def require_caller(self) -> None:
+        """Raise RequestLost if the caller no longer waits. Call this only before the call has any effect."""
+        if self.is_caller_waiting and not self.is_caller_waiting():
+            raise RequestLost("the request was dropped: the client timed out or disconnected")
+
+    def wait_with_caller(self, wait: Callable[[float], bool], seconds: float) -> None:
+        """Wait until ``wait(timeout)`` returns True, for at most ``seconds``.
+
+        Raises:
+            RequestLost: The caller has stopped waiting.
+        """
+        until = boot_time() + seconds
+        while not wait(max(0.0, min(seconds, _CALLER_CHECK_SECONDS))) and seconds > _CALLER_CHECK_SECONDS:
+            self.require_caller()
+            seconds = until - boot_time()
+        self.require_caller()
 
     def may_block(self) -> None:
         """Before slow work, raise WouldBlock if the call is running on a thread that must not block."""

@@ -60,11 +60,13 @@ class BatchService:
         (method, handle), request = self._methods[field], getattr(write, field)
 
         def handler(call: Call) -> tuple[Any, Fault | None]:
+            call.deadline.require_caller()
             if self._faults:
                 self._faults.inject(call, partial(resource_of, request))
             return handle(request, call), call.record.fault
 
-        incoming = IncomingRequest(batch.identity, method, batch.record.address, Deadline(batch.deadline.at))
+        deadline = Deadline(batch.deadline.at, is_caller_waiting=batch.deadline.is_caller_waiting)
+        incoming = IncomingRequest(batch.identity, method, batch.record.address, deadline)
         observed = self._observer.begin(method, tuple)
         try:
             response, fault = self._pipeline.execute(incoming, handler)

@@ -21,7 +21,7 @@ from typing import Any, Final, NoReturn
 import grpc
 
 from hsm_pool import limits
-from hsm_pool.errors import InvalidField, MHSMError, Overloaded, PayloadTooLarge
+from hsm_pool.errors import InvalidField, MHSMError, Overloaded, PayloadTooLarge, RequestLost
 from hsm_pool.partition.api.grpc.call_watch import CallWatch
 from hsm_pool.partition.api.grpc.crypto_service import CryptoService
 from hsm_pool.partition.api.grpc.errors import error_status, final_status
@@ -118,7 +118,7 @@ class CallStreams:
                     if caller.expires_at is not None:
                         caller = identify(context)  # a token can expire, or its signing key be withdrawn
                     on_call(peer, caller.uri)
-                    response = self._run_message(caller, address, data)
+                    response = self._run_message(caller, address, data, context.is_active)
                     watched = watch.begin(context)
                     yield response
         except grpc.RpcError:
@@ -156,7 +156,9 @@ class CallStreams:
                 self._open.remove(context)
             self._quotas.release(principal, 1)
 
-    def _run_message(self, caller: Caller, address: str, data: bytes) -> crypto_pb2.StreamCallsResponse:
+    def _run_message(
+        self, caller: Caller, address: str, data: bytes, is_caller_waiting: Callable[[], bool]
+    ) -> crypto_pb2.StreamCallsResponse:
         """Run the calls that one stream message contains, and write their audit records (guarantee G7)."""
         now, calls = boot_time(), self._parse(data)
         response = crypto_pb2.StreamCallsResponse()
@@ -168,10 +170,12 @@ class CallStreams:
         audit_batch: list[bytes] = []
         with ExitStack() as stack:
             run: Callable[[_Method, bytes, Call], Any] = self._run_call
-            latest = Deadline(now + max(seconds for _, _, seconds in calls))
+            latest = Deadline(
+                now + max(seconds for _, _, seconds in calls), is_caller_waiting=is_caller_waiting
+            )
             try:
                 stack.enter_context(self._queues.slot(caller.uri, Load.OPERATION, latest))
-            except Overloaded as error:
+            except (Overloaded, RequestLost) as error:
                 run = partial(_reject, error)
             for (method, request, seconds), observed in zip(calls, observations, strict=True):
                 incoming = IncomingRequest(caller, method.name, address, Deadline(now + seconds, inline=True))

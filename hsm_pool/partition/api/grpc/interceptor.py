@@ -21,7 +21,7 @@ from hsm_pool.partition.api.grpc.requests import RequestReader, parse_request
 from hsm_pool.partition.api.grpc.responses import UnreadResponses
 from hsm_pool.partition.audit.record import caller_address
 from hsm_pool.partition.core.model import Fault
-from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.deadline import Deadline, boot_time
 from hsm_pool.partition.observability.calls import CallObserver, Observation
 from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.call import Call
@@ -70,7 +70,8 @@ class _UnaryCall:
 
 def _call_deadline(context: grpc.ServicerContext) -> Deadline:
     remaining = context.time_remaining()
-    return Deadline(math.inf) if remaining is None else Deadline.after(remaining)
+    at = math.inf if remaining is None else boot_time() + remaining
+    return Deadline(at, is_caller_waiting=context.is_active)
 
 
 class PipelineInterceptor(grpc.ServerInterceptor):

@@ -294,6 +294,10 @@ class Connection(asyncio.Protocol):
     def busy(self) -> bool:
         return self._busy
 
+    def is_open(self) -> bool:
+        """Return whether a response can still be sent. Worker threads may call this method too."""
+        return not self._ended
+
     def _advance(self) -> None:
         if self._requests and not (self._busy or self._unread or self._ended):
             self._busy = True

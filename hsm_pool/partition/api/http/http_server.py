@@ -168,6 +168,7 @@ class HttpServer:
 
     def _handle_in_worker(self, connection: Connection, request: HttpRequest) -> None:
         callback: Callable[[], None] = connection.close
+        request = request._replace(is_caller_waiting=connection.is_open)
         try:
             callback = partial(connection.respond, self._application.handle(request))
         except Exception as error:  # noqa: BLE001 - the application handles expected errors itself

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from types import MappingProxyType
 from typing import Final, NamedTuple
@@ -29,6 +29,8 @@ class HttpRequest(NamedTuple):
     """A per-connection cache of the previous bearer token's digest. It needs no lock, because a connection
     handles one request at a time.
     """
+    is_caller_waiting: Callable[[], bool] | None = None
+    """Returns whether the connection is still open. It is set for requests that run on a worker thread."""
 
     @property
     def parts(self) -> Sequence[str]:

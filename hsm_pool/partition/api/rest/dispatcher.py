@@ -36,7 +36,6 @@ from hsm_pool.partition.services.pipeline.pipeline import IncomingRequest, Reque
 from hsm_pool.partition.services.testing.fault_injector import FaultInjector
 from hsm_pool.partition.tokens.audiences import service_for
 
-_NO_DEADLINE: Final = Deadline(math.inf)
 _INLINE: Final = Deadline(math.inf, inline=True)
 _INLINE_ALONE: Final = Deadline(math.inf, inline=True, alone=True)
 _FIRST_ERROR_STATUS: Final = 400
@@ -93,9 +92,10 @@ class RestDispatcher:
             return self._error_response(
                 request, Unauthenticated("the request must have a bearer token in the Authorization header")
             )
-        deadline = _NO_DEADLINE
         if inline:
             deadline = _INLINE_ALONE if alone else _INLINE
+        else:
+            deadline = Deadline(math.inf, is_caller_waiting=request.is_caller_waiting)
         observed = None
         try:
             caller = self._authenticator.identify(

@@ -80,7 +80,9 @@ class QueueSlot:
 
         Raises:
             Overloaded: The call could not start in time. The error includes a retry delay.
+            RequestLost: The caller has stopped waiting.
         """
+        self._deadline.require_caller()
         self._queue, self._ticket, event = self._queues.arrive(self._principal, self._load, self._in_stream)
         deadline = self._deadline
         try:
@@ -88,16 +90,15 @@ class QueueSlot:
                 deadline.may_block()
                 # Wait for at most half the remaining time, so that a rejection still arrives before the
                 # deadline.
-                event.wait(
-                    max(0.0, min(_wait_seconds_max(self._load, self._in_stream), deadline.remaining() / 2))
-                )
+                seconds = min(_wait_seconds_max(self._load, self._in_stream), deadline.remaining() / 2)
+                deadline.wait_with_caller(event.wait, seconds)
             # Do not run a call whose deadline has passed: it would only delay others.
             if self._ticket.state is not TicketState.RUNNING or not deadline.remaining():
                 raise self._queues.overloaded(self._queue)
         except BaseException:
             self._queues.leave(self._queue, self._ticket)
             raise
-        return Deadline(deadline.at, self, deadline.inline)
+        return Deadline(deadline.at, self, deadline.inline, is_caller_waiting=deadline.is_caller_waiting)
 
     def __exit__(self, *_: object) -> None:
         self._queues.leave(self._queue, self._ticket)

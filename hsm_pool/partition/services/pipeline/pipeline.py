@@ -6,7 +6,8 @@ An API authenticates the caller and calls :meth:`RequestPipeline.execute`, which
    checks, are served; they are audited only if access is denied.
 2. Look the method up in the operations table, and deny it if this kind of caller may not call it, or if the
    Managed HSM's firewall does not admit the caller.
-3. Wait for a concurrency slot (:mod:`~hsm_pool.partition.services.pipeline.admission`).
+3. Wait for a concurrency slot (:mod:`~hsm_pool.partition.services.pipeline.admission`). Drop the request if
+   its caller stops waiting first.
 4. Check that the caller's roles allow the method. If the request names a scope, such as a key, a role at any
    scope passes this step.
 5. Call the API's handler, which parses the request and runs the operation. The operation authorizes again,
@@ -324,7 +325,8 @@ class RequestPipeline:
 
 def _queue_deadline(deadline: Deadline) -> Deadline:
     """Return the deadline for reading a request, waiting in the admission queue and checking roles."""
-    return Deadline(min(deadline.at, boot_time() + limits.MUTATION_SECONDS_MAX), None, deadline.inline)
+    at = min(deadline.at, boot_time() + limits.MUTATION_SECONDS_MAX)
+    return Deadline(at, None, deadline.inline, is_caller_waiting=deadline.is_caller_waiting)
 
 
 def _operation_deadline(rule: Rule, deadline: Deadline, admitted: Deadline) -> Deadline:
@@ -336,4 +338,5 @@ def _operation_deadline(rule: Rule, deadline: Deadline, admitted: Deadline) -> D
     A ``Deadline`` also carries the call's permission to run under the concurrency limit. The result takes
     this permission from ``admitted``, the ``Deadline`` that the queue returned.
     """
-    return Deadline(min(deadline.at, boot_time() + rule.seconds_max), admitted.slot, deadline.inline)
+    at = min(deadline.at, boot_time() + rule.seconds_max)
+    return Deadline(at, admitted.slot, deadline.inline, is_caller_waiting=deadline.is_caller_waiting)

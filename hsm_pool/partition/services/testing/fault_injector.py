@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from hsm_pool.errors import (
     FaultInjected,
@@ -18,6 +19,7 @@ from hsm_pool.errors import (
     MHSMError,
     Overloaded,
     PermissionDenied,
+    RequestLost,
     Unauthenticated,
 )
 from hsm_pool.partition.core.commands import DrawFault, FaultsReply, Reply
@@ -52,6 +54,7 @@ class FaultInjector:
 
         Raises:
             MHSMError: Either the injected error, or an error from committing the fault's request counter.
+            RequestLost: The caller stopped waiting during the delay.
             WouldBlock: A fault matches, but the call runs on a thread that must not block. The call has not
                 been counted against the fault.
         """
@@ -74,7 +77,12 @@ class FaultInjector:
             if fault is None:
                 return
             delay_seconds = began + fault.latency_ms / 1000 - boot_time()
-            replica.wait_until(lambda: replica.lease.stopped or was_reset(), delay_seconds)
+            wait = partial(replica.wait_until, lambda: replica.lease.stopped or was_reset())
+            try:
+                call.deadline.wait_with_caller(wait, delay_seconds)
+            except RequestLost:
+                call.record.object_id = _object_id(vault, collection, name)
+                raise
         if was_reset():  # otherwise a delayed write would change the next test's state
             fault = call.record.fault = replace(fault, status=503, connection_reset=ConnectionReset.NONE)
         # The delay stands for a slow network, so it does not use up the operation's time limit.
