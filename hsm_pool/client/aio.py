@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar, Unpack
 
@@ -13,12 +15,14 @@ import grpc
 from hsm_pool.client import channels, outages, real_clock, streamed_calls, stubs
 from hsm_pool.client.async_call_stream import AsyncCallStream
 from hsm_pool.client.async_methods import AsyncMethods
+from hsm_pool.client.call_queue import CallQueue, CallQueues, Ticket
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
 from hsm_pool.client.errors import CallIndefinite, NoResponse, PoolClosed, for_read, from_rpc
 from hsm_pool.client.fields import PoolOptions
 from hsm_pool.client.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
-from hsm_pool.errors import MHSMError, NotFresh
+from hsm_pool.client.token_cache import DEFAULT_SCOPE, Credential, Metadata, TokenCache
+from hsm_pool.errors import MHSMError, NotFresh, Unauthenticated
 from mhsm.crypto.v1 import crypto_pb2
 
 __all__ = ["AsyncPool"]
@@ -29,7 +33,9 @@ T = TypeVar("T")
 class AsyncPool(AsyncMethods):
     """An asyncio client that fails over between partitions.
 
-    It takes the same arguments as :class:`hsm_pool.client.pool.Pool`. Use it in one event loop only.
+    It takes the same arguments as :class:`hsm_pool.client.pool.Pool`. ``credential`` may also be an
+    ``AsyncTokenCredential``. The client can be created outside an event loop. Its first call binds it to that
+    call's loop and process, and a call from any other raises RuntimeError.
     """
 
     def __init__(
@@ -38,6 +44,8 @@ class AsyncPool(AsyncMethods):
         client: str = "application",
         *,
         token: str | None = None,
+        credential: Credential | None = None,
+        credential_scope: str = DEFAULT_SCOPE,
         partition: int | None = None,
         timeout_seconds: float | None = None,
         streaming: bool = True,
@@ -45,10 +53,19 @@ class AsyncPool(AsyncMethods):
         self.connection = connection
         self._pinned = partition
         self._timeout_seconds = timeout_seconds
-        self._channels = channels.open_channels(connection, client, token, grpc.aio.secure_channel)
+        self._tokens = None if credential is None else TokenCache(credential, credential_scope)
+        # A channel is bound to the loop in which it is opened, so only its arguments are prepared here.
+        self._channel_openers = channels.open_channels(
+            connection, client, token, _channel_opener, has_credential=credential is not None
+        )
+        self._channels: list[grpc.aio.Channel] = []
+        self._stubs: dict[tuple[Any, int], Any] = {}
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._process_id = 0
         self._streaming = streaming and not streamed_calls.is_traced()
-        self._streams = [AsyncCallStream() for _ in self._channels]
-        self._balancer = Balancer(len(self._channels))
+        self._streams = [AsyncCallStream() for _ in connection.partitions]
+        self._queues = CallQueues(len(connection.partitions))
+        self._balancer = Balancer(len(connection.partitions))
         self.retry_counts = self._balancer.counts
         """Counters of overload responses and hedged requests since the client was created."""
         self._checks: set[asyncio.Task[None]] = set()
@@ -69,6 +86,11 @@ class AsyncPool(AsyncMethods):
         Later calls raise PoolClosed. Mutations in progress raise CallIndefinite, because their outcome is
         unknown.
         """
+        if self._closed or self._loop is None or self._process_id != os.getpid():
+            self._closed = True  # this process has no open channels
+            return
+        if not self._loop.is_closed():
+            self._check_loop()
         self._closed = True
         for check in self._checks:
             check.cancel()
@@ -90,8 +112,12 @@ class AsyncPool(AsyncMethods):
 
         The responses are in the order of the requests.
         """
+        self._check_loop()
+        await self._wait_for_token(self._timeout_seconds or CALL_SECONDS["crypto"])
         index = partition if partition is not None else self._pinned or 0
-        stream = self._stub(stubs.crypto_service, index).StreamOperations(iter(requests))
+        stream = self._stub(stubs.crypto_service, index).StreamOperations(
+            iter(requests), metadata=self._metadata()
+        )
         try:
             async for response in stream:
                 yield response
@@ -107,11 +133,57 @@ class AsyncPool(AsyncMethods):
     async def _control_regions(self, control: Callable[[Connection], None]) -> None:
         await asyncio.to_thread(control, self.connection)
 
+    def _check_loop(self) -> None:
+        """Open the channels on the first call, and reject later calls from another loop or process."""
+        if self._closed:
+            raise PoolClosed
+        loop = asyncio.get_running_loop()
+        if self._loop is None:
+            self._loop = loop
+            self._process_id = os.getpid()
+            self._channels = [open_channel() for open_channel in self._channel_openers]
+            if self._tokens:
+                self._tokens.loop = loop
+        elif self._process_id != os.getpid():
+            raise RuntimeError(
+                "an AsyncPool must be used only in the process of its first call; "
+                "fork before that call, or use the start method 'spawn'"
+            )
+        elif loop is not self._loop:
+            raise RuntimeError(
+                "an AsyncPool must be used only in the event loop of its first call; "
+                "create one client for each loop"
+            )
+
     async def _run(self, call: Call[T]) -> T:
         total = self._timeout_seconds or CALL_SECONDS[call.kind]
         if self._pinned is not None:
             return await self._once(call, self._pinned, total)
-        hedged_call = HedgedCall(self._balancer, call, real_clock.monotonic() + total)
+        self._check_loop()
+        streamed = self._is_streamed(call)
+        call_queue = self._queues.select(call, streamed=streamed)
+        now = real_clock.monotonic()
+        ticket = Ticket(now, now + total)
+        failure = ""
+        try:
+            if not call_queue.try_start(ticket):
+                await _wait_for_slot(call_queue, ticket)
+            elif call_queue.in_flight > 1 or not streamed:
+                # The loop may start thousands of other tasks before it sends this request. Let it do so
+                # before the attempt's timeout begins. A single streamed call is too short for this cost.
+                await asyncio.sleep(0)
+            if self._tokens:
+                await self._wait_for_token(ticket.deadline - real_clock.monotonic())
+            return await self._fail_over(call, ticket.deadline, streamed=streamed)
+        except BaseException as error:
+            failure = type(error).__name__
+            self._record_error(error)
+            raise
+        finally:
+            call_queue.leave(ticket, real_clock.monotonic(), failure)
+
+    async def _fail_over(self, call: Call[T], deadline: float, *, streamed: bool) -> T:
+        hedged_call = HedgedCall(self._balancer, call, deadline)
         pending: dict[asyncio.Future[T], int] = {}
         try:
             while True:
@@ -125,7 +197,7 @@ class AsyncPool(AsyncMethods):
                         if hedged_call.allows_parallel:
                             pending[self._begin(call, step)] = index
                             continue
-                        result = await self._once(call, index, step.seconds)
+                        result = await self._attempt(call, index, step.seconds, streamed=streamed)
                     else:
                         done = await _wait_for_first(pending, step)
                         if done is None:
@@ -153,24 +225,54 @@ class AsyncPool(AsyncMethods):
             await _wait_for_first((), LEASE_PAUSE_SECONDS)
 
     async def _once(self, call: Call[T], index: int, seconds: float) -> T:
-        may_stream = self._streaming and streamed_calls.is_streamable(call)
+        self._check_loop()
+        try:
+            seconds = await self._wait_for_token(seconds)
+            return await self._attempt(call, index, seconds, streamed=self._is_streamed(call))
+        except MHSMError as error:
+            self._record_error(error)
+            raise
+
+    async def _wait_for_token(self, seconds: float) -> float:
+        """Wait for the credential if there is no valid token. Return what is left of ``seconds``."""
+        if not (self._tokens and (request := self._tokens.pending())):
+            return seconds
+        deadline = real_clock.monotonic() + seconds
+        finished = asyncio.wrap_future(request)
+        try:
+            await _wait_for_first([finished], seconds)
+        finally:
+            finished.cancel()
+        self._tokens.require_token(request)
+        return deadline - real_clock.monotonic()
+
+    def _is_streamed(self, call: Call[Any]) -> bool:
+        return self._streaming and streamed_calls.is_streamable(call)
+
+    async def _attempt(self, call: Call[T], index: int, seconds: float, *, streamed: bool) -> T:
         # A stream's timeouts are timers of the event loop.
-        if self._closed or not may_stream or real_clock.is_monotonic_replaced():
+        if self._closed or not streamed or real_clock.is_monotonic_replaced():
             return await self._unary(call, index, seconds)
-        stream, deadline = self._streams[index], real_clock.monotonic() + seconds
-        response = await stream.send(call, deadline)
+        stream = self._streams[index]
+        deadline = real_clock.monotonic() + seconds
+        metadata = self._metadata()
+        response = await stream.send(call, deadline, metadata)
         if response is not None:
             self._balancer.stay(index)
             return call.parse(response)
         result = await self._unary(call, index, deadline - real_clock.monotonic())
         if not self._closed:
-            stream.record_unary_success(lambda: self._stub(call.stub, index).StreamCalls())
+            stream.record_unary_success(
+                lambda: self._stub(call.stub, index).StreamCalls(metadata=metadata), metadata
+            )
         return result
 
     async def _unary(self, call: Call[T], index: int, seconds: float) -> T:
         method = getattr(self._stub(call.stub, index), call.method)
         try:
-            response = await method(call.request, timeout=real_clock.RpcTimeout(seconds))
+            response = await method(
+                call.request, timeout=real_clock.RpcTimeout(seconds), metadata=self._metadata()
+            )
         except grpc.RpcError as error:
             raise call.failed(error) from None
         except asyncio.CancelledError:
@@ -180,10 +282,20 @@ class AsyncPool(AsyncMethods):
             raise
         return call.parse(response)
 
+    def _metadata(self) -> Metadata:
+        return self._tokens.metadata() if self._tokens else None
+
+    def _record_error(self, error: BaseException) -> None:
+        if self._tokens and isinstance(error, Unauthenticated):
+            self._tokens.record_rejection()
+
     def _stub(self, kind: Callable[[Any], Any], index: int) -> Any:
         if self._closed:
             raise PoolClosed
-        return kind(self._channels[index])
+        stub = self._stubs.get((kind, index))
+        if stub is None:
+            stub = self._stubs[kind, index] = kind(self._channels[index])
+        return stub
 
     def _cancelled_by_close(self) -> bool:
         # grpc raises CancelledError both when close() ends a call and when the task is cancelled.
@@ -191,7 +303,7 @@ class AsyncPool(AsyncMethods):
         return self._closed and not (task and task.cancelling())
 
     def _begin(self, call: Call[T], step: Send) -> asyncio.Future[T]:
-        pending = asyncio.ensure_future(self._once(call, step.index, step.seconds))
+        pending = asyncio.ensure_future(self._unary(call, step.index, step.seconds))
         # Retrieve the exception, or asyncio logs it when the attempt is abandoned.
         pending.add_done_callback(lambda done: done.cancelled() or done.exception())
         return pending
@@ -207,12 +319,30 @@ class AsyncPool(AsyncMethods):
         try:
             stub = self._stub(health_pb2_grpc.HealthStub, index)
             result = await stub.Check(
-                health_pb2.HealthCheckRequest(), timeout=real_clock.RpcTimeout(HEALTH_SECONDS)
+                health_pb2.HealthCheckRequest(),
+                timeout=real_clock.RpcTimeout(HEALTH_SECONDS),
+                metadata=self._metadata(),
             )
         except (grpc.RpcError, PoolClosed):
             return
         if result.status == health_pb2.HealthCheckResponse.SERVING:
             self._balancer.record_healthy(index)
+
+
+def _channel_opener(*arguments: Any, **options: Any) -> Callable[[], grpc.aio.Channel]:
+    return partial(grpc.aio.secure_channel, *arguments, **options)
+
+
+async def _wait_for_slot(call_queue: CallQueue, ticket: Ticket) -> None:
+    woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    if not call_queue.try_start(ticket, partial(_wake, woken)):
+        await woken
+    call_queue.require_started(ticket)
+
+
+def _wake(woken: asyncio.Future[None]) -> None:
+    if not woken.cancelled():
+        woken.set_result(None)
 
 
 async def _wait_for_first(pending: Collection[asyncio.Future[T]], seconds: float) -> asyncio.Future[T] | None:

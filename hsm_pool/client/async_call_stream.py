@@ -17,6 +17,7 @@ from hsm_pool.client import real_clock, streamed_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import NoResponse, from_rpc
 from hsm_pool.client.streamed_calls import OpeningPolicy, PendingCall, StreamState
+from hsm_pool.client.token_cache import Metadata
 from mhsm.crypto.v1 import crypto_pb2
 
 
@@ -30,15 +31,17 @@ class AsyncCallStream:
         self._changed = asyncio.Event()
         self._policy = OpeningPolicy()
         self._state = StreamState()
-        self._task: asyncio.Task[None] | None = None
+        self._tasks: set[asyncio.Task[None]] = set()
+        """The task of the open stream, and of any stopped one that has not ended yet."""
 
     async def close(self) -> None:
         """End the stream. Calls in flight raise NoResponse."""
-        if self._task:
-            self._task.cancel()
-            await asyncio.wait([self._task])
+        for task in self._tasks:
+            task.cancel()
+        if self._tasks:
+            await asyncio.wait(self._tasks)
 
-    async def send(self, call: Call[Any], deadline: float) -> Any:
+    async def send(self, call: Call[Any], deadline: float, metadata: Metadata) -> Any:
         """Send a call over the stream and return its response.
 
         Return None if the stream cannot take the call. The caller must then send it as a unary RPC.
@@ -48,7 +51,7 @@ class AsyncCallStream:
         """
         ended, state = asyncio.Event(), self._state
         pending = PendingCall(call, deadline, ended.set)
-        if not state.offer(pending):
+        if not state.offer(pending, metadata):
             return None
         self._changed.set()
         try:
@@ -60,7 +63,7 @@ class AsyncCallStream:
             state.withdraw(pending)
         return pending.response()
 
-    def record_unary_success(self, start: Callable[[], Any]) -> None:
+    def record_unary_success(self, start: Callable[[], Any], metadata: Metadata) -> None:
         """Count a successful unary RPC that could have been sent over a stream instead.
 
         After several such calls in a short time, this method opens a stream for later calls. ``start`` is the
@@ -68,7 +71,11 @@ class AsyncCallStream:
         """
         state = self._policy.record_unary_success(real_clock.monotonic())
         if state:
-            self._state, self._task = state, asyncio.create_task(self._exchange(state, start))
+            state.metadata = metadata
+            self._state = state
+            task = asyncio.create_task(self._exchange(state, start))
+            self._tasks.add(task)
+            task.add_done_callback(self._tasks.discard)
 
     async def _exchange(self, state: StreamState, start: Callable[[], Any]) -> None:
         """Send queued calls over the stream, one message at a time, and deliver the responses to the callers.
@@ -102,9 +109,9 @@ class AsyncCallStream:
         """
         try:
             async with asyncio.timeout(streamed_calls.IDLE_SECONDS):
-                while not state.waiting:
+                while not (state.waiting or state.ended):
                     self._changed.clear()
                     await self._changed.wait()
         except TimeoutError:
             return False
-        return True
+        return not state.ended

@@ -19,6 +19,7 @@ from hsm_pool.client import real_clock, streamed_calls
 from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import PoolClosed, from_rpc
 from hsm_pool.client.streamed_calls import OpeningPolicy, PendingCall, StreamState
+from hsm_pool.client.token_cache import Metadata
 from mhsm.crypto.v1 import crypto_pb2
 
 _Start = Callable[[Iterator[crypto_pb2.StreamCallsRequest]], Any]
@@ -40,15 +41,15 @@ class CallStream:
         self._policy = OpeningPolicy()
         self._exchange: _Exchange | None = None
 
-    def send(self, call: Call[Any], deadline: float) -> Any:
+    def send(self, call: Call[Any], deadline: float, metadata: Metadata) -> Any:
         """Send a call over the stream and return its response, or None if the caller must use a unary RPC.
 
         Raises:
             MHSMError: The call failed or timed out.
         """
-        return self._exchange.send(call, deadline) if self._exchange else None
+        return self._exchange.send(call, deadline, metadata) if self._exchange else None
 
-    def record_unary_success(self, start: _Start) -> None:
+    def record_unary_success(self, start: _Start, metadata: Metadata) -> None:
         """Record a successful unary call that could have been sent over a stream.
 
         After several such calls in a short time, this calls ``start`` to open the StreamCalls RPC.
@@ -56,6 +57,7 @@ class CallStream:
         with _opening:
             state = self._policy.record_unary_success(real_clock.monotonic())
             if state:
+                state.metadata = metadata
                 with suppress(PoolClosed):
                     self._exchange = _Exchange(state, start)
                     _exchanges.add(self._exchange)
@@ -78,12 +80,12 @@ class _Exchange:
             self._rpc = start(self._messages())
         self._rpc.add_done_callback(partial(self._end, threading.current_thread()))
 
-    def send(self, call: Call[Any], deadline: float) -> Any:
+    def send(self, call: Call[Any], deadline: float, metadata: Metadata) -> Any:
         ended = threading.Lock()  # cheaper than an Event
         ended.acquire()
         pending = PendingCall(call, deadline, ended.release)
         with self._lock:
-            if not self._state.offer(pending):
+            if not self._state.offer(pending, metadata):
                 return None
             self._changed.notify()
         if not ended.acquire(timeout=min(max(0.0, deadline - real_clock.monotonic()), threading.TIMEOUT_MAX)):

@@ -37,20 +37,27 @@ OPTIONS = (
 
 
 def open_channels(
-    connection: Connection, client: str, token: str | None, channel: Callable[..., T]
+    connection: Connection,
+    client: str,
+    token: str | None,
+    channel: Callable[..., T],
+    *,
+    has_credential: bool = False,
 ) -> list[T]:
     """Open one gRPC channel per partition, authenticated with a client certificate or a bearer token.
 
     ``client`` names the certificate, and is ignored if a token is given. ``channel`` is a function such as
-    ``grpc.secure_channel``.
+    ``grpc.secure_channel``. With ``has_credential``, the caller adds a token to each call.
 
     Raises:
         NoClient: No client has that name, or the pool accepts no tokens.
         PoolUnreachable: The client's certificate has expired.
     """
-    if token is None:
+    if token is not None and has_credential:
+        raise TypeError("pass either token or credential, not both")
+    if token is None and not has_credential:
         if not all(entry.endpoint for entry in connection.partitions):
-            raise NoClient("this port accepts only bearer tokens: pass token=")
+            raise NoClient("this port accepts only bearer tokens: pass credential= or token=")
         chosen = credentials(connection, client)
         return [
             channel(entry.endpoint, chosen, options=options_for(entry.endpoint))
@@ -60,11 +67,12 @@ def open_channels(
     if len(endpoints) < len(connection.partitions):
         raise NoClient("the pool accepts no bearer tokens")
     tls = grpc.ssl_channel_credentials(Path(connection.client_ca_file).read_bytes())
-    with_token = grpc.composite_channel_credentials(tls, grpc.access_token_call_credentials(token))
+    if token is not None:
+        tls = grpc.composite_channel_credentials(tls, grpc.access_token_call_credentials(token))
     name = connection.server_name
     # The pool's gateway, which HTTPS_PROXY may name, does not forward to the gRPC port.
     named = (("grpc.ssl_target_name_override", name), DIRECT) if name else ()
-    return [channel(endpoint, with_token, options=(*options_for(endpoint), *named)) for endpoint in endpoints]
+    return [channel(endpoint, tls, options=(*options_for(endpoint), *named)) for endpoint in endpoints]
 
 
 def options_for(endpoint: str) -> tuple[tuple[str, int], ...]:

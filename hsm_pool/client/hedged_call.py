@@ -18,7 +18,7 @@ from typing import Any
 from hsm_pool.client.calls import ATTEMPT_SECONDS, Call
 from hsm_pool.client.errors import CallIndefinite
 from hsm_pool.client.hedging import HedgingPolicy
-from hsm_pool.client.retry import Attempts, RetryCounts, Rotation, retriable
+from hsm_pool.client.retry import Attempts, RetryBudget, RetryCounts, Rotation, retriable
 from hsm_pool.errors import MHSMError, Overloaded
 
 HEALTH_SECONDS = 0.3
@@ -51,6 +51,7 @@ class Balancer:
         self.rotation = Rotation(partitions)
         self.hedging = HedgingPolicy()
         self.counts = RetryCounts()
+        self.retry_budget = RetryBudget()
 
     def stay(self, index: int) -> None:
         """Prefer partition ``index``, which has just completed a call over a stream, for the next call."""
@@ -78,7 +79,7 @@ class HedgedCall:
         self._is_read_only = call.kind in {"read", "crypto"}
         self.allows_parallel = call.kind == "mutation" and bool(getattr(call.request, "request_id", ""))
         self._deadline = deadline
-        self._attempts = Attempts(deadline, call.kind == "mutation", balancer.counts)
+        self._attempts = Attempts(deadline, call.kind == "mutation", balancer.counts, balancer.retry_budget)
         self._in_flight: dict[int, float] = {}
         self._short = False
         """Whether the current attempt has a shortened timeout, to leave time for another partition."""
@@ -125,6 +126,7 @@ class HedgedCall:
         with balancer.lock:
             delay = balancer.hedging.seconds(self._method)
             balancer.hedging.record_response(self._method, now - self._in_flight.pop(index))
+            balancer.retry_budget.record_success()
             self._settle(late=False)
             balancer.rotation.healthy(index)
             for other, since in self._in_flight.items():

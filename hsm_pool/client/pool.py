@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import inspect
+import os
 import queue
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from concurrent import futures
+from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
 from hsm_pool.client import channels, outages, real_clock, streamed_calls, stubs
+from hsm_pool.client.call_queue import CallQueue, CallQueues, Ticket
 from hsm_pool.client.call_stream import CallStream
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
 from hsm_pool.client.connection import Connection, load_running
@@ -19,19 +24,25 @@ from hsm_pool.client.errors import PoolClosed, for_read, from_rpc
 from hsm_pool.client.fields import PoolOptions
 from hsm_pool.client.hedged_call import HEALTH_SECONDS, Balancer, HealthCheck, HedgedCall, Send
 from hsm_pool.client.methods import Methods
-from hsm_pool.errors import MHSMError, NotFresh
+from hsm_pool.client.token_cache import DEFAULT_SCOPE, Credential, Metadata, TokenCache
+from hsm_pool.errors import MHSMError, NotFresh, Unauthenticated
 from mhsm.crypto.v1 import crypto_pb2
 
 __all__ = ["Pool"]
 
 T = TypeVar("T")
 
+_reopening = threading.Lock()
+_inherited: list[object] = []
+"""The channels that this process inherited in a fork. Freeing them could disturb the parent's connections."""
+
 
 class Pool(Methods):
     """A synchronous client for an HSM pool.
 
     Reads are distributed round-robin over the partitions, and writes go to the first partition. If a
-    partition is unavailable, the client retries the call on another one.
+    partition is unavailable, the client retries the call on another one. The client limits its calls in
+    flight, and queues the others in order.
 
     Thread-safe. Every method raises :class:`hsm_pool.errors.MHSMError` subclasses. If an error's ``definite``
     is False, the mutation may or may not have taken effect. The errors of reads are always definite.
@@ -40,8 +51,12 @@ class Pool(Methods):
         connection: The connection file's content.
         client: The name of the client certificate to use.
         token: A bearer token to use in place of a client certificate.
-        partition: Use only this partition, without retries (for tests and operators).
-        timeout_seconds: The timeout of each call including retries; None selects a default per call type.
+        credential: An Azure ``TokenCredential`` to use in place of a client certificate. The client renews
+            its token in the background.
+        credential_scope: The scope of the credential's tokens, for a pool with another audience.
+        partition: Use only this partition, without queuing or retries (for tests and operators).
+        timeout_seconds: The timeout of each call, including queuing and retries. None selects a default
+            per call type.
         streaming: Whether the client may send frequent, small cryptographic calls over a shared gRPC stream,
             instead of making one RPC for each.
     """
@@ -52,6 +67,8 @@ class Pool(Methods):
         client: str = "application",
         *,
         token: str | None = None,
+        credential: Credential | None = None,
+        credential_scope: str = DEFAULT_SCOPE,
         partition: int | None = None,
         timeout_seconds: float | None = None,
         streaming: bool = True,
@@ -59,15 +76,50 @@ class Pool(Methods):
         self.connection = connection
         self._pinned = partition
         self._timeout_seconds = timeout_seconds
-        self._channels = channels.open_channels(connection, client, token, grpc.secure_channel)
-        self._stubs: dict[tuple[Any, int], Any] = {}
         self._streaming = streaming and not streamed_calls.is_traced()
+        if inspect.iscoroutinefunction(getattr(credential, "get_token", None)):
+            raise TypeError("an asynchronous credential needs AsyncPool")
+        self._credential = credential
+        self._credential_scope = credential_scope
+        self._open_channels = partial(
+            channels.open_channels, connection, client, token, has_credential=credential is not None
+        )
+        self._closed = False
+        self._open()
+
+    def _open(self) -> None:
+        """Create the state that a forked process cannot share with its parent."""
+        self._tokens: TokenCache | None = None
+        if self._credential is not None:
+            self._tokens = TokenCache(self._credential, self._credential_scope)
+        self._channels: list[grpc.Channel] = self._open_channels(grpc.secure_channel)
+        self._stubs: dict[tuple[Any, int], Any] = {}
         self._streams = [CallStream() for _ in self._channels]
+        self._queues = CallQueues(len(self._channels))
+        self._unqueued: list[None] = []
+        """One item for each call in flight that bypasses the queues. Unlike a counter, it needs no lock."""
         self._balancer = Balancer(len(self._channels))
         self.retry_counts = self._balancer.counts
         """Counters of overload responses and hedged requests since the client was created."""
         self._lock = threading.Lock()
-        self._closed = False
+        self._process_id = os.getpid()
+
+    def _check_process(self) -> None:
+        """Open new channels if this is the client's first call after a fork."""
+        if self._closed:
+            raise PoolClosed
+        if self._process_id == os.getpid():
+            return
+        with _reopening:
+            if self._process_id == os.getpid():
+                return
+            if self._queues.in_flight or self._unqueued:
+                raise RuntimeError(
+                    "a Pool must have no calls in progress when the process forks; "
+                    "fork earlier, or use the start method 'spawn'"
+                )
+            _inherited.append(self._channels)
+            self._open()
 
     @staticmethod
     def connect(path: Path | str, client: str = "application", **options: Unpack[PoolOptions]) -> Pool:
@@ -84,6 +136,9 @@ class Pool(Methods):
         Later calls raise PoolClosed. A write that is still in progress raises CallIndefinite, because it may
         or may not have taken effect.
         """
+        if self._process_id != os.getpid():  # the channels belong to the parent
+            self._closed = True
+            return
         with self._lock:
             self._closed = True
         for channel in self._channels:
@@ -106,8 +161,14 @@ class Pool(Methods):
         If a batch is rejected, its response contains an error status. If the stream breaks, an exception is
         raised. Nothing is retried.
         """
+        self._check_process()
+        self._wait_for_token(self._timeout_seconds or CALL_SECONDS["crypto"])
         index = partition if partition is not None else self._pinned or 0
-        stream = self._start(self._stub(stubs.crypto_service, index).StreamOperations, iter(requests))
+        stream = self._start(
+            self._stub(stubs.crypto_service, index).StreamOperations,
+            iter(requests),
+            metadata=self._metadata(),
+        )
         try:
             yield from stream
         except grpc.RpcError as error:
@@ -123,7 +184,27 @@ class Pool(Methods):
         total = self._timeout_seconds or CALL_SECONDS[call.kind]
         if self._pinned is not None:
             return self._once(call, self._pinned, total)
-        hedged_call = HedgedCall(self._balancer, call, real_clock.monotonic() + total)
+        self._check_process()
+        streamed = self._is_streamed(call)
+        call_queue = self._queues.select(call, streamed=streamed)
+        now = real_clock.monotonic()
+        ticket = Ticket(now, now + total)
+        failure = ""
+        try:
+            if not call_queue.try_start(ticket):
+                _wait_for_slot(call_queue, ticket)
+            if self._tokens:
+                self._wait_for_token(ticket.deadline - real_clock.monotonic())
+            return self._fail_over(call, ticket.deadline, streamed=streamed)
+        except BaseException as error:
+            failure = type(error).__name__
+            self._record_error(error)
+            raise
+        finally:
+            call_queue.leave(ticket, real_clock.monotonic(), failure)
+
+    def _fail_over(self, call: Call[T], deadline: float, *, streamed: bool) -> T:
+        hedged_call = HedgedCall(self._balancer, call, deadline)
         pending: dict[int, Any] = {}
         completed: queue.SimpleQueue[int] = queue.SimpleQueue()
         try:
@@ -138,7 +219,7 @@ class Pool(Methods):
                         if hedged_call.allows_parallel:
                             pending[index] = self._begin(call, step, completed.put)
                             continue
-                        result = self._once(call, index, step.seconds)
+                        result = self._attempt(call, index, step.seconds, streamed=streamed)
                     else:
                         index = completed.get(timeout=step)
                         result = self._receive(call, pending.pop(index).result)
@@ -165,23 +246,55 @@ class Pool(Methods):
             time.sleep(LEASE_PAUSE_SECONDS)
 
     def _once(self, call: Call[T], index: int, seconds: float) -> T:
-        if self._closed or not (self._streaming and streamed_calls.is_streamable(call)):
+        self._check_process()
+        self._unqueued.append(None)
+        try:
+            seconds = self._wait_for_token(seconds)
+            return self._attempt(call, index, seconds, streamed=self._is_streamed(call))
+        except MHSMError as error:
+            self._record_error(error)
+            raise
+        finally:
+            self._unqueued.pop()
+
+    def _wait_for_token(self, seconds: float) -> float:
+        """Wait for the credential if there is no valid token. Return what is left of ``seconds``."""
+        if not (self._tokens and (request := self._tokens.pending())):
+            return seconds
+        deadline = real_clock.monotonic() + seconds
+        futures.wait([request], min(seconds, threading.TIMEOUT_MAX))
+        self._tokens.require_token(request)
+        return deadline - real_clock.monotonic()
+
+    def _is_streamed(self, call: Call[Any]) -> bool:
+        return self._streaming and streamed_calls.is_streamable(call)
+
+    def _attempt(self, call: Call[T], index: int, seconds: float, *, streamed: bool) -> T:
+        if self._closed or not streamed:
             return self._unary(call, index, seconds)
-        stream, deadline = self._streams[index], real_clock.monotonic() + seconds
-        response = stream.send(call, deadline)
+        stream = self._streams[index]
+        deadline = real_clock.monotonic() + seconds
+        metadata = self._metadata()
+        response = stream.send(call, deadline, metadata)
         if response is not None:
             self._balancer.stay(index)
             return call.parse(response)
         result = self._unary(call, index, deadline - real_clock.monotonic())
         stream.record_unary_success(
-            lambda requests: self._start(self._stub(call.stub, index).StreamCalls, requests)
+            lambda requests: self._start(
+                self._stub(call.stub, index).StreamCalls, requests, metadata=metadata
+            ),
+            metadata,
         )
         return result
 
     def _unary(self, call: Call[T], index: int, seconds: float) -> T:
         method = getattr(self._stub(call.stub, index), call.method)
         return self._receive(
-            call, lambda: self._start(method, call.request, timeout=real_clock.RpcTimeout(seconds))
+            call,
+            lambda: self._start(
+                method, call.request, timeout=real_clock.RpcTimeout(seconds), metadata=self._metadata()
+            ),
         )
 
     def _begin(self, call: Call[Any], step: Send, end: Callable[[int], None]) -> Any:
@@ -190,7 +303,12 @@ class Pool(Methods):
         This takes twice the CPU time of a blocking RPC (:meth:`_unary`).
         """
         method = getattr(self._stub(call.stub, step.index), call.method)
-        pending = self._start(method.future, call.request, timeout=real_clock.RpcTimeout(step.seconds))
+        pending = self._start(
+            method.future,
+            call.request,
+            timeout=real_clock.RpcTimeout(step.seconds),
+            metadata=self._metadata(),
+        )
         pending.add_done_callback(lambda _: end(step.index))
         return pending
 
@@ -201,6 +319,13 @@ class Pool(Methods):
         except grpc.RpcError as error:
             raise call.failed(error) from None
         return call.parse(response)
+
+    def _metadata(self) -> Metadata:
+        return self._tokens.metadata() if self._tokens else None
+
+    def _record_error(self, error: BaseException) -> None:
+        if self._tokens and isinstance(error, Unauthenticated):
+            self._tokens.record_rejection()
 
     def _stub(self, kind: Callable[[Any], Any], index: int) -> Any:
         # grpc segfaults if a stub is created on a closed channel.
@@ -231,7 +356,20 @@ class Pool(Methods):
         request = health_pb2.HealthCheckRequest()
         try:
             stub = self._stub(health_pb2_grpc.HealthStub, index)
-            check = self._start(stub.Check.future, request, timeout=real_clock.RpcTimeout(HEALTH_SECONDS))
+            check = self._start(
+                stub.Check.future,
+                request,
+                timeout=real_clock.RpcTimeout(HEALTH_SECONDS),
+                metadata=self._metadata(),
+            )
         except PoolClosed:
             return  # the call itself will raise PoolClosed
         check.add_done_callback(end)
+
+
+def _wait_for_slot(call_queue: CallQueue, ticket: Ticket) -> None:
+    woken = threading.Lock()  # cheaper than an Event
+    woken.acquire()
+    if not call_queue.try_start(ticket, woken.release):
+        woken.acquire(timeout=min(max(0.0, ticket.deadline - real_clock.monotonic()), threading.TIMEOUT_MAX))
+    call_queue.require_started(ticket)

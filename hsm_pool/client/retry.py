@@ -23,6 +23,8 @@ _RETRY_ROUNDS_MAX = 4
 """The retry delay that a server requests (RetryInfo) is multiplied by the number of rounds through all
 partitions so far, up to this maximum.
 """
+RETRY_CREDIT_MAX = 100.0
+RETRIED_FRACTION = 0.1
 STAYS_MAX = 15
 """The maximum number of consecutive streamed calls that are sent to the same partition as the previous call,
 before round-robin selection moves on.
@@ -102,12 +104,34 @@ class RetryCounts:
 
 
 @dataclass(slots=True)
+class RetryBudget:
+    """Limits the fast retries of all calls of a client. Not thread-safe.
+
+    Failing over to a partition that a call has not tried is free. Another round after a short backoff costs
+    one credit. Without credit, the call waits for the longest backoff; it does not fail.
+    """
+
+    _credit: float = RETRY_CREDIT_MAX
+
+    def record_success(self) -> None:
+        self._credit = min(RETRY_CREDIT_MAX, self._credit + RETRIED_FRACTION)
+
+    def spend(self) -> bool:
+        """Spend one credit. Return False if none is available."""
+        if self._credit < 1.0:
+            return False
+        self._credit -= 1.0
+        return True
+
+
+@dataclass(slots=True)
 class Attempts:
     """The retry state of one call."""
 
     deadline: float
     mutation: bool
     counts: RetryCounts = field(default_factory=RetryCounts)
+    budget: RetryBudget = field(default_factory=RetryBudget)
     tried: set[int] = field(default_factory=set)
     count: int = 0
     indefinite: MHSMError | None = None
@@ -155,6 +179,8 @@ class Attempts:
             self.tried.clear()
             rounds = self.count // max(1, partitions)
             limit = min(_LAST_BACKOFF_SECONDS, _FIRST_BACKOFF_SECONDS * 2 ** min(rounds, 10))
+            if limit < _LAST_BACKOFF_SECONDS and not self.budget.spend():
+                limit = _LAST_BACKOFF_SECONDS
             pause = limit * (0.5 + random.random() / 2)  # noqa: S311 - jitter
             if self._retry_seconds:
                 # Wait longer in later rounds, so that repeatedly throttled clients do not add load.

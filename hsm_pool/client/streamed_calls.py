@@ -22,6 +22,7 @@ from typing import Any, Final
 from hsm_pool import limits
 from hsm_pool.client.calls import Call
 from hsm_pool.client.errors import NoResponse, for_read, from_status
+from hsm_pool.client.token_cache import Metadata
 from hsm_pool.errors import MHSMError
 from mhsm.crypto.v1 import crypto_pb2
 
@@ -101,11 +102,18 @@ class StreamState:
         self.accepted = False
         """Whether the partition has responded to the first message, which is empty."""
         self.ended = False
+        self.metadata: Metadata = None
+        """The bearer token with which the stream was opened, if the client has a credential."""
         self.waiting: list[PendingCall] = []
         self._sent: list[PendingCall] = []
 
-    def offer(self, pending: PendingCall) -> bool:
-        """Queue a call for the next message, or return False if the stream cannot take it."""
+    def offer(self, pending: PendingCall, metadata: Metadata = None) -> bool:
+        """Queue a call for the next message, or return False if the stream cannot take it.
+
+        A call with a renewed token stops the stream, which would fail when its own token expires.
+        """
+        if metadata != self.metadata:
+            self.stop()
         if not self.accepted or self.ended or len(self.waiting) >= _WAITING_MAX:
             return False
         self.waiting.append(pending)

@@ -5,16 +5,23 @@ from __future__ import annotations
 import asyncio
 import json
 import signal
+import time
 from contextlib import closing
+from unittest.mock import AsyncMock, Mock
 
 import grpc
 import pytest
+from azure.core.credentials import AccessToken
+from joserfc import jwt
+from joserfc.jwk import ECKey
 
+from hsm_pool import limits
+from hsm_pool.client import development_client
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.connection import Connection, NoClient
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.tokens import development_token
-from hsm_pool.errors import PermissionDenied
+from hsm_pool.errors import PermissionDenied, Unauthenticated
 from hsm_pool.node.provisioning.ports import free_ports
 from mhsm.secrets.v1 import secrets_pb2, secrets_pb2_grpc
 from tests.support.every_method import SERVICES, WATCH, described_methods, outcome
@@ -75,6 +82,50 @@ def test_both_python_clients_work_with_the_roles_of_their_token(port):
         client.random_bytes(4)
     with pytest.raises(NoClient, match="only bearer tokens"):
         Pool(port.connection)
+
+
+class ShortLivedCredential:
+    """Signs tokens that the pool accepts for a few seconds, including its allowance for clock skew."""
+
+    def __init__(self, port):
+        key_file = port.pool.directory / "token-issuer/signing-key.json"
+        self._key = ECKey.import_key(json.loads(key_file.read_text()))
+        issued = development_token(port.pool.connection, development_client.NAME)
+        self._template = jwt.decode(issued["access_token"], self._key)
+        self.issued = []
+
+    def get_token(self, scope):
+        assert scope == "https://managedhsm.azure.net/.default"
+        expires_on = int(time.time()) + 4
+        claims = {**self._template.claims, "exp": expires_on - limits.TOKEN_SKEW_SECONDS}
+        self.issued.append(AccessToken(jwt.encode(self._template.header, claims, self._key), expires_on))
+        return self.issued[-1]
+
+    def expired(self):
+        return [token for token, expires_on in self.issued if expires_on < time.time() - 0.5]
+
+
+def test_clients_keep_signing_across_three_token_expiries(port):
+    credentials = [ShortLivedCredential(port) for _ in range(3)]
+    asynchronous = Mock(get_token=AsyncMock(side_effect=credentials[2].get_token))
+    sign = ("keys/renewal", "ES256", bytes(32))  # streamed, and a stream outlives its token
+
+    async def run(client):
+        async with (
+            AsyncPool(port.connection, credential=credentials[1]) as first,
+            AsyncPool(port.connection, credential=asynchronous) as second,
+            asyncio.timeout(60),
+        ):
+            while any(len(credential.expired()) < 3 for credential in credentials):
+                await asyncio.gather(
+                    asyncio.to_thread(client.sign, *sign), first.sign(*sign), second.sign(*sign)
+                )
+
+    with Pool(port.connection, credential=credentials[0]) as client:
+        client.create_key("renewal", key_type="EC", curve="P-256")
+        asyncio.run(run(client))
+    with Pool(port.connection, token=credentials[0].expired()[2]) as client, pytest.raises(Unauthenticated):
+        client.sign(*sign)
 
 
 def test_a_caller_cannot_choose_its_address(port):

@@ -1,0 +1,174 @@
+"""The queue and the retry budget: on a simulated clock, and in both clients."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import pytest
+
+from hsm_pool import limits
+from hsm_pool.client import call_queue, calls
+from hsm_pool.client.aio import AsyncPool
+from hsm_pool.client.call_queue import IN_FLIGHT_MAX, CallQueue, Ticket
+from hsm_pool.client.errors import NoResponse, PoolClosed, PoolUnreachable
+from hsm_pool.client.hedged_call import Balancer, HedgedCall, Send
+from hsm_pool.client.pool import Pool
+from hsm_pool.client.retry import RetryCounts
+from hsm_pool.errors import Overloaded
+
+SIGN = ("keys/k", "RS256", bytes(32))
+
+
+def arrive(queue, woken, now=0.0, timeout=10.0):
+    ticket = Ticket(now, now + timeout)
+    if queue.try_start(ticket, partial(woken.append, ticket)):
+        woken.append(ticket)
+    return ticket
+
+
+def test_calls_start_in_order_and_a_cancelled_one_is_skipped():
+    queue = CallQueue("operations", 2)
+    woken = []
+    tickets = [arrive(queue, woken) for _ in range(6)]
+    queue.leave(tickets.pop(3), 0.0, "CancelledError")
+    for number, ticket in enumerate(tickets):
+        assert woken == tickets[: number + 2]
+        queue.require_started(ticket)
+        queue.leave(ticket, 0.1)
+    assert queue.in_flight == 0
+
+
+def test_under_sustained_overload_every_call_that_is_sent_finishes_in_time():
+    """A call arrives every second, and takes four."""
+    queue = CallQueue("operations", 1)
+    woken = []
+    finished = 0
+    for now in range(1001):
+        arrive(queue, woken, now, timeout=50)
+        (running,) = (ticket for ticket in woken if ticket.started_at is not None)
+        if now == running.started_at + 4:
+            assert now <= running.deadline
+            finished += 1
+            woken.clear()
+            queue.leave(running, now)
+    assert finished == 250
+
+
+def test_a_call_that_was_not_sent_names_the_overload_and_the_previous_failure():
+    queue = CallQueue("writes", 1)
+    first, second = (arrive(queue, []) for _ in range(2))
+    queue.leave(first, 10.0, "PoolUnreachable")
+    with pytest.raises(Overloaded, match=r"overloaded.*not sent.*PoolUnreachable") as raised:
+        queue.require_started(second)
+    assert raised.value.definite
+    assert raised.value.metadata == {"client_queue": "writes"}
+    assert queue.try_start(Ticket(10.0, 20.0))
+
+
+def test_the_limits_fit_one_partition():
+    assert IN_FLIGHT_MAX["operations"] <= limits.OPERATIONS_WAITING_MAX
+    assert IN_FLIGHT_MAX["writes"] <= limits.MUTATIONS_RUNNING_MAX * 3 // 4 + limits.MUTATIONS_WAITING_MAX
+    assert IN_FLIGHT_MAX["slow writes"] <= limits.RSA_KEYS_WAITING_MAX
+
+
+def test_fast_retries_have_a_budget_that_successes_refill():
+    balancer = Balancer(3)
+    call = calls.sign_batch("keys/k", "RS256", [bytes(32)])
+
+    def retries_fast():
+        hedged = HedgedCall(balancer, call, 10.0)
+        for _ in range(3):
+            step = hedged.next(0.0)
+            assert isinstance(step, Send), "failover needs no credit"
+            hedged.record_failure(step.index, PoolUnreachable("down"), 0.0)
+        return hedged.next(0.0) < 0.25
+
+    assert sum(retries_fast() for _ in range(1000)) == 100
+    for _ in range(55):
+        hedged = HedgedCall(balancer, call, 10.0)
+        hedged.record_response(hedged.next(0.0).index, 0.0)
+    assert sum(retries_fast() for _ in range(1000)) == 5
+
+
+@pytest.mark.usefixtures("long_timeouts")
+def test_a_burst_of_tasks_is_sent_in_order_with_few_calls_in_flight(servers):
+    sent = []
+    in_flight = set()
+
+    class Observed(AsyncPool):
+        async def _unary(self, call, index, seconds):
+            sent.append(call.request.name)
+            in_flight.add(call.request.name)
+            assert len(in_flight) <= 24
+            result = await super()._unary(call, index, seconds)
+            in_flight.remove(call.request.name)
+            return result
+
+    async def run():
+        async with Observed(servers.connection) as pool:
+            await asyncio.gather(*map(pool.get_key, names))
+            assert pool.retry_counts == RetryCounts()
+
+    names = [f"keys/k{number}" for number in range(100)]
+    asyncio.run(run())
+    assert sent == names
+
+
+@pytest.fixture
+def one_slot(monkeypatch, long_timeouts):
+    monkeypatch.setattr(call_queue, "IN_FLIGHT_MAX", dict.fromkeys(IN_FLIGHT_MAX, 1))
+
+
+@pytest.mark.usefixtures("one_slot", "no_attempt_timeouts")
+def test_queued_rsa_key_creations_expire_unsent_and_block_no_other_call(servers):
+    first = servers.partitions[0]
+
+    def script(method, request, context):
+        if method == "CreateKey" and request.key_id == "slow":
+            first.hang(method, request, context)
+
+    servers.script(script)
+    with Pool(servers.connection, timeout_seconds=0.1) as pool, ThreadPoolExecutor(1) as threads:
+        slow = threads.submit(pool.create_key, "slow", key_type="RSA", size_bits=4096)
+        assert first.entered.wait(60)
+        with pytest.raises(Overloaded, match="not sent"):
+            pool.create_key("queued", key_type="RSA", size_bits=4096)
+        pool.sign(*SIGN)
+        pool.create_key("fast", key_type="oct", size_bits=256)
+        first.release.set()
+        slow.result()
+    assert [request.key_id for request in first.requests("CreateKey")] == ["slow", "fast"]
+
+
+@pytest.mark.usefixtures("one_slot")
+def test_threads_pass_a_slot_on(servers):
+    ready = threading.Barrier(20)
+
+    def sign(_):
+        ready.wait(60)
+        return pool.sign(*SIGN)
+
+    with Pool(servers.connection) as pool, ThreadPoolExecutor(20) as threads:
+        assert list(threads.map(sign, range(20))) == [bytes(64)] * 20
+
+
+@pytest.mark.usefixtures("one_slot")
+def test_cancelling_frees_a_slot_and_closing_ends_the_queued_calls(servers):
+    async def run():
+        async with AsyncPool(servers.connection) as pool:
+            tasks = [asyncio.create_task(pool.sign(*SIGN)) for _ in range(4)]
+            assert await asyncio.to_thread(servers.partitions[0].entered.wait, 60)
+            tasks[0].cancel()
+            tasks[1].cancel()
+            assert await asyncio.to_thread(servers.partitions[1].entered.wait, 60)
+        return await asyncio.gather(*tasks[2:], return_exceptions=True)
+
+    for partition in servers.partitions:
+        partition.script = partition.hang
+    in_flight, queued = asyncio.run(run())
+    assert isinstance(in_flight, NoResponse | PoolClosed)
+    assert isinstance(queued, PoolClosed)
+    assert servers.count("Sign") == [1, 1, 0]

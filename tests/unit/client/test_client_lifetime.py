@@ -1,0 +1,160 @@
+"""A client across event loops, forks and token expiries."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import subprocess
+import sys
+import threading
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+from azure.core.credentials import AccessToken
+
+from hsm_pool.client import token_cache
+from hsm_pool.client.aio import AsyncPool
+from hsm_pool.client.pool import Pool
+from hsm_pool.client.token_cache import TokenCache
+from hsm_pool.errors import Unauthenticated
+from tests.support.running_pool import CHANNEL_OPTIONS, until
+
+PROGRAM = f"""
+import asyncio, os, signal, sys, threading
+from hsm_pool.client import aio, channels, pool
+
+def in_child(action):
+    if os.fork() == 0:
+        signal.alarm(60)
+        try:
+            print(len(action()), flush=True)
+        except RuntimeError as error:
+            print(error, flush=True)
+        os._exit(0)
+    assert os.wait()[1] == 0
+
+channels.OPTIONS = {CHANNEL_OPTIONS!r}
+"""
+SYNC_FORKS = """
+client = pool.Pool.connect(sys.argv[1])
+for _ in range(2):
+    in_child(lambda: client.random_bytes(4))
+    client.random_bytes(4)
+client._unary = lambda *_: in_child(lambda: client.random_bytes(4))
+client.random_bytes(4)
+"""
+ASYNC_FORKS = """
+client = aio.AsyncPool.connect(sys.argv[1])
+in_child(lambda: asyncio.run(client.random_bytes(4)))
+asyncio.run(client.random_bytes(4))
+in_child(lambda: asyncio.run(client.random_bytes(4)))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("forks", "expected"),
+    [
+        (SYNC_FORKS, "4\n4\na Pool must have no calls in progress"),
+        (ASYNC_FORKS, "4\nan AsyncPool must be used only in the process"),
+    ],
+    ids=["sync", "asyncio"],
+)
+def test_an_inherited_client_works_or_names_the_rule(servers, forks, expected):
+    servers.write_connection_file()
+    command = [sys.executable, "-c", PROGRAM + forks, str(servers.directory)]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    assert result.returncode == 0, result.stderr
+    assert result.stdout.startswith(expected)
+
+
+def test_the_first_call_binds_a_client_to_its_loop(servers):
+    pool = AsyncPool(servers.connection)
+    assert asyncio.run(pool.random_bytes(4)) == bytes(4)
+    with pytest.raises(RuntimeError, match="event loop of its first call"):
+        asyncio.run(pool.random_bytes(4))
+    asyncio.run(pool.close())
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    clock = SimpleNamespace(time=Mock(return_value=0))
+    monkeypatch.setattr(token_cache, "real_clock", clock)
+    return clock.time
+
+
+def token_of(cache):
+    if request := cache.pending():
+        request.result(60)
+        cache.require_token(request)
+    return dict(cache.metadata())["authorization"].removeprefix("Bearer ")
+
+
+def test_calls_use_the_old_token_during_a_single_early_renewal(clock):
+    release = threading.Event()
+
+    def tokens():
+        yield AccessToken("old", 3600)
+        assert release.wait(60)
+        yield AccessToken("new", 7200)
+
+    credential = Mock(get_token=Mock(side_effect=tokens()))
+    cache = TokenCache(credential, "scope")
+    for clock.return_value in (0, 3299, 3300, 3301, 3302):
+        assert token_of(cache) == "old"
+    release.set()
+    until(lambda: token_of(cache) == "new", 60, "the new token")
+    assert credential.get_token.call_count == 2
+
+
+def test_a_failed_renewal_fails_calls_only_after_the_expiry(clock):
+    results = [AccessToken("old", 3600), OSError(), OSError("secret"), AccessToken("new", 7200)]
+    cache = TokenCache(Mock(get_token=Mock(side_effect=results)), "scope")
+    for clock.return_value in (0, 3300, 3301):
+        assert token_of(cache) == "old"
+        cache._request.result(60)
+    clock.return_value = 3600
+    for _ in range(3):
+        with pytest.raises(Unauthenticated, match="OSError") as raised:
+            token_of(cache)
+        assert "secret" not in str(raised.value)
+    clock.return_value = 3601
+    assert token_of(cache) == "new"
+
+
+def test_a_rejected_token_is_replaced_at_most_once_a_second(clock):
+    results = [AccessToken("old", 3600), AccessToken("new", 3600)]
+    cache = TokenCache(Mock(get_token=Mock(side_effect=results)), "scope")
+    for clock.return_value, expected in ((0, "old"), (0.5, "old"), (1, "new")):
+        assert token_of(cache) == expected
+        cache.record_rejection()
+
+
+@pytest.fixture
+def connection(servers):
+    entries = [dataclasses.replace(one, token_endpoint=one.endpoint) for one in servers.connection.partitions]
+    return dataclasses.replace(servers.connection, partitions=tuple(entries))
+
+
+@pytest.mark.parametrize("partition", [None, 0])
+def test_a_blocked_credential_blocks_neither_the_loop_nor_the_timeout(
+    servers, connection, open_client, partition
+):
+    credential = Mock(get_token=lambda _: servers.partitions[0].release.wait(60))
+    call = open_client(connection, credential=credential, timeout_seconds=0.05, partition=partition)
+    with pytest.raises(Unauthenticated, match="within the timeout"):
+        call("random_bytes", 4)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"credential": Mock(), "token": "t"}, "not both"),
+        ({"credential": "t"}, "get_token"),
+        ({"credential": AsyncMock()}, "AsyncPool"),
+    ],
+)
+def test_an_unusable_credential_is_rejected_at_once(connection, options, message):
+    with pytest.raises(TypeError, match=message):
+        Pool(connection, **options)
