@@ -84,7 +84,8 @@ def delayed_request(change):
             time.sleep(0.01)
         return True
     ended = mhsm("audit", "query", "--from", "2020-01-01T00:00:00Z", "--operation", "SecretSet", "--json")
-    return "FAULT_INJECTED" not in ended or objects(change=False)
+    was_dropped = "FAULT_INJECTED" in ended or "REQUEST_LOST" in ended  # by the reset, or with its caller
+    return not was_dropped or objects(change=False)
 
 
 def clock(change):

@@ -58,6 +58,7 @@ class Stream:
             invocation_metadata=lambda: (),
             peer=lambda: "ipv4:127.0.0.1:1",
             time_remaining=lambda: None,
+            is_active=lambda: True,
             abort_with_status=lambda status: pytest.fail(f"ended with {status}"),
         )
         responses: Iterator[crypto_pb2.StreamOperationsResponse] = self._handler(messages, context)
