@@ -12,7 +12,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import channels, outages, real_clock, streamed_calls, stubs
+from hsm_pool.client import channels, key_names, outages, real_clock, streamed_calls, stubs
 from hsm_pool.client.async_call_stream import AsyncCallStream
 from hsm_pool.client.async_methods import AsyncMethods
 from hsm_pool.client.call_queue import CallQueue, CallQueues, Ticket
@@ -116,7 +116,7 @@ class AsyncPool(AsyncMethods):
         await self._wait_for_token(self._timeout_seconds or CALL_SECONDS["crypto"])
         index = partition if partition is not None else self._pinned or 0
         stream = self._stub(stubs.crypto_service, index).StreamOperations(
-            iter(requests), metadata=self._metadata()
+            map(key_names.with_resource_name, requests), metadata=self._metadata()
         )
         try:
             async for response in stream:

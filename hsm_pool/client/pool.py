@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 import grpc
 
-from hsm_pool.client import channels, outages, real_clock, streamed_calls, stubs
+from hsm_pool.client import channels, key_names, outages, real_clock, streamed_calls, stubs
 from hsm_pool.client.call_queue import CallQueue, CallQueues, Ticket
 from hsm_pool.client.call_stream import CallStream
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS, LEASE_PAUSE_SECONDS, LEASE_SECONDS, Call
@@ -125,6 +125,11 @@ class Pool(Methods):
     def connect(path: Path | str, client: str = "application", **options: Unpack[PoolOptions]) -> Pool:
         """Connect to a pool, given the path of its connection file or data directory.
 
+        Args:
+            path: The data directory of ``mhsm up``, or its connection.json.
+            client: The name of the client certificate to use.
+            options: The keyword arguments of the constructor.
+
         Raises:
             NoConnection: The connection file is missing or stale, so the pool is not running.
         """
@@ -155,18 +160,19 @@ class Pool(Methods):
     ) -> Iterator[crypto_pb2.StreamOperationsResponse]:
         """Send batches of cryptographic operations over one gRPC stream, and yield the responses in order.
 
-        If ``partition`` is None, the stream goes to the partition that this client was restricted to when it
-        was created, or to partition 0 if it has no such restriction.
-
         If a batch is rejected, its response contains an error status. If the stream breaks, an exception is
-        raised. Nothing is retried.
+        raised. Nothing is retried. The stream fails when the token with which it was opened expires.
+
+        Args:
+            requests: The batches to send.
+            partition: The partition to use. The default is the one that this client is restricted to, or 0.
         """
         self._check_process()
         self._wait_for_token(self._timeout_seconds or CALL_SECONDS["crypto"])
         index = partition if partition is not None else self._pinned or 0
         stream = self._start(
             self._stub(stubs.crypto_service, index).StreamOperations,
-            iter(requests),
+            map(key_names.with_resource_name, requests),
             metadata=self._metadata(),
         )
         try:
