@@ -23,6 +23,9 @@ CORRECTED = {
     # Updating a contact cleared the fields that the command left out; they now keep their values.
     "--name of mhsm certificate contact add is None if it is not given, and was ''",
     "--phone of mhsm certificate contact add is None if it is not given, and was ''",
+    # key_type was always required, but **fields hid that from the signature.
+    "key_type of hsm_pool.client.pool.Pool.create_key is needed now",
+    "key_type of hsm_pool.client.aio.AsyncPool.create_key is needed now",
     # The default is still N, except under the variant LMK, where the command used to fail.
     "--exportability of mhsm payment load-key is None if it is not given, and was 'N'",
     # The default is still partition 0, except while it is out of service, when these used to fail.
