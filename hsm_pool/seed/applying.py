@@ -397,9 +397,10 @@ def _set_baseline(pool: Pool, seed: Seed, deployed: BaselineNames, *, replace: b
     """Record what the seed and its templates declare as the state that ``mhsm reset`` restores."""
     vaults = list(dict.fromkeys([*(vault.name for vault in seed.vaults), *deployed.vaults]))
     names = [
-        *(objects.with_version(objects.resource_name(item), item.entry) for item in seed.objects),
-        *deployed.objects,
+        [objects.with_version(objects.resource_name(item), each.entry) for each in objects.versions_of(item)]
+        for item in seed.objects
     ]
+    names += ([name] for name in deployed.objects)
     grants = deployed.grants + [
         (_id_of(item.principal, pool.connection), item.role_definition_id, item.scope)
         for item in seed.role_assignments
@@ -414,12 +415,14 @@ def _set_baseline(pool: Pool, seed: Seed, deployed: BaselineNames, *, replace: b
                 for entry in found
                 if entry.role_definition_id == role and entry.scope in scopes
             )
-    for start in range(0, max(1, len(names), len(grants), len(deployed.role_definitions)), ITEMS_MAX):
-        chunk = slice(start, start + ITEMS_MAX)
+    # All versions of an object must be in one call, because a later call would replace them.
+    step = ITEMS_MAX // max(map(len, names), default=1)
+    for start in range(0, max(1, len(names), len(grants), len(deployed.role_definitions)), step):
+        chunk = slice(start, start + step)
         pool.call(
             testing_calls.set_baseline(
                 vaults[chunk],
-                names[chunk],
+                list(chain.from_iterable(names[chunk])),
                 grants[chunk],
                 replace=replace and not start,
                 role_definitions=deployed.role_definitions[chunk],

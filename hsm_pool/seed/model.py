@@ -51,6 +51,8 @@ class Entry:
     tags: Mapping[str, str]
     version: str = ""
     """The version ID in lowercase, or "" to let the pool generate it."""
+    older_versions: tuple[Object, ...] = ()
+    """If the seed lists several versions, this entry is the last, and these are the others, oldest first."""
 
 
 @dataclass(frozen=True, slots=True)

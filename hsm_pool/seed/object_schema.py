@@ -31,10 +31,12 @@ from hsm_pool.partition.crypto import key_generation
 from hsm_pool.partition.pki import certificate_files
 from hsm_pool.seed import mistakes, secret_files
 from hsm_pool.seed.document import Node
-from hsm_pool.seed.model import Certificate, Entry, Key, Secret
+from hsm_pool.seed.model import Certificate, Entry, Key, Object, Secret
 from security_domain import saved_text
 
 REFERENCED_BYTES_MAX: Final = 64 * 1024 * 1024
+VERSIONS_MAX: Final = 10
+"""A reset restores all versions of an object in one transaction."""
 _ENCODING_OVERHEAD: Final = 4
 """Factor by which base64 and UTF-16 can make a file larger than its content."""
 
@@ -106,6 +108,35 @@ class Files:
         if self._bytes_left < 0:
             raise path.error(f"a seed's files must not exceed {REFERENCED_BYTES_MAX >> 20} MiB in total")
         return content
+
+
+def versions(
+    validate: Callable[[Node, str, str, Files], Object], node: Node, vault: str, name: str, files: Files
+) -> Object:
+    """Validate an object's entry, or its list of entries with one for each version, oldest first."""
+    if not node.is_list:
+        return validate(node, vault, name, files)
+    _check_name(node, name)
+    items = node.items()
+    if not items or not all(item.is_mapping and "version" in item.entries() for item in items):
+        expected = "a list with one mapping for each version, each with a 'version' field"
+        if validate is secret:
+            raise node.error(
+                f"must be a string, or {expected}: put a value that starts with [ or {{ in quotes"
+            )
+        raise node.error(f"must be a mapping, or {expected}")
+    if len(items) > VERSIONS_MAX:
+        raise node.error(f"a list must have at most {VERSIONS_MAX} versions")
+    found: dict[str, Object] = {}
+    for item in items:
+        version = validate(item, vault, name, files)
+        if version.entry.version in found:
+            raise item.error("duplicate version")
+        if "rotation" in item.entries() and item is not items[-1]:
+            raise item.error("'rotation' applies to the whole key, so it must be in the last version")
+        found[version.entry.version] = version
+    *older, newest = found.values()
+    return replace(newest, entry=replace(newest.entry, older_versions=tuple(older)))
 
 
 def secret(node: Node, vault: str, name: str, files: Files) -> Secret:

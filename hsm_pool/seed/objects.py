@@ -5,6 +5,7 @@ from __future__ import annotations
 import hmac
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -52,6 +53,10 @@ def with_version(name: str, entry: Entry) -> str:
     return name
 
 
+def versions_of(item: Object) -> tuple[Object, ...]:
+    return (*item.entry.older_versions, item)
+
+
 def is_batchable(item: Object) -> bool:
     """Return whether an object's new version is quick to create, and no other request must follow it."""
     if item.entry.version:
@@ -76,15 +81,36 @@ def converge(pool: Pool, item: Object, stored: Stored | None, batch: Send, *, de
     recover, list_versions, write = steps[type(item)]
     if deleted:
         recover(name)
-    compared = stored
-    if version := item.entry.version:
+    if item.entry.version:
+        existing = {}
         if stored is not None:
-            compared = next((found for found in list_versions(name) if found.name.endswith(version)), None)
-        send = partial(_create_chosen_version, pool, item.entry, exists=compared is not None)
-    written = write(send, pool, with_version(name, item.entry), item, compared)
+            existing = {found.name.rpartition("/")[2]: found for found in list_versions(name)}
+        _check_order(item, list(existing))
+        written = False
+        for version in versions_of(item):
+            compared = existing.get(version.entry.version)
+            wanted = version
+            if isinstance(version, Certificate) and compared is not None and version is not item:
+                # A certificate has only one policy, which is that of its last version.
+                wanted = replace(version, policy={})
+            send = partial(_create_chosen_version, pool, version.entry, exists=compared is not None)
+            written |= write(send, pool, with_version(name, version.entry), wanted, compared)
+    else:
+        written = write(send, pool, name, item, stored)
     if stored is None:
         return "created"
     return "updated" if written or deleted else "unchanged"
+
+
+def _check_order(item: Object, existing: list[str]) -> None:
+    """Reject a list that the pool cannot match, because a new version always becomes the newest."""
+    wanted = [version.entry.version for version in versions_of(item)]
+    present = [version for version in existing if version in wanted]
+    if present != wanted[: len(present)]:
+        raise InvalidSeed(
+            f"{item.entry.where}: the list must start with the versions that exist, oldest first: add new "
+            "versions at the end, or delete and purge the object"
+        )
 
 
 def _create_chosen_version(pool: Pool, entry: Entry, call: Call[Any], *, exists: bool) -> None:

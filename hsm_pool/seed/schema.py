@@ -91,7 +91,10 @@ def _seed(root: Node, files: Files, source: str) -> Seed:
             raise node.name_error(f"too many vaults: a pool holds at most {limits.VAULTS_MAX} vaults")
         vaults[vault.name] = vault
         objects += _vault_objects(node.entries(), vault.name, files)
-    objects += (object_schema.key(node, "", name, files) for name, node in _entries(fields, "keys").items())
+    objects += (
+        object_schema.versions(object_schema.key, node, "", name, files)
+        for name, node in _entries(fields, "keys").items()
+    )
     _check_names(objects)
     assignments: dict[tuple[str, str, str], RoleAssignment] = {}
     if "role_assignments" in fields:
@@ -175,11 +178,11 @@ def _vault_objects(fields: Mapping[str, Node], vault: str, files: Files) -> Iter
     if "secrets_file" in fields:
         yield from object_schema.secrets_in_file(fields["secrets_file"], vault, files)
     for name, node in _entries(fields, "secrets").items():
-        yield object_schema.secret(node, vault, name, files)
+        yield object_schema.versions(object_schema.secret, node, vault, name, files)
     for name, node in _entries(fields, "keys").items():
-        yield object_schema.key(node, vault, name, files)
+        yield object_schema.versions(object_schema.key, node, vault, name, files)
     for name, node in _entries(fields, "certificates").items():
-        yield object_schema.certificate(node, vault, name, files)
+        yield object_schema.versions(object_schema.certificate, node, vault, name, files)
 
 
 def _check_names(objects: list[Object]) -> None:

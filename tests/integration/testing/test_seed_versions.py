@@ -156,3 +156,59 @@ def test_the_error_of_older_firmware_is_explained(testing, monkeypatch):
 def test_a_malformed_id_is_rejected(version):
     with pytest.raises(seed.InvalidSeed, match="32 hexadecimal"):
         seed.load({"keys": {"a": {"type": "EC", "version": version}}})
+
+
+def numbered(number, **fields):
+    return {"version": f"{number:032}", **fields}
+
+
+def listed_seed(vault, *numbers):
+    objects = {
+        "secrets": {"s": [numbered(number, value=str(number)) for number in numbers]},
+        "keys": {"k": [numbered(number, type="EC") for number in numbers]},
+        "certificates": {
+            "c": [numbered(number, subject=f"CN={number}", key_type="EC") for number in numbers]
+        },
+    }
+    return {"vaults": {vault: objects}}
+
+
+def assert_versions(pool, vault, *numbers):
+    for found in (
+        pool.list_secret_versions(f"vaults/{vault}/secrets/s"),
+        pool.list_key_versions(f"vaults/{vault}/keys/k"),
+        pool.list_certificate_versions(f"vaults/{vault}/certificates/c"),
+        pool.list_key_versions(f"vaults/{vault}/keys/c"),
+    ):
+        assert [item.name[-32:] for item in found] == [f"{number:032}" for number in numbers]
+    for number in numbers:
+        assert int(pool.get_secret(f"vaults/{vault}/secrets/s/versions/{number:032}").value) == number
+
+
+def test_a_list_creates_its_versions_in_order_and_can_be_extended(testing):
+    seed.apply(testing, listed_seed("listed", 2, 1))
+    assert not seed.apply(testing, listed_seed("listed", 2, 1)).changed
+    for numbers in ((3, 2, 1), (1, 2)):
+        with pytest.raises(seed.InvalidSeed, match="oldest first"):
+            seed.apply(testing, listed_seed("listed", *numbers))
+    with testing.client() as pool:
+        assert_versions(pool, "listed", 2, 1)
+        pool.delete_key("vaults/listed/keys/k")
+        assert changed(seed.apply(testing, listed_seed("listed", 2, 1, 3))) == dict.fromkeys("skc", "updated")
+        assert_versions(pool, "listed", 2, 1, 3)
+
+
+@pytest.mark.parametrize(
+    ("entries", "error"),
+    [
+        ([], "one mapping for each version"),
+        (["EC", "EC"], "one mapping for each version"),
+        ([numbered(1, type="EC"), {"type": "EC"}], "with a 'version' field"),
+        ([numbered(1, type="EC")] * 2, r"a\[1\]: duplicate version"),
+        ([numbered(1, type="EC", rotation={}), numbered(2, type="EC")], "in the last version"),
+        ([numbered(number, type="EC") for number in range(11)], "at most 10"),
+    ],
+)
+def test_a_malformed_list_is_rejected(entries, error):
+    with pytest.raises(seed.InvalidSeed, match=error):
+        seed.load({"keys": {"a": entries}})
