@@ -151,21 +151,31 @@ def parse_url(url: str) -> BlobAddress:
 
     In the URL of a storage emulator, the account name is the first path segment, not part of the host name.
     """
-    invalid = InvalidField("storageResourceUri must be a blob container URL", field="storageResourceUri")
     try:
         parts = urllib.parse.urlsplit(url)
         host, port = parts.hostname or "", parts.port or _PORTS[parts.scheme]
     except (ValueError, KeyError):
-        raise invalid from None
+        raise _invalid_url("with the scheme https or http, and a valid host and port") from None
     segments = [part for part in urllib.parse.unquote(parts.path).split("/") if part]
     in_path = 1 if _is_address(host) else 0
-    if not _AUTHORITY.fullmatch(parts.netloc) or parts.query or parts.fragment:
-        raise invalid
+    if parts.query:
+        raise _invalid_url("without a query: pass the SAS in token instead")
+    if parts.fragment:
+        raise _invalid_url("without a fragment")
+    if not _AUTHORITY.fullmatch(parts.netloc):
+        raise _invalid_url("with a valid host and no user name")
     if not in_path < len(segments) <= _SEGMENTS_MAX:
-        raise invalid
+        raise _invalid_url(f"whose path names a container and has at most {_SEGMENTS_MAX} segments")
     account_url = "/".join([f"{parts.scheme}://{parts.netloc}", *segments[:in_path]])
     folder = "/".join(segments[in_path + 1 :])
     return BlobAddress(account_url, segments[in_path], folder, parts.scheme, host, port)
+
+
+def _invalid_url(requirement: str) -> InvalidField:
+    # The URL is not quoted, because it may contain a SAS.
+    return InvalidField(
+        f"storageResourceUri must be a blob container URL {requirement}", field="storageResourceUri"
+    )
 
 
 def _is_address(host: str) -> bool:

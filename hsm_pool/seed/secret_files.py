@@ -149,6 +149,8 @@ _COMMENT: Final = re.compile(r"[ \t]#")
 _BLANK_OR_BRACE: Final = re.compile(r"[ \t{]")
 _SHELL_ESCAPE: Final = re.compile(r"""\\(?:\n|([$`"\\]))""")
 _EXPANSION: Final = re.compile(r"`|\$[\w{(\[@*#?$!-]")
+_VARIABLE: Final = re.compile(r"\$\{[^}$]*+\}")
+"""Matches a reference that both a shell and python-dotenv would expand."""
 _SHELL_SYNTAX: Final = re.compile(r"""[\\'";&|<>()]|(?:^|:)~|[ \t]\w++\+?=""")
 """Matches shell syntax in an unquoted value: quotes, operators, ~ or a second assignment."""
 
@@ -170,7 +172,15 @@ def _dotenv_entries(text: str, shell_check: bool) -> Iterator[Entry]:
             )
         if binding.key is None or binding.value is None:
             continue
-        if shell_check and _shell_value(source) != binding.value:
+        ambiguous = _shell_value(source) != binding.value
+        has_variable = ambiguous and _VARIABLE.search(binding.value) is not None
+        if shell_check and has_variable:
+            raise line_error(
+                line,
+                "the value is ambiguous: variables are not expanded, so write the variable's value instead, "
+                "or use single quotes to keep the text",
+            )
+        if shell_check and ambiguous:
             raise line_error(
                 line,
                 "the value is ambiguous: a shell would expand it or read it differently than dotenv",
@@ -179,6 +189,8 @@ def _dotenv_entries(text: str, shell_check: bool) -> Iterator[Entry]:
         raw = source.partition("=")[2]
         end = len(_COMMENT.split(raw, maxsplit=1)[0].rstrip(" \t"))
         change = "" if raw.lstrip().startswith(("'", '"')) else mistakes.comment_change(raw, end)
+        if has_variable:
+            change = change or "variables are not expanded, so the value contains the variable's name"
         yield Entry(line, binding.key, binding.value, mistakes.Reading(change))
 
 

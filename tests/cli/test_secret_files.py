@@ -171,3 +171,13 @@ def test_a_damaged_file_raises_only_the_typed_error(file_format: str, seed: int)
             assert parse(bytes(content), file_format)
         except UnreadableFile:
             continue
+
+
+@pytest.mark.parametrize("value", ['"${NAME}"', "${NAME}", "a${NAME:-b}"])
+def test_a_variable_is_never_stored_silently(value: str) -> None:
+    content = f"QUOTED='${{NAME}}'\nA={value}\n".encode()
+    with pytest.raises(UnreadableFile, match=r"line 2: .* not expanded") as raised:
+        parse(content, "dotenv")
+    assert "--no-shell-check" not in raised.value.remedy
+    (warning,) = secret_files.warnings_of(parse(content, "dotenv", shell_check=False), "file")
+    assert "line 2: variables are not expanded" in warning

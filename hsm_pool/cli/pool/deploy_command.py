@@ -11,6 +11,7 @@ import click
 
 from hsm_pool import limits
 from hsm_pool.cli.common.exit_codes import INTERRUPTED, Failure
+from hsm_pool.cli.common.home_paths import expand_home
 from hsm_pool.cli.common.input_files import read_text
 from hsm_pool.cli.common.options import EXISTING_FILE, data_directory_option, json_option
 from hsm_pool.cli.common.output import format_count, report
@@ -129,13 +130,13 @@ def _is_file(given: str) -> bool:
 def _add_parameters(template: TemplateFile, given: str) -> None:
     name, _, value = given.partition("=")
     if _is_file(given):
-        template.add_file(Path(given.removeprefix("@")))
+        template.add_file(Path(expand_home(given.removeprefix("@"))))
         return
     if value.startswith("@@"):
         value = value[1:]
     elif value.startswith("@"):
         try:
-            value = read_text(Path(value[1:]), limits.TEMPLATE_VALUE_CHARACTERS_MAX)
+            value = read_text(Path(expand_home(value[1:])), limits.TEMPLATE_VALUE_CHARACTERS_MAX)
         except OSError as error:  # the file's name may be a password
             message = f"the file for the parameter {name} cannot be read: {error.strerror}"
             raise Failure(message, "write @@ for a value that starts with @") from None

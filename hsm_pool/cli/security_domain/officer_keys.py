@@ -12,6 +12,7 @@ import click
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from hsm_pool.cli.common.exit_codes import USAGE, Failure, fail
+from hsm_pool.cli.common.home_paths import expand_home
 from hsm_pool.cli.common.input_files import errors_for_file, read_bounded, read_undecoded_text
 from hsm_pool.cli.common.prompts import has_terminal
 from hsm_pool.cli.common.terminal import escape
@@ -73,11 +74,12 @@ def _parse_password_files(
     passwords = PasswordFiles(arguments)
     for argument in arguments:
         key_file = None
-        file = argument
+        file = expand_home(argument)
         key, separator, rest = argument.partition("=")
-        if separator and os.access(key, os.F_OK) and not os.access(argument, os.F_OK):
+        key = expand_home(key)
+        if separator and os.access(key, os.F_OK) and not os.access(file, os.F_OK):
             key_file = Path(key).resolve()
-            file = rest
+            file = expand_home(rest)
         if key_file in passwords.files:
             raise click.BadParameter("a key must have only one password file; give KEY=FILE for each key")
         if file != "-" and not os.access(file, os.R_OK):

@@ -252,7 +252,7 @@ def ip_rules(*values):
     ],
 )
 def test_settings_that_azure_rejects_are_findings(hsm, body):
-    valid = {"sku": {"name": "standard_b1v2"}, **ip_rules(*(f"198.51.100.{number}" for number in range(10)))}
+    valid = {"sku": {"name": "standard_b5v2"}, **ip_rules(*(f"198.51.100.{number}" for number in range(10)))}
     hsm.cloud.enforce("hsm-resource")
     before = hsm.cloud.call("PATCH", FIRST, valid).result()
     assert hsm.cloud.code("PATCH", FIRST, body) == "BadRequest"

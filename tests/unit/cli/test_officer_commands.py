@@ -309,3 +309,14 @@ def test_an_attempt_of_another_pool_is_distinguished_from_an_ended_one(
     )
     assert message in ended.stderr
     assert not any(partition.calls for partition in servers.partitions), "no partition was called"
+
+
+@pytest.mark.parametrize("value", ["encrypted.key=~/password", "~/encrypted.key=password", "~/password"])
+def test_a_password_file_can_be_in_the_home_directory(
+    workspace: Workspace, monkeypatch: pytest.MonkeyPatch, value: str
+) -> None:
+    monkeypatch.setenv("HOME", str(Path.cwd()))
+    Path("password").write_text("passphrase")
+    options = ("--officer-key", "encrypted.key", "--password-file", value, "--output", "submission")
+    ended = workspace.share("--security-domain", "domain-1", *options)
+    assert ended.exit_code == 0, ended.stderr

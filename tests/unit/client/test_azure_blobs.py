@@ -16,7 +16,7 @@ pytest.importorskip("azure.storage.blob", reason="installed with the product")
 
 from azure.core.credentials import AzureSasCredential
 
-from hsm_pool.client.azure_blobs import BlobFolder
+from hsm_pool.client.azure_blobs import BlobFolder, parse_url
 from hsm_pool.errors import InvalidField, KeyExists
 
 pytestmark = pytest.mark.slow
@@ -146,3 +146,9 @@ def test_a_redirect_is_not_followed() -> None:
         finally:
             server.shutdown()
     assert paths == ["/one/two/manifest.json"]
+
+
+def test_a_sas_in_the_url_is_explained_but_not_shown() -> None:
+    with pytest.raises(InvalidField, match="SAS in token") as raised:
+        parse_url("https://127.0.0.1:10000/account/hsm?sig=hunter2")
+    assert "hunter2" not in str(raised.value)

@@ -37,7 +37,18 @@ SCHEMA: Final = Schema(
         regions=Schema("name", "isPrimary", "provisioningState"),
     ),
 )
-SKUS: Final = ("Standard_B1", "Standard_B1v2", "Custom_B32", "Custom_B6", "Custom_C42", "Custom_C10")
+SKUS: Final = (
+    "Standard_B1",
+    "Standard_B1v2",
+    "Standard_B5v2",
+    "Standard_B10v2",
+    "Standard_B15v2",
+    "Standard_B20v2",
+    "Custom_B32",
+    "Custom_B6",
+    "Custom_C42",
+    "Custom_C10",
+)
 """The names in the management API's specification, and in the recorded tests of azure-cli."""
 _DEFAULT_NETWORK_RULES: Final[Mapping[str, Any]] = {
     "bypass": "AzureServices",
