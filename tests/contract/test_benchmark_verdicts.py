@@ -11,7 +11,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from benchmarks import failover
+from benchmarks import burst, failover
 from benchmarks.key_creation import Sample
 from tests.in_process.pool import InProcessPool
 
@@ -84,3 +84,33 @@ def test_overload_fails_on_a_lost_write_or_without_writes(
         result = {"overload": {"writes": {"lost": lost}}}
         monkeypatch.setitem(run.PARTS, "overload", MagicMock(return_value=result))
         assert run.main(["overload", "--json"]) == lost
+
+
+@pytest.mark.parametrize(
+    ("case", "figures", "code"),
+    [
+        ("all", {"seconds": 1.24}, 0),
+        ("all", {"seconds": 1.26}, 1),
+        ("all", {"ok": 99}, 1),
+        ("half", {"ok": 40}, 0),
+        ("half", {"ok": 39}, 1),
+        ("half", {"next_call": 0.3}, 1),
+        ("kill", {}, 0),
+        ("kill", {"ok": 99}, 1),
+        ("pause", {"versions": 101}, 1),
+    ],
+)
+def test_burst_fails_if_a_case_misses_its_target(monkeypatch, case, figures, code):
+    def send(_pool, _client, run):
+        chosen = {} if run.is_loop else figures
+        run.outcomes = ["ok"] * chosen.get("ok", 100)
+        run.seconds = chosen.get("seconds", 1.0)
+        run.next_call_seconds = chosen.get("next_call", 0.01)
+        return run
+
+    for name in ("BenchmarkPool", "PoolUnderTest", "temporary_data_directory"):
+        monkeypatch.setattr(burst, name, MagicMock())
+    monkeypatch.setattr(burst, "_send", send)
+    monkeypatch.setattr(burst, "_stored_versions", lambda *_: figures.get("versions", 100))
+    monkeypatch.setattr(sys, "argv", ["burst", "--sizes=100", f"--cases={case}"])
+    assert burst.main() == code

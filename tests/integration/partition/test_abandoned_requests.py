@@ -31,7 +31,7 @@ def pool(make_api_pool, officers):
 def over_grpc(pool, name):
     with pool.client() as client:
         request = calls.create_key(name, key_type="oct", size_bits=256).request
-        rpc = client._stub(stubs.key_service, 0).CreateKey.future(request, timeout=120)
+        rpc = client._stub(stubs.key_service, 0).CreateKey.future(request, timeout=3600)
         yield
         rpc.cancel()
 
@@ -64,8 +64,8 @@ def test_a_request_that_a_fault_delays_is_dropped(pool, create_key):
 
 @pytest.mark.parametrize("create_key", [over_grpc, over_rest])
 def test_a_queued_request_leaves_the_queue(pool, create_key, monkeypatch):
-    monkeypatch.setattr(limits, "QUEUE_SECONDS_MAX", 120)
-    monkeypatch.setattr(limits, "MUTATION_SECONDS_MAX", 120)
+    monkeypatch.setattr(limits, "QUEUE_SECONDS_MAX", 3600)
+    monkeypatch.setattr(limits, "MUTATION_SECONDS_MAX", 3600)
     queues = pool.servers[0].services.queues
     with ExitStack() as slots:
         for number in range(limits.MUTATIONS_RUNNING_MAX):
