@@ -13,11 +13,6 @@ from typing import Any, TypeVar
 F = TypeVar("F", bound=Callable[..., Any])
 
 ARGUMENTS = {
-    "client": "The name of the client certificate to use.",
-    "options": "The keyword arguments of ``Pool``.",
-    "partition": "The index of the partition.",
-    "path": "The pool's data directory or connection file.",
-    "requests": "The batches to send.",
     "page_size": "The number of results to fetch per request; 0 selects the maximum.",
     "request_id": "The idempotency key, a UUID. By default, the client generates one.",
     "tags": "The version's tags, which replace any existing ones.",

@@ -77,7 +77,7 @@ class BaseMethods:
         """Send a prepared call, and return its result.
 
         Args:
-            call: A call that a module such as :mod:`hsm_pool.client.backup_calls` has built.
+            call: The result of a call builder. The builders are internal, and can change in any release.
             partition: The index of the partition, or None for any partition.
         """
         if partition is None:

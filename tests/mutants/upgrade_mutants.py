@@ -36,7 +36,7 @@ MUTANTS: tuple[Mutant, ...] = (
         "upgrade",
         "hsm_pool/client/methods.py",
         "def purge_deleted_key(self, name: str, request_id: str | None = None) -> None:",
-        "def purge_deleted_key(self, name: str) -> None:",
+        "def purge_deleted_key(self, name: str) -> None:\n        request_id = None",
         ("tests/upgrade/test_surface.py::test_the_documented_python_api_is_backward_compatible[961ec03]",),
     ),
 )

@@ -917,7 +917,7 @@ CLIENT_CALLS: dict[str, tuple[Callable[[Pool], object], type[MHSMError]]] = {
     "empty batch": (lambda c: c.sign_batch("keys/ec", "ES256", []), errors.InvalidField),
     "key": (lambda c: c.get_key("keys/nothing"), errors.KeyNotFound),
     "soft-deleted": (lambda c: c.get_key("keys/deleted"), errors.KeySoftDeleted),
-    "name": (lambda c: c.get_key("nonsense"), errors.InvalidField),
+    "name": (lambda c: c.get_key("non/sense"), errors.InvalidField),
     "payload": (lambda c: c.encrypt("keys/oct", "A256GCM", bytes(70_000)), errors.PayloadTooLarge),
     "unwrap": (lambda c: c.unwrap_key("keys/oct", "A256KW", bytes(40)), errors.DecryptionFailed),
     "random": (lambda c: c.random_bytes(129), errors.InvalidField),

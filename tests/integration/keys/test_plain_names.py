@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
 
 import pytest
 
 from hsm_pool.client import backups, calls
+from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.locations import open_location
 from hsm_pool.errors import InvalidField
+from mhsm.crypto.v1 import crypto_pb2
 from tests.upgrade.call_forms import sample
 
 BUILDERS = [
@@ -37,6 +40,21 @@ def test_a_key_is_used_and_restored_by_its_plain_name(api_pool, tmp_path):
         pool.delete_key("plain")
         pool.purge_deleted_key("plain")
         assert backups.restore_key(administrator, location, "plain", lambda *_: None).name == key.name
+
+
+def test_a_stream_accepts_a_plain_name_and_leaves_the_request_unchanged(api_pool):
+    sign = crypto_pb2.SignRequest(name="streamed", algorithm="ES256", digests=[bytes(32)])
+    request = crypto_pb2.StreamOperationsRequest(sign=sign)
+
+    async def with_asyncio():
+        async with AsyncPool(api_pool.connection) as pool:
+            return [response async for response in pool.stream([request])]
+
+    with api_pool.client() as pool:
+        key = pool.create_key("streamed", key_type="EC", curve="P-256")
+        responses = [*pool.stream([request]), *asyncio.run(with_asyncio())]
+    assert [response.sign.name for response in responses] == [key.name] * 2
+    assert request.sign.name == "streamed"
 
 
 @pytest.mark.parametrize("name", ["", "my key", "/keys/k", "secrets/k", "k\n"])
