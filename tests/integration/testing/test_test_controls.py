@@ -597,8 +597,12 @@ def test_a_filter_that_older_firmware_would_ignore_is_rejected(administrator, mo
     monkeypatch.setattr(peers.Peers, "record_level", lambda _: 10)
     with pytest.raises(VersionsDiffer, match="a partition runs"):
         administrator.add_fault(status=500, **field)
-    as_older_firmware_reads_it = testing_calls.add_fault(status=500)
-    monkeypatch.setattr(testing_calls, "add_fault", lambda **_: as_older_firmware_reads_it)
+    send = administrator._run
+
+    def send_as_older_firmware_reads_it(call):
+        return send(testing_calls.add_fault(status=500) if call.method == "AddFault" else call)
+
+    monkeypatch.setattr(administrator, "_run", send_as_older_firmware_reads_it)
     with pytest.raises(VersionsDiffer, match="the pool does not support"):
         administrator.add_fault(status=500, **field)
     assert administrator.list_faults() == []
