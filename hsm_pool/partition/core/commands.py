@@ -447,8 +447,8 @@ class Seeded:
     only_these: bool = False
     """Whether the assignments in ``grants`` replace those saved for the principal earlier, or are added."""
     drop: bool = False
-    version_id: str = ""
-    """For an object: the version to copy, or "" for the newest."""
+    version_ids: tuple[str, ...] = ()
+    """For an object: the versions to copy, where "" is the newest."""
 
 
 @dataclass(frozen=True, slots=True)

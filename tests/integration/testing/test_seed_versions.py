@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives.keywrap import aes_key_wrap
 
 from hsm_pool import seed
 from hsm_pool.client import calls, testing_calls
-from hsm_pool.errors import InvalidField, RegionState
+from hsm_pool.errors import InvalidField, LimitExceeded, RegionState
 from hsm_pool.partition.api.grpc import convert
 from tests.in_process.regions import InProcessRegions
 from tests.integration.testing.seeding import changed, write_files
@@ -183,6 +183,25 @@ def assert_versions(pool, vault, *numbers):
         assert [item.name[-32:] for item in found] == [f"{number:032}" for number in numbers]
     for number in numbers:
         assert int(pool.get_secret(f"vaults/{vault}/secrets/s/versions/{number:032}").value) == number
+
+
+def test_a_reset_restores_every_listed_version(testing):
+    numbers = range(10, 0, -1)
+    seed.apply(testing, listed_seed("restored", *numbers))
+    with testing.client() as pool:
+        pool.set_secret("vaults/restored/secrets/s", "newer")
+        pool.delete_certificate("vaults/restored/certificates/c")
+        pool.purge_deleted_certificate("vaults/restored/certificates/c")
+        reset(testing)
+        assert_versions(pool, "restored", *numbers)
+
+
+def test_the_baseline_rejects_more_versions_than_a_reset_can_restore(testing):
+    seed.apply(testing, {"vaults": {"large": {}}})
+    with testing.client() as pool, testing.client("administrator") as administrator:
+        names = [pool.set_secret("vaults/large/secrets/s", "x" * 25_000).name for _ in range(22)]
+        with pytest.raises(LimitExceeded, match="list fewer"):
+            administrator.call(testing_calls.set_baseline([], names, [], replace=False))
 
 
 def test_a_list_creates_its_versions_in_order_and_can_be_extended(testing):

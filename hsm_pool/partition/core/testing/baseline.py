@@ -28,6 +28,7 @@ from hsm_pool.partition.core.model import (
     baseline_name,
     principal_name,
     role_definition_name,
+    stored_bytes,
     vault_name,
 )
 from hsm_pool.partition.core.objects import events, lifecycle, vaults
@@ -76,9 +77,12 @@ def plan(
     custom = [
         role.role_definition_id for role in azure_roles.custom(state) if role.role_definition_id in used
     ]
+    version_ids: dict[RecordName, list[str]] = {}
+    for object_id, version_id in versions:
+        version_ids.setdefault(object_part(object_id), []).append(version_id)
     wanted = [
         *(Seeded(vault_name(name)) for name in vault_names),
-        *(Seeded(object_part(object_id), version_id=version_id) for object_id, version_id in versions),
+        *(Seeded(part, version_ids=tuple(listed)) for part, listed in version_ids.items()),
         *(Seeded(role_definition_name(role)) for role in dict.fromkeys((*custom, *role_definition_ids))),
         *(
             Seeded(principal_name(principal_id), grants=frozenset(granted), only_these=replace_all)
@@ -148,7 +152,7 @@ def changes_for(view: View, item: Seeded) -> Changes:
     records: tuple[Restorable, ...]
     if kind == OBJECT:
         object_id = ObjectId.parse(identifier)
-        records = _one_version(view, object_id, item.version_id)
+        records = _versions(view, object_id, item.version_ids)
         if object_id.vault:
             # An earlier seed may have used the name for a kind that cannot exist together with this one.
             for other in (object_id.kind.owner, *object_id.kind.parts):
@@ -174,21 +178,25 @@ def assignments_in(records: Iterable[Record | None]) -> tuple[RoleAssignment, ..
     return tuple(assignment for record in found for assignment in record.assignments)
 
 
-def _one_version(view: View, object_id: ObjectId, version_id: str) -> tuple[Restorable, ...]:
-    """Return an object's record and one version, by default the newest. Omitting the others saves space."""
+def _versions(view: View, object_id: ObjectId, version_ids: Iterable[str]) -> tuple[Restorable, ...]:
+    """Return an object's record and the given versions. Omitting the others saves space."""
     vaults.retention_of(view, object_id.vault)  # raises an error if the vault is deleted
     key = lifecycle.active_object(view, object_id)
     lifecycle.refuse_managed(view, key.object_id)
-    version = lifecycle.version_of(view, key, version_id)
-    if (
-        key.certificate
-        and key.certificate.pending
-        and key.certificate.pending.version_id != version.version_id
-    ):
+    found = (lifecycle.version_of(view, key, version_id) for version_id in version_ids)
+    versions = {version.version_id: version for version in found}
+    if key.certificate and key.certificate.pending and key.certificate.pending.version_id not in versions:
         key = replace(key, certificate=replace(key.certificate, pending=None))
+    oldest_first = tuple(sorted(versions, key=key.stored_version_ids.index))
     linked = certificates.linked_records(view, key)
-    objects = (replace(record, version_ids=(version.version_id,)) for record in (key, *linked))
-    return (*objects, version, *certificates.linked_versions(view, version))
+    records: list[Restorable] = [replace(record, version_ids=oldest_first) for record in (key, *linked)]
+    for version in versions.values():
+        records += (version, *certificates.linked_versions(view, version))
+    # A reset restores an object in one transaction, which also needs room for the commit's own records.
+    too_many = len(records) > limits.OPERATIONS_PER_TRANSACTION_MAX // 2
+    if too_many or sum(map(stored_bytes, records)) > limits.TRANSACTION_BYTES_MAX // 2:
+        raise LimitExceeded(f"the versions of {object_id} are too large to save for resets: list fewer")
+    return tuple(records)
 
 
 def _assignments(

@@ -500,8 +500,8 @@ class SetBaselineRequest(_message.Message):
 
     @_builtins.property
     def objects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Each is keys/NAME or vaults/VAULT/KIND/NAME. Only one version is copied: the newest, unless the name ends
-        in /versions/ID.
+        """Each is keys/NAME or vaults/VAULT/KIND/NAME. It selects the newest version, unless it ends in
+        /versions/ID. To copy several versions of an object, name them all in one request.
         """
 
     @_builtins.property
