@@ -110,8 +110,8 @@ class CallQueue:
         Under sustained overload, every call reaches the head of the queue just before its deadline. If those
         calls were sent, all would time out.
         """
-        # The mean is added because a partition queues a call for at most half of its remaining time.
-        needed = self._duration.late_seconds + self._duration.mean
+        # The mean is doubled because a partition queues a call for at most half of its remaining time.
+        needed = max(self._duration.late_seconds, 2 * self._duration.mean)
         # A few slow calls must not cause the rejection of calls that have hardly waited.
         return ticket.deadline - now > min(needed, now - ticket.arrived_at)
 
