@@ -39,6 +39,7 @@ __all__ = [
 
 MANIFEST = "manifest.json"
 STARTED = "started.json"
+UNREADABLE = "unreadable.txt"
 _POLL_SECONDS = 0.1
 _SUBDIRECTORIES_SEARCHED_MAX = 50
 _BACKUPS_NAMED_MAX = 3
@@ -124,6 +125,8 @@ def take(pool: Pool, location: Location, progress: Progress, partition: int | No
         written += len(content)
         progress("parts written", index + 1, parts)
     finished = _call_on_snapshot(pool, backup_calls.finish_backup(backup_id), partition)
+    if finished.unreadable_count and UNREADABLE not in existing:
+        location.write(UNREADABLE, "".join(f"{name}\n" for name in finished.unreadable_versions).encode())
     location.write(MANIFEST, finished.manifest)
     return TakenBackup(
         backup_id=backup_id,

@@ -72,7 +72,8 @@ def create(output: str, partition: int | None, common: CommonOptions) -> None:
             fail(text, f"mhsm backup create --output {quote(output)}", INTERRUPTED)
         lost_access.save_names(pool.connection, location)
     if backup.warning:
-        echo(f"warning: {backup.warning}; keep your earlier backups", err=True)
+        echo(f"warning: {backup.warning}", err=True)
+        echo("keep your earlier backups; during a patch, another --partition may read them", err=True)
     common.report(
         {
             "output": output,
@@ -98,14 +99,27 @@ def check(location: str, common: CommonOptions) -> None:
         manifest = backups.manifest_of(source)
         counts = pool.call(backup_calls.check_restore(manifest))
         backups.verify_parts(source, manifest, progress)
+    has_unreadable = _warn_if_unreadable(source)
     # A drill ends here, so suggest the command that destroys nothing.
     command = "restore-key NAME" if counts.keys_replaced else "restore"
     common.report(
-        {"keys": counts.keys, "keys_replaced": counts.keys_replaced, **_manifest_summary(manifest)},
+        {
+            "keys": counts.keys,
+            "keys_replaced": counts.keys_replaced,
+            "has_unreadable_versions": has_unreadable,
+            **_manifest_summary(manifest),
+        },
         text=f"{format_count(counts.keys, 'object')} can be restored; "
         f"a full restore destroys the {counts.keys_replaced} here",
         next_steps=f"mhsm backup {command} --from {quote(location)}",
     )
+
+
+def _warn_if_unreadable(source: Location) -> bool:
+    found = backups.UNREADABLE in source.names()
+    if found:
+        echo(f"warning: the backup lacks the material of the versions in its {backups.UNREADABLE}", err=True)
+    return found
 
 
 @backup_group.command("restore")
@@ -125,6 +139,7 @@ def restore(location: str, yes: bool, common: CommonOptions) -> None:
     with common.connect() as pool:
         manifest = backups.manifest_of(source)
         counts = pool.call(backup_calls.check_restore(manifest))
+        _warn_if_unreadable(source)
         source_pool_id = _manifest_summary(manifest)["source_pool_id"]
         lmk_hint = ""
         if pool.connection.payment:

@@ -24,6 +24,8 @@ from hsm_pool.partition.core.objects.ids import ObjectId
 from hsm_pool.partition.crypto.key_generation import KeyGenerator
 from hsm_pool.partition.crypto.loaded_keys import LoadedKey, LoadedKeyCache
 from hsm_pool.partition.deadline import Deadline
+from hsm_pool.partition.firmware.running import running
+from hsm_pool.partition.firmware.slots import INSTALLED
 from hsm_pool.partition.runtime.azure_policy import PolicyUpdates
 from hsm_pool.partition.runtime.jobs.housekeeping import Housekeeper, ReportFirmware
 from hsm_pool.partition.runtime.jobs.scheduled_work import DueWork
@@ -80,6 +82,7 @@ class Serving:
             on_removed=self._evict,
             on_header=on_header,
             on_loaded=on_loaded,
+            retains_sealed=running().version != INSTALLED,  # it costs memory, so only after a patch
         )
         confirmations = Confirmations(self.replica, state, on_faulty_write)
         self._follower = Follower(

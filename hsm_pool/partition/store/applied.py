@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import NamedTuple, Protocol
 
 from hsm_pool.partition.core.model import POOL, PoolRecord, Record, RecordName
+from hsm_pool.partition.core.persistent import ShardedMap
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store import chain, loading
 from hsm_pool.partition.store.lazy_records import open_covered, unreadable_record
@@ -69,11 +70,19 @@ class Decoded(NamedTuple):
 class AppliedState:
     """The caller of each method must hold the replica's lock."""
 
-    def __init__(self, keys: PoolKeys, log: MutationLog, on_removed: Callable[[RecordName], None]) -> None:
+    def __init__(
+        self,
+        keys: PoolKeys,
+        log: MutationLog,
+        on_removed: Callable[[RecordName], None],
+        *,
+        retains_sealed: bool,
+    ) -> None:
         self._log = log
         self._on_removed = on_removed
         genesis = chain.Head(0, chain.genesis_digest(keys.pool_id), b"")
-        self.snapshot = Snapshot(genesis, State(), keys, chain.TableDigest())
+        self._no_sealed = ShardedMap[str, bytes]() if retains_sealed else None
+        self.snapshot = Snapshot(genesis, State(), keys, chain.TableDigest(), self._no_sealed)
         """It is replaced as a whole, so readers need no lock."""
         self.revision = 0
         self._names: dict[bytes, RecordName] = {}
@@ -90,7 +99,13 @@ class AppliedState:
                 self._on_removed(name)
         for sequence, records in loading.audit_records(keys, values, loaded.head, self._log.sequence):
             self._log.append_mutations(sequence, records)
-        self.snapshot = Snapshot(loaded.head, loaded.state, keys.at_epoch(loaded.head.epoch), loaded.table)
+        self.snapshot = Snapshot(
+            loaded.head,
+            loaded.state,
+            keys.at_epoch(loaded.head.epoch),
+            loaded.table,
+            _retain(self._no_sealed, values),
+        )
         self.revision = revision
         self._names = loaded.names
         self._recent = loaded.recent
@@ -116,7 +131,11 @@ class AppliedState:
         changes.update(decoded.records)
         self._log.append_mutations(head.sequence, decoded.audit)
         self.snapshot = Snapshot(
-            head, snapshot.state.apply(changes), snapshot.keys.at_epoch(head.epoch), decoded.table
+            head,
+            snapshot.state.apply(changes),
+            snapshot.keys.at_epoch(head.epoch),
+            decoded.table,
+            _retain(snapshot.sealed, values),
         )
         self._names.update(decoded.names)
         for name, changed in changes.items():
@@ -139,6 +158,16 @@ class AppliedState:
             if name:
                 names.append(name)
         return names
+
+
+def _retain(
+    sealed: ShardedMap[str, bytes] | None, values: Mapping[str, bytes | None]
+) -> ShardedMap[str, bytes] | None:
+    if sealed is None:
+        return None
+    return sealed.updated(
+        {key: value for key, value in values.items() if key.startswith(chain.RECORD_PREFIX)}
+    )
 
 
 def decode_transaction(snapshot: Snapshot, values: Mapping[str, bytes | None]) -> Decoded:

@@ -67,6 +67,8 @@ def open_as_record(
         record = codec.decode(record_type, body)
     except ValueError as error:
         raise Tampered(str(error)) from None
+    except Exception as error:  # noqa: BLE001 - a faulty decoder can raise anything
+        raise Tampered(f"decoding a record raised {type(error).__name__}") from None
     name = name_of(record)
     if keys.opaque_id(name) != opaque_id:
         raise Tampered("a record is stored under another record's id")

@@ -16,10 +16,11 @@ from hsm_pool.errors import WriteNotVerified
 from hsm_pool.partition.core.model import ObjectVersion
 from hsm_pool.partition.core.objects import unreadable
 from hsm_pool.partition.core.state import Changes
-from hsm_pool.partition.store import chain
+from hsm_pool.partition.store import chain, codec
 from hsm_pool.partition.store.applied import decode_transaction
-from hsm_pool.partition.store.sealing import open_version
+from hsm_pool.partition.store.sealing import open_record, open_version
 from hsm_pool.partition.store.snapshot import Snapshot
+from mhsm.record.v1 import record_pb2
 
 _log = structlog.get_logger()
 
@@ -68,9 +69,26 @@ def _find_difference(
     if set(decoded.deleted) != deleted or set(transaction.deletes) != set(map(chain.record_key, deleted)):
         return "a deletion"
     for opaque_id, name in decoded.names.items():
+        if snapshot.sealed and snapshot.state.get(name) and _is_misread(snapshot, opaque_id):
+            return f"the previous value of a record of type {name[0]}"
         record = decoded.records[name]
         # An update keeps the stored material, for which this partition's code is not responsible.
         is_new = not snapshot.table.get(opaque_id)
         if is_new and isinstance(record, ObjectVersion) and not unreadable.is_placeholder(record):
             open_version(snapshot.keys, record)
     return ""
+
+
+def _is_misread(snapshot: Snapshot, opaque_id: bytes) -> bool:
+    """Return whether a stored record changes if it is decoded and encoded.
+
+    An update starts from the decoded record, so it would store the decoder's mistake on every partition.
+    """
+    assert snapshot.sealed is not None
+    value = snapshot.sealed.get(chain.record_key(opaque_id))
+    assert value is not None
+    record_type, _, body = open_record(snapshot.keys, opaque_id, value)
+    stored = record_pb2.Record.FromString(body)
+    stored.DiscardUnknownFields()  # of a newer release, whose record levels allow their loss
+    _, encoded = codec.encode(codec.decode(record_type, body))
+    return record_pb2.Record.FromString(encoded) != stored

@@ -71,6 +71,7 @@ class Replica:
         on_removed: Receives the name of each deleted record, with the lock held.
         on_header: Receives each new pool header.
         on_loaded: Receives the pool-wide settings after a full load, before its data is served.
+        retains_sealed: Whether snapshots also hold the stored bytes, so that updates are checked against them.
     """
 
     def __init__(
@@ -84,6 +85,7 @@ class Replica:
         on_removed: Callable[[RecordName], None],
         on_header: Callable[[bytes], None],
         on_loaded: Callable[[PoolRecord], None],
+        retains_sealed: bool = False,
     ) -> None:
         self.index = index
         self._incarnation = incarnation
@@ -94,7 +96,7 @@ class Replica:
         self._on_loaded = on_loaded
         self._cache: dict[Hashable, ReadResult[Any]] = {}
         self._monitor = Monitor()
-        self._applied = AppliedState(keys, mutation_log, on_removed)
+        self._applied = AppliedState(keys, mutation_log, on_removed, retains_sealed=retains_sealed)
         self.unreadable = UnreadableVersions(self._applied)
         self.idleness = Idleness(self._monitor, self.renewal_due)
         self.clock = PoolClock(self._monitor, index, self._applied, self.idleness, wall_time_ms)

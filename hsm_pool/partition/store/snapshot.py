@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from hsm_pool.partition.core.persistent import ShardedMap
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store.chain import Head, TableDigest
 from hsm_pool.partition.store.sealing import PoolKeys
@@ -22,3 +23,5 @@ class Snapshot:
     keys: PoolKeys
     table: TableDigest
     """The digests of the stored records, from which the next transaction is built."""
+    sealed: ShardedMap[str, bytes] | None = None
+    """The stored records by etcd key, for the read-back of an update; None unless the replica retains them."""

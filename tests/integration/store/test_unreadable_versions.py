@@ -130,6 +130,7 @@ def test_a_backup_names_the_version_and_restores_everything_else(
     named = versions[1].removeprefix("keys/").replace("/versions", "")
     assert json.loads(created.stdout)["unreadable_versions"] == [named]
     assert named in created.stderr
+    assert "unreadable.txt" in mhsm("backup", "check", "--from", str(tmp_path / "backup"), *at).stderr
     assert count(hsm) == 1
     administrator.reset()
     backups.restore(administrator, open_location(str(tmp_path / "backup")), lambda *_: None)

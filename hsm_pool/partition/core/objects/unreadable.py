@@ -66,7 +66,7 @@ def version_or_error(view: View, object_id: ObjectId, version_id: str) -> Object
 def error(version: ObjectVersion) -> VersionUnreadable:
     return VersionUnreadable(
         f"version {version.version_id} of {version.object_id.label} cannot be read, probably because of "
-        "faulty firmware: create a new version, or delete and purge the object and restore it from a backup",
+        "faulty firmware: roll back or fix any recent patch before you replace the object (mhsm help backup)",
         object=str(version.object_id),
         version=version.version_id,
     )

@@ -16,7 +16,15 @@ from hsm_pool.partition.store.renewals import Renewals
 from hsm_pool.partition.store.state_file import StateDirectory
 from tests.support.core_commands import oid
 from tests.support.states import new_replica
-from tests.unit.partition.store.store_history import POOL_ID, StoreHistory, header_of, pool_of
+from tests.unit.partition.store.store_history import (
+    POOL_ID,
+    StoreHistory,
+    header_of,
+    loaded,
+    pool_of,
+    revision_of,
+    version,
+)
 
 OLD = ObjectRecord(oid("old"), ("a" * 32,))
 SECRET = oid("contoso/secrets/password")
@@ -98,3 +106,26 @@ def test_a_renewal_with_an_invalid_mac_is_not_sent(snapshot, tmp_path, monkeypat
         monkeypatch.setattr(Renewals, "build", lambda *_: renewal)
         assert confirmations.next_renewal() is None
     assert len(faults) == 1
+
+
+@pytest.mark.parametrize("source", ["load", "watch"])
+def test_an_update_does_not_store_what_a_faulty_decoder_returned(snapshot, monkeypatch, source):
+    history = StoreHistory(snapshot.keys, snapshot.keys)
+    name = name_of(version(0))
+    history.commit({POOL: pool_of(1), name: version(0)}, header_of(1))
+
+    def update():
+        replica = loaded(history, retains_sealed=True)
+        if source == "watch":
+            replica = new_replica(history.new, 0, 1, retains_sealed=True)
+            replica.apply(revision_of(history.transactions[0].puts))
+        changed = replace(replica.snapshot.state.get(name), tags={"a": "b"})
+        return read_back.build_verified(replica.snapshot, 0, {name: changed}, [b"audit"])
+
+    assert update()
+    real = codec._decode_sealed
+    monkeypatch.setattr(
+        codec, "_decode_sealed", lambda stored: replace(real(stored), ciphertext=stored.ciphertext[:9])
+    )
+    with pytest.raises(WriteNotVerified, match="previous value"):
+        update()

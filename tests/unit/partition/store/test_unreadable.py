@@ -97,3 +97,9 @@ def test_bytes_that_the_chain_does_not_cover_are_tampering(history, record, read
     with pytest.raises(Tampered) as caught:
         read(history)
     assert "firmware" not in str(caught.value)
+
+
+@pytest.mark.parametrize("read", [StoreHistory.replica, loaded])
+def test_any_exception_of_the_decoder_affects_only_the_versions(history, monkeypatch, read):
+    monkeypatch.setattr(codec, "decode_version", lambda _: [].pop())
+    assert read(history).unreadable.count() == 2
