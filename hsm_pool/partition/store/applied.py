@@ -68,7 +68,7 @@ class Decoded(NamedTuple):
 
 
 class AppliedState:
-    """The caller of each method must hold the replica's lock."""
+    """The caller of each method except :meth:`decode` must hold the replica's lock."""
 
     def __init__(
         self,
@@ -87,6 +87,8 @@ class AppliedState:
         self.revision = 0
         self._names: dict[bytes, RecordName] = {}
         self._recent: OrderedDict[int, bytes] = OrderedDict()
+        self._last: tuple[Snapshot, Mapping[str, bytes | None], Decoded] | None = None
+        """The arguments and result of the latest :meth:`decode`."""
 
     def add_keys(self, keys: PoolKeys) -> None:
         self.snapshot = replace(self.snapshot, keys=self.snapshot.keys.merged(keys))
@@ -116,10 +118,19 @@ class AppliedState:
     def transaction_at(self, sequence: int) -> bytes | None:
         return self._recent.get(sequence)
 
+    def decode(self, snapshot: Snapshot, values: Mapping[str, bytes | None]) -> Decoded:
+        """Call :func:`decode_transaction` with a cache, so that a writer decodes its transaction once."""
+        last = self._last
+        if last is None or last[0] is not snapshot or last[1] != values:
+            last = (snapshot, values, decode_transaction(snapshot, values))
+            self._last = last
+        return last[2]
+
     def apply(self, values: Mapping[str, bytes | None]) -> Transaction:
         """Verify and apply the etcd values that one transaction wrote."""
         snapshot = self.snapshot
-        decoded = decode_transaction(snapshot, values)
+        decoded = self.decode(snapshot, values)
+        self._last = None  # the old snapshot may hold purged records
         head = decoded.head
         overwritten = self._names_of(decoded.unreadable)
         if any(name[0] != "version" for name in overwritten):

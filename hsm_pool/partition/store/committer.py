@@ -331,7 +331,9 @@ class Committer:
             submission.operation.record(head.sequence + 1, len(accepted)) for submission, _ in accepted
         ]
         try:
-            transaction = read_back.build_verified(snapshot, replica.index, changes, records, header)
+            transaction = read_back.build_verified(
+                snapshot, replica.index, changes, records, header, replica.decode
+            )
         except WriteNotVerified as error:
             self._on_faulty_write(error.message)
             for submission, _ in accepted:

@@ -7,7 +7,7 @@ finds those with samples of the released formats.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import structlog
 
@@ -17,7 +17,7 @@ from hsm_pool.partition.core.model import ObjectVersion
 from hsm_pool.partition.core.objects import unreadable
 from hsm_pool.partition.core.state import Changes
 from hsm_pool.partition.store import chain, codec
-from hsm_pool.partition.store.applied import decode_transaction
+from hsm_pool.partition.store.applied import Decoded, decode_transaction
 from hsm_pool.partition.store.sealing import open_record, open_version
 from hsm_pool.partition.store.snapshot import Snapshot
 from mhsm.record.v1 import record_pb2
@@ -26,7 +26,12 @@ _log = structlog.get_logger()
 
 
 def build_verified(
-    snapshot: Snapshot, index: int, changes: Changes, audit: Sequence[bytes], header: bytes = b""
+    snapshot: Snapshot,
+    index: int,
+    changes: Changes,
+    audit: Sequence[bytes],
+    header: bytes = b"",
+    decode: Callable[[Snapshot, Mapping[str, bytes | None]], Decoded] = decode_transaction,
 ) -> chain.Transaction:
     """Return partition ``index``'s transaction to follow ``snapshot``. See ``chain.build_transaction``.
 
@@ -38,7 +43,8 @@ def build_verified(
         transaction = chain.build_transaction(
             snapshot.keys, index, snapshot.head, snapshot.table, changes, audit, header
         )
-        difference = _find_difference(snapshot, transaction, changes, audit)
+        decoded = decode(snapshot, {**transaction.puts, **dict.fromkeys(transaction.deletes)})
+        difference = _find_difference(snapshot, transaction, decoded, changes, audit)
     except Exception as error:  # noqa: BLE001 - faulty code can raise anything
         _log.error("a transaction cannot be encoded or decoded", **logs.error_fields(error))
         difference = "a transaction"
@@ -48,10 +54,13 @@ def build_verified(
 
 
 def _find_difference(
-    snapshot: Snapshot, transaction: chain.Transaction, changes: Changes, audit: Sequence[bytes]
+    snapshot: Snapshot,
+    transaction: chain.Transaction,
+    decoded: Decoded,
+    changes: Changes,
+    audit: Sequence[bytes],
 ) -> str:
     """Return the first part of the transaction that differs from what was intended, or "" if none does."""
-    decoded = decode_transaction(snapshot, {**transaction.puts, **dict.fromkeys(transaction.deletes)})
     if (decoded.head.sequence, decoded.entry.transaction_id) != (
         transaction.sequence,
         transaction.transaction_id,

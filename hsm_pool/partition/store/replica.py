@@ -71,7 +71,7 @@ class Replica:
         on_removed: Receives the name of each deleted record, with the lock held.
         on_header: Receives each new pool header.
         on_loaded: Receives the pool-wide settings after a full load, before its data is served.
-        retains_sealed: Whether snapshots also hold the stored bytes, so that updates are checked against them.
+        retains_sealed: Whether snapshots also hold the stored bytes, against which updates are checked.
     """
 
     def __init__(
@@ -97,6 +97,7 @@ class Replica:
         self._cache: dict[Hashable, ReadResult[Any]] = {}
         self._monitor = Monitor()
         self._applied = AppliedState(keys, mutation_log, on_removed, retains_sealed=retains_sealed)
+        self.decode = self._applied.decode
         self.unreadable = UnreadableVersions(self._applied)
         self.idleness = Idleness(self._monitor, self.renewal_due)
         self.clock = PoolClock(self._monitor, index, self._applied, self.idleness, wall_time_ms)

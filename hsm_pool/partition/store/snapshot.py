@@ -24,4 +24,4 @@ class Snapshot:
     table: TableDigest
     """The digests of the stored records, from which the next transaction is built."""
     sealed: ShardedMap[str, bytes] | None = None
-    """The stored records by etcd key, for the read-back of an update; None unless the replica retains them."""
+    """The stored records by etcd key, for the read-back of an update; None if they are not retained."""
