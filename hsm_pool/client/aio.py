@@ -29,6 +29,22 @@ __all__ = ["AsyncPool"]
 
 T = TypeVar("T")
 
+_polling_processes: set[int] = set()
+"""The IDs of the processes (this one or its ancestors) that had a grpc.aio thread at their last fork."""
+
+
+def _record_polling_thread() -> None:
+    # All grpc.aio channels share one thread. A child inherits its state but not the thread, so even a new
+    # channel hangs or aborts the process. gRPC has no public way to ask whether the thread is running.
+    if any("_poll_wrapper" in thread.name for thread in threading.enumerate()):
+        _polling_processes.add(os.getpid())
+    else:
+        _polling_processes.discard(os.getpid())
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(before=_record_polling_thread)
+
 
 class AsyncPool(AsyncMethods):
     """An asyncio client that fails over between partitions.
@@ -98,6 +114,9 @@ class AsyncPool(AsyncMethods):
             await stream.close()
         for channel in self._channels:
             await channel.close()
+        # grpc.aio stops its thread only when the last channel is freed. Until then, a fork is unsafe.
+        self._channels.clear()
+        self._stubs.clear()
 
     async def __aenter__(self) -> Self:
         return self
@@ -139,6 +158,11 @@ class AsyncPool(AsyncMethods):
             raise PoolClosed
         loop = asyncio.get_running_loop()
         if self._loop is None:
+            if _polling_processes - {os.getpid()}:
+                raise RuntimeError(
+                    "an AsyncPool cannot be used in a process that was forked while grpc.aio was in use; "
+                    "fork before the first call of any AsyncPool, or use the start method 'spawn'"
+                )
             self._loop = loop
             self._process_id = os.getpid()
             self._channels = [open_channel() for open_channel in self._channel_openers]

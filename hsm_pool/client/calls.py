@@ -434,14 +434,17 @@ class VersionedBytes(bytes):
     """A signature or wrapped key, with the name of the key version that can verify or unwrap it."""
 
     key_name: str
-    """The name of the key version, keys/NAME/VERSION, like Azure's ``kid``. It includes the version even if
-    the request did not specify one.
+    """The name of the key version, keys/NAME/versions/VERSION, like Azure's ``kid``. It includes the version
+    even if the request did not specify one.
     """
 
     def __new__(cls, value: bytes, key_name: str) -> Self:
         result = super().__new__(cls, value)
         result.key_name = key_name
         return result
+
+    def __reduce__(self) -> tuple[type[Self], tuple[bytes, str]]:
+        return type(self), (bytes(self), self.key_name)
 
 
 Made = VersionedBytes

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import dataclasses
+import pickle
 import subprocess
 import sys
 import threading
@@ -15,6 +17,7 @@ from azure.core.credentials import AccessToken
 
 from hsm_pool.client import token_cache
 from hsm_pool.client.aio import AsyncPool
+from hsm_pool.client.calls import VersionedBytes
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.token_cache import TokenCache
 from hsm_pool.errors import Unauthenticated
@@ -50,6 +53,13 @@ in_child(lambda: asyncio.run(client.random_bytes(4)))
 asyncio.run(client.random_bytes(4))
 in_child(lambda: asyncio.run(client.random_bytes(4)))
 """
+NEW_CLIENT_FORKS = """
+client = aio.AsyncPool.connect(sys.argv[1])
+with asyncio.Runner() as runner:
+    for step in (client.random_bytes(4), client.close()):
+        runner.run(step)
+        in_child(lambda: asyncio.run(aio.AsyncPool.connect(sys.argv[1]).random_bytes(4)))
+"""
 
 
 @pytest.mark.slow
@@ -58,15 +68,29 @@ in_child(lambda: asyncio.run(client.random_bytes(4)))
     [
         (SYNC_FORKS, "4\n4\na Pool must have no calls in progress"),
         (ASYNC_FORKS, "4\nan AsyncPool must be used only in the process"),
+        (
+            NEW_CLIENT_FORKS,
+            (
+                "an AsyncPool cannot be used in a process that was forked while grpc.aio was in use; "
+                "fork before the first call of any AsyncPool, or use the start method 'spawn'\n4\n"
+            ),
+        ),
     ],
-    ids=["sync", "asyncio"],
+    ids=["sync", "asyncio", "new-client"],
 )
-def test_an_inherited_client_works_or_names_the_rule(servers, forks, expected):
+def test_a_client_in_a_forked_child_works_or_names_the_rule(servers, forks, expected):
     servers.write_connection_file()
     command = [sys.executable, "-c", PROGRAM + forks, str(servers.directory)]
     result = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert result.returncode == 0, result.stderr
     assert result.stdout.startswith(expected)
+
+
+def test_a_signature_can_be_pickled_and_copied():
+    signature = VersionedBytes(b"signature", "keys/signer/versions/1")
+    for result in (pickle.loads(pickle.dumps(signature)), copy.deepcopy(signature)):  # noqa: S301
+        assert result == signature
+        assert result.key_name == signature.key_name
 
 
 def test_the_first_call_binds_a_client_to_its_loop(servers):
