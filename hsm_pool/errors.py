@@ -144,6 +144,10 @@ class MHSMError(Exception):
         self.message = message
         self.metadata = metadata
 
+    def __reduce__(self) -> tuple[object, ...]:
+        """Unpickle without the constructor, whose arguments differ between subclasses."""
+        return Exception.__new__, (type(self), *self.args), self.__dict__
+
 
 class RequestError(MHSMError):
     """The request is invalid, so a retry cannot succeed."""

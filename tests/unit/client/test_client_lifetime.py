@@ -18,9 +18,10 @@ from azure.core.credentials import AccessToken
 from hsm_pool.client import token_cache
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.calls import VersionedBytes
+from hsm_pool.client.errors import PoolClosed
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.token_cache import TokenCache
-from hsm_pool.errors import Unauthenticated
+from hsm_pool.errors import InvalidField, Unauthenticated
 from tests.support.running_pool import CHANNEL_OPTIONS, until
 
 PROGRAM = f"""
@@ -91,6 +92,12 @@ def test_a_signature_can_be_pickled_and_copied():
     for result in (pickle.loads(pickle.dumps(signature)), copy.deepcopy(signature)):  # noqa: S301
         assert result == signature
         assert result.key_name == signature.key_name
+
+
+@pytest.mark.parametrize("error", [PoolClosed(), InvalidField("why", field="name")])
+def test_an_error_can_be_pickled(error):
+    result = pickle.loads(pickle.dumps(error))  # noqa: S301
+    assert (type(result), str(result), vars(result)) == (type(error), str(error), vars(error))
 
 
 def test_the_first_call_binds_a_client_to_its_loop(servers):
