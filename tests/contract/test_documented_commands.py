@@ -41,6 +41,7 @@ OF_OTHERS = {
     "--quota-backend-bytes",
     "--publish",
     "--ca-certificate",
+    *("--sizes", "--cases", "--clients", "--operations"),
 }
 """Options of scripts/test, scripts/benchmark, pytest, etcd, Docker and wget."""
 _OPTION = re.compile(r"--[a-z][a-z0-9-]*")
