@@ -55,12 +55,13 @@ _FAILURES: Final = {
     "OLDER": "it is older than the running version, and the other two partitions do not both run it",
     "SELF_TEST": "the image failed its self-test; {node}/firmware/self-test.txt lists the failures",
     "CRASHED": "the image crashed or hung; see {node}/logs/partition.1.log",
-    "READ_BACK": "the firmware encoded a write incorrectly, and the write was rejected",
+    "READ_BACK": "the firmware could not read back a write, and the write was rejected",
     "FAULTY": "the image has failed a self-test or read-back on this node",
     "CHANGED": "the installed code has changed since the pool started",
     "TIMED_OUT": "its self-test or start did not finish in time; the machine may be too slow",
+    "UNREADABLE": "the firmware cannot read a stored record",
 }
-_FAULTS: Final = frozenset({"SELF_TEST", "READ_BACK", "CHANGED", "TIMED_OUT"})
+_FAULTS: Final = frozenset({"SELF_TEST", "READ_BACK", "CHANGED", "TIMED_OUT", "UNREADABLE"})
 """The failures for which a partition quarantines itself."""
 
 INCARNATIONS_PER_ADMISSION: Final = 2**20
@@ -120,7 +121,8 @@ def plan(snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
 
 def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: int) -> Decision:
     views = {view.index: view for view in snapshot.partitions}
-    for index in goal.partitions:
+    # A partition can fail during the patch, and no other can be drained until it serves again.
+    for index in sorted(goal.partitions, key=lambda each: not _awaits_fix(views[each], goal)):
         view = views[index]
         if goal.changes_firmware and view.state_name == State.QUARANTINED:
             return _next_while_quarantined(goal, snapshot, view, work, now_ms)
@@ -146,6 +148,16 @@ def _plan_roll_out(goal: RollOut, snapshot: PoolSnapshot, work: Work, now_ms: in
             return _check_faults(goal, snapshot) or _next_while_serving(goal, snapshot, view, work, now_ms)
         return _check_faults(goal, snapshot) or _wait_for_obstacle(snapshot, view, work, now_ms)
     return _check_faults(goal, snapshot) or Done()
+
+
+def _awaits_fix(view: PartitionView, goal: RollOut) -> bool:
+    if not goal.changes_firmware or view.state_name != State.QUARANTINED or is_updated(view, goal):
+        return False
+    return view.status is not None and view.status.firmware_failure is not None
+
+
+def has_unreadable_record(view: PartitionView) -> bool:
+    return view.responding and view.status is not None and view.status.firmware_failure == "UNREADABLE"
 
 
 def firmware_fault(view: PartitionView) -> str:
@@ -194,6 +206,10 @@ def _next_while_quarantined(
     if is_updated(view, goal):
         name = firmware_name(goal.version)
         return Halt(firmware_fault(view) or f"partition {view.index} is quarantined with {name}")
+    if has_unreadable_record(view) and not goal.rollback:
+        # Repeat even a successful activation: one from before the quarantine did not restart the partition.
+        verb = Verb.ACTIVATE if _has_succeeded(Verb.STAGE, view.index, work) else Verb.STAGE
+        return _check_faults(goal, snapshot) or _attempt(verb, view, work, now_ms, goal.version)
     canary = canary_rollback(snapshot)
     is_canary = canary is not None and view.index in canary.partitions
     if not is_canary and not (view.status and view.status.firmware_failure):

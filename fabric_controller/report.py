@@ -20,6 +20,7 @@ from fabric_controller.planner import (
     firmware_fault,
     firmware_name,
     has_rolled_back,
+    has_unreadable_record,
     is_admitted,
     is_finished,
     plan,
@@ -27,6 +28,7 @@ from fabric_controller.planner import (
 from fabric_controller.work import Goal, Replacement, RollOut, Work
 
 _FIX: Final = ["fix the code, release it and patch to the new version", "mhsm firmware release"]
+_RECOVER: Final = ["if the patch does not help, recover the pool from a backup", "mhsm help recovery"]
 _RESTART: Final = ["restore or fix the installed code, and restart the pool", "mhsm down", "mhsm up"]
 _EXTEND: Final = ["on a slow machine, extend the time limits", "mhsm down", "mhsm up --start-timeout 600"]
 _REMEDIES: Final = {
@@ -197,6 +199,8 @@ def _fault_hints(snapshot: PoolSnapshot, view: PartitionView) -> list[str]:
                 f"if the rollback fails, use mhsm-fabric replace {view.index}",
             ]
         return []
+    if has_unreadable_record(view):
+        return [fault, *(rollback or [*_FIX, *_RECOVER])]
     if view.status.firmware_failure == "TIMED_OUT":
         return [fault, *_EXTEND]
     if not view.status.firmware_version:

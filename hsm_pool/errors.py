@@ -559,7 +559,7 @@ class StoreUnavailable(AvailabilityError):
 
 
 class WriteNotVerified(AvailabilityError):
-    """The partition encoded a write incorrectly, so nothing was stored. Another partition may succeed."""
+    """The partition could not read back a write, so nothing was stored. Another partition may succeed."""
 
     reason = "WRITE_NOT_VERIFIED"
 

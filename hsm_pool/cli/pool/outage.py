@@ -7,10 +7,13 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.cli.pool.start_failures import RECOVER
+from hsm_pool.partition.firmware.failures import PATCH_REMEDY, is_unreadable_record
 
 REASON: Final = "NO_PARTITION_CAN_SERVE"
 """The ``error.reason`` of ``mhsm up --json``."""
 LAST_RESORT: Final = f"if the pool does not return to service, {RECOVER}"
+_PATCH: Final = f"the firmware may be unable to read valid data: {PATCH_REMEDY}"
+_ROLLBACK: Final = "return the patched partition to the firmware of the others\nmhsm fabric rollback"
 _EXPECTED_STATES: Final = frozenset({"PROVISIONED", "LOCKED", "STOPPED"})
 """The pool waits for its officers, or is a region that was stopped on purpose."""
 
@@ -38,7 +41,7 @@ def find(rows: list[dict[str, Any]], directory: Path) -> Outage | None:
         return None
     message = "no partition can serve"
     permanent = 2 * sum(row["store_disk_lost"] for row in rows) > len(rows)
-    if states == {"QUARANTINED"} and not any(map(has_firmware_fault, rows)):
+    if states == {"QUARANTINED"} and all(map(has_bad_data, rows)):
         message += ": all are quarantined, which neither a restart nor a replacement repairs"
         permanent = True
     patch = latest_patch(directory)
@@ -48,6 +51,54 @@ def find(rows: list[dict[str, Any]], directory: Path) -> Outage | None:
 def has_firmware_fault(row: dict[str, Any]) -> bool:
     """Return whether a partition reports a fault of its code. The reason then includes the remedy."""
     return bool(row["reason"].startswith("firmware: "))
+
+
+def has_bad_data(row: dict[str, Any]) -> bool:
+    """Return whether a partition is quarantined for a reason that other firmware cannot remove."""
+    if row["state"] != "QUARANTINED":
+        return False
+    return not has_firmware_fault(row) and not is_unreadable_record(row["reason"])
+
+
+def unreadable_record_steps(rows: list[dict[str, Any]], directory: Path) -> list[str]:
+    """Return the remedy for the partitions that an unreadable record has stopped, if there are any."""
+    stopped = [row["index"] for row in rows if is_unreadable_record(row["reason"])]
+    if not stopped:
+        return []
+    if stopped == [_canary(rows, _active_versions(directory))]:
+        return [_ROLLBACK]
+    return [_PATCH]
+
+
+def unreadable_version_steps(rows: list[dict[str, Any]], directory: Path) -> list[str]:
+    """Return the remedy if partitions with different firmware disagree on which versions are readable."""
+    counts = {row["unreadable_versions"] for row in rows if row["state"] == "SERVING"}
+    versions = _active_versions(directory)
+    if len(counts) < 2 or len(set(versions.values())) < 2:
+        return []
+    if _canary(rows, versions) is None:
+        return [_PATCH]
+    return [_ROLLBACK]
+
+
+def _canary(rows: list[dict[str, Any]], versions: dict[int, int]) -> int | None:
+    """Return the partition that can be rolled back, because both others serve the same older version."""
+    if len(versions) < len(rows):
+        return None
+    *others, newest = sorted(rows, key=lambda row: versions[row["index"]])
+    index: int = newest["index"]
+    older = {versions[row["index"]] for row in others}
+    if len(older) == 1 and versions[index] not in older and all(row["state"] == "SERVING" for row in others):
+        return index
+    return None
+
+
+def _active_versions(directory: Path) -> dict[int, int]:
+    if not _was_patched(directory):
+        return {}
+    from hsm_pool.node.provisioning import pool_firmware
+
+    return pool_firmware.active_versions(directory)
 
 
 def with_patch(message: str, patch: str) -> str:

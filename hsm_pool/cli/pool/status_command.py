@@ -74,6 +74,7 @@ A working controller rewrites the file after each round of polling, which takes 
 _EXPIRY_WARNING = timedelta(days=180)
 """How long before the certificates expire a warning is shown."""
 _STORE_FULL = "the store is nearly full: writes that add data are rejected; delete and purge keys"
+_BACK_UP = "back up the pool while one partition still serves\nmhsm backup create --output DIRECTORY"
 COLUMNS = (
     ("partition", "index"),
     ("state", "state"),
@@ -153,12 +154,19 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
         for line in region_commands.status_lines(regions):
             echo(line)
         region_steps = region_commands.next_steps(regions)
-        steps = list(next_steps(rows, ceremonies))
+        steps = [*next_steps(rows, ceremonies), *_firmware_steps(connection, rows)]
         if code and not (steps or region_steps or restore):
             steps = [_fallback_steps(rows)]
         for step in (region_steps, *_report_outage(connection, rows, steps)):
             print_next_steps(with_pool_options(step))
     context.exit(code)
+
+
+def _firmware_steps(connection: Connection, rows: list[dict[str, Any]]) -> list[str]:
+    steps = outage.unreadable_record_steps(rows, Path(connection.data_directory))
+    if steps and len(_serving(rows)) == 1:
+        steps += [_BACK_UP, outage.LAST_RESORT]
+    return steps
 
 
 def _report_outage(connection: Connection, rows: list[dict[str, Any]], steps: list[str]) -> list[str]:
@@ -179,10 +187,7 @@ def _fallback_steps(rows: list[dict[str, Any]]) -> str:
     """Return the steps for a pool with fewer than two serving partitions, if no command repairs it."""
     if sum(row["state"] == "QUARANTINED" for row in rows) < _OTHERS_MIN or not _serving(rows):
         return "to see whether the pool recovers by itself:\nmhsm status --watch\nmhsm help trouble"
-    return (
-        "a replacement needs two serving partitions, so back up the pool while one still serves\n"
-        f"mhsm backup create --output DIRECTORY\n{start_failures.RECOVER}"
-    )
+    return f"a replacement needs two serving partitions, so {_BACK_UP}\n{start_failures.RECOVER}"
 
 
 def _serving(rows: list[dict[str, Any]]) -> list[int]:
@@ -292,7 +297,7 @@ def _show(
     directory = Path(connection.data_directory)
     for line in outage.firmware_problems(directory):
         echo(line)
-    _show_unreadable_versions(rows)
+    _show_unreadable_versions(rows, directory)
     damaged_files.show(directory, damage.find_in_all_pools(directory))
     if connection.disabled_hardening:
         echo(f"disabled hardening: {', '.join(connection.disabled_hardening)}")
@@ -322,7 +327,7 @@ def _show(
         echo(f"partition {index}: ceremony in progress: {ceremony_progress.progress(ceremony)}")
 
 
-def _show_unreadable_versions(rows: list[dict[str, Any]]) -> None:
+def _show_unreadable_versions(rows: list[dict[str, Any]], directory: Path) -> None:
     reporting = [row for row in rows if row["unreadable_versions"]]
     if not reporting:
         return
@@ -332,7 +337,9 @@ def _show_unreadable_versions(rows: list[dict[str, Any]]) -> None:
         f"{where}{count} of a key, secret or certificate, probably because of faulty firmware; "
         "a full backup names them"
     )
-    print_next_steps(with_pool_options("mhsm backup create --output DIRECTORY\nmhsm help backup"))
+    steps = outage.unreadable_version_steps(rows, directory)
+    steps += ["mhsm backup create --output DIRECTORY", "mhsm help backup"]
+    print_next_steps(with_pool_options("\n".join(steps)))
 
 
 def _strict_rules(rows: list[dict[str, Any]]) -> list[str]:
@@ -531,8 +538,7 @@ def repair_commands(rows: list[dict[str, Any]]) -> Iterator[str]:
     serving = set(_serving(rows))
     for row in rows:
         lost = row["state"] == "LOCKED" and row["cause"] == Cause.DISK_IS_EMPTY.name
-        has_bad_data = row["state"] == "QUARANTINED" and not outage.has_firmware_fault(row)
-        needed = row["half_replaced"] or lost or has_bad_data or row["store_disk_lost"]
+        needed = row["half_replaced"] or lost or outage.has_bad_data(row) or row["store_disk_lost"]
         if needed and _can_replace(rows, row):
             if row["index"] in serving:  # it serves through the other store members
                 yield f"mhsm-fabric drain {row['index']}"

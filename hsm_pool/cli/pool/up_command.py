@@ -183,7 +183,8 @@ def _report_outage(
         return
     steps = [found.next_steps]
     if not found.permanent:
-        steps = [*status_command.next_steps(rows, {}), "mhsm status", *steps]
+        remedy = outage.unreadable_record_steps(rows, directory) or ["mhsm status"]
+        steps = [*status_command.next_steps(rows, {}), *remedy, *steps]
     failure = Failure(found.message, "\n".join(steps), UNREACHABLE, reason=outage.REASON)
     failure.details = tuple(f"partition {row['index']}: {row['reason']}" for row in rows if row["reason"])
     if start.attached and not found.permanent:  # an error would stop the pool, which a repair needs

@@ -69,7 +69,10 @@ def report_started(
     )
     from_outside = f"HTTPS_PROXY=http://{cloud.second_address or 'THIS-HOST'}:{cloud.proxy_port}"
     grpc_endpoint = f"{cloud.second_address or cloud_settings.LOOPBACK}:{cloud.grpc_port}"
-    _warn_about_other_firmware(directory)
+    if "QUARANTINED" in names:  # it needs a repair rather than an upgrade
+        next_steps = "\n".join([*_quarantine_steps(directory), next_steps])
+    else:
+        _warn_about_other_firmware(directory)
     _warn_about_issuer_directories(directory)
     report(
         {
@@ -104,6 +107,16 @@ def report_started(
         ],
         next_steps=next_steps,
     )
+
+
+def _quarantine_steps(directory: Path) -> list[str]:
+    from hsm_pool.cli.pool import outage, status_command  # slow, and rarely needed
+    from hsm_pool.client.pool import Pool
+
+    connection = load_connection(directory)
+    with Pool(connection, connection.observer) as pool:
+        rows = status_command.read_status_rows(pool, connection)
+    return outage.unreadable_record_steps(rows, directory)
 
 
 def _warn_about_other_firmware(directory: Path) -> None:

@@ -101,6 +101,15 @@ def sources_for_extension(primary: Path) -> dict[Path, Path]:
     return sources
 
 
+def active_versions(directory: Path) -> dict[int, int]:
+    """Map the index of each node on this machine to the version that it has selected."""
+    versions = {}
+    for node in _nodes(directory):
+        with suppress(FirmwareRefused, OSError):  # the node reports its damaged files
+            versions[int(node.name)] = Slots(node / locations.DIRECTORY).active().version
+    return versions
+
+
 def latest_patch(directory: Path) -> str:
     """Describe the newest image that a node on this machine runs or has rolled back, or return ""."""
     found = []

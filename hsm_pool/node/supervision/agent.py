@@ -162,7 +162,7 @@ def run(
                 child.rotate_log_if_full()
                 if child.reap():
                     changed = True
-                    _log_exit(child, version if child is partition else None)
+                    _note_exit(settings, child, version if child is partition else None)
                     # The child may have exited because another process holds the lock, so check the lock.
                     # Read the incarnation first, so that the notice cannot name a newer process.
                     last = incarnation(settings)
@@ -206,7 +206,9 @@ def _kill_if_hung(settings: NodeSettings, partition: Child, version: int) -> Non
         Slots(node_directory(settings)).give_up(Failure.TIMED_OUT)
 
 
-def _log_exit(child: Child, version: int | None) -> None:
+def _note_exit(settings: NodeSettings, child: Child, version: int | None) -> None:
+    if version is not None and version != active_version(settings):
+        child.failures = 0  # it exited for a patch or a rollback
     firmware = {} if version is None else {"firmware_version": version}
     _log.warning("exited", name=child.name, exit_code=child.exit_code, **firmware)
 

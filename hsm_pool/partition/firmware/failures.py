@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from enum import Enum
 
 from hsm_pool.errors import FirmwareRefused
@@ -23,6 +24,7 @@ class Failure(Enum):
     FAULTY = 10
     CHANGED = 11
     TIMED_OUT = 12
+    UNREADABLE = 13
 
     def error(self, message: str) -> FirmwareRefused:
         return FirmwareRefused(message, failure=self.name)
@@ -41,6 +43,18 @@ class Failure(Enum):
 
 PATCH_REMEDY = "fix the code, and run mhsm firmware release and mhsm fabric patch"
 RESTART_REMEDY = "restore or fix the installed code, and run mhsm down and mhsm up"
+_UNREADABLE_RECORD = re.compile(
+    r"a record of transaction \d+ cannot be read although it matches the hash chain, so the "
+    r"firmware that wrote it or this partition's firmware is faulty"
+)
+
+
+def is_unreadable_record(reason: str) -> bool:
+    """Return whether a quarantine's reason is an authentic record that the code cannot decode.
+
+    The whole reason must match, because the reason for a tampering quarantine may quote the store.
+    """
+    return _UNREADABLE_RECORD.fullmatch(reason) is not None
 
 
 def describe(fault: Failure, version: int, index: int, *, is_withdrawn: bool) -> str:
@@ -52,7 +66,7 @@ def describe(fault: Failure, version: int, index: int, *, is_withdrawn: bool) ->
         remedy = PATCH_REMEDY
     match fault:
         case Failure.READ_BACK:
-            problem = "encoded a write incorrectly, and the write was rejected"
+            problem = "could not read back a write, and the write was rejected"
             if is_withdrawn:
                 remedy = f"run mhsm fabric rollback, or {remedy}"
         case Failure.CHANGED:

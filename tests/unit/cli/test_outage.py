@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import re
 from contextlib import closing
 
 import pytest
 from click.testing import CliRunner
 
-from hsm_pool.cli.pool import status_command
+from hsm_pool.cli.pool import outage, status_command
 from hsm_pool.cli.pool.start_readiness import Readiness
 from hsm_pool.client.pool import Pool
+from hsm_pool.partition.store.lazy_records import unreadable_record
 from mhsm.pool.v1 import pool_pb2
 
 
@@ -24,6 +26,7 @@ LOADING = reporting("SERVING")
 LOCKED = reporting("LOCKED")
 QUARANTINED = reporting("QUARANTINED", state_reason="a record does not decrypt")
 FAULTY = reporting("QUARANTINED", state_reason="firmware: a write failed; run the remedy")
+STOPPED = reporting("QUARANTINED", state_reason=str(unreadable_record(5)))
 
 
 @pytest.fixture
@@ -85,3 +88,22 @@ def test_a_start_waits_until_it_is_known_whether_the_pool_serves(
     with closing(Readiness()) as readiness:
         progress = readiness.check(connection, first_only=False)
     assert (progress.states is not None, progress.serves) == (is_ready, serves)
+
+
+@pytest.mark.parametrize(
+    ("responses", "versions", "advice"),
+    [
+        ([SERVING, SERVING, STOPPED], [0, 0, 1], ["fabric rollback"]),
+        ([SERVING, SERVING, STOPPED], [2, 2, 1], ["fabric patch"]),
+        ([SERVING, STOPPED, STOPPED], [0, 1, 1], ["fabric patch", "backup create", "help recovery"]),
+        ([STOPPED] * 3, [1, 1, 1], ["fabric patch", "help recovery"]),
+        ([SERVING, SERVING, UNREADABLE], [0, 0, 1], ["fabric rollback", "backup create"]),
+        ([SERVING, UNREADABLE, UNREADABLE], [0, 1, 1], ["fabric patch", "backup create"]),
+        ([UNREADABLE] * 3, [0, 0, 1], ["backup create"]),
+    ],
+)
+def test_other_firmware_is_the_first_remedy_for_a_decoder_bug(
+    status, monkeypatch, responses, versions, advice
+):
+    monkeypatch.setattr(outage, "_active_versions", lambda _: dict(enumerate(versions)))
+    assert re.findall(r"mhsm[ -](fabric \w+|backup create|help recovery)", status(responses).output) == advice

@@ -28,6 +28,7 @@ OLD = Status(State.SERVING, True, 1, 3, incarnation=1)
 NEW = replace(OLD, incarnation=2, firmware_version=7)
 FAULTY = replace(NEW, firmware_failure="READ_BACK")
 WITHDRAWN = replace(FAULTY, state=State.QUARANTINED, fresh=False)
+STOPPED = replace(OLD, state=State.QUARANTINED, fresh=False, firmware_failure="UNREADABLE")
 UNCONFIRMED = replace(NEW, firmware_confirmed=False)
 PATCH = RollOut((0, 1, 2), dict.fromkeys(range(3), 1), 7)
 
@@ -114,12 +115,12 @@ def test_a_failed_read_back_halts_the_patch_at_once_with_a_remedy(statuses, reme
     snapshot = pool(*statuses)
     halt = plan(snapshot, Work(goal=PATCH), 0)
     assert isinstance(halt, Halt)
-    assert "version 7: the firmware encoded a write incorrectly" in halt.reason
+    assert "version 7: the firmware could not read back a write" in halt.reason
     for work in (Work(), Work(goal=PATCH, halted=halt.reason)):
         assert suggestions(snapshot, work)[-1] == remedy
 
 
-@pytest.mark.parametrize("failure", ["READ_BACK", None])
+@pytest.mark.parametrize("failure", ["READ_BACK", "UNREADABLE", None])
 def test_a_quarantined_canary_is_rolled_back_without_a_drain(failure):
     snapshot = pool(OLD, replace(WITHDRAWN, firmware_failure=failure), OLD)
     steps = (Act(Verb.STAGE, 1, 0), Act(Verb.ACTIVATE, 1, 0))
@@ -137,3 +138,30 @@ def test_other_causes_are_not_blamed_on_the_code(failure, hint):
     hints = " ".join(suggestions(snapshot, Work(goal=PATCH, halted="x")))
     assert hint in hints
     assert "fix the code" not in hints
+
+
+@pytest.mark.parametrize(
+    "statuses", [(OLD, STOPPED, STOPPED), (UNCONFIRMED, OLD, STOPPED), (STOPPED, STOPPED, STOPPED)]
+)
+def test_partitions_that_cannot_read_a_record_are_patched_first(statuses):
+    stopped = [index for index, status in enumerate(statuses) if status is STOPPED]
+    first = tuple(Act(verb, index, 7) for index in stopped for verb in (Verb.STAGE, Verb.ACTIVATE))
+    steps, end = forecast(pool(*statuses), PATCH, frozenset())
+    assert (steps[: len(first)], end) == (first, Done())
+    commands = [line for line in suggestions(pool(*statuses), Work()) if line.startswith("mhsm")]
+    assert commands == ["mhsm firmware release", "mhsm help recovery"]
+
+
+@pytest.mark.parametrize("incarnation", [1, 2], ids=["same process", "pool restarted"])
+def test_an_activation_that_did_not_end_the_quarantine_is_repeated(incarnation):
+    snapshot = pool(replace(STOPPED, incarnation=incarnation), OLD, OLD)
+    work = Work(goal=PATCH, attempts=(Attempt(1, Verb.STAGE, 0, 0, OK), Attempt(2, Verb.ACTIVATE, 0, 0, OK)))
+    assert isinstance(plan(snapshot, work, 0), Wait)
+    assert plan(snapshot, work, 2000) == Act(Verb.ACTIVATE, 0, 7)
+
+
+def test_an_image_that_cannot_read_the_record_either_is_not_spread():
+    snapshot = pool(replace(STOPPED, firmware_version=7), STOPPED, STOPPED)
+    assert plan(snapshot, Work(goal=PATCH), 0) == Halt(
+        "partition 0 is out of service with version 7: the firmware cannot read a stored record"
+    )

@@ -27,7 +27,7 @@ from hsm_pool.partition.core.commands import (
     ResumePartition,
 )
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.firmware.failures import Failure
+from hsm_pool.partition.firmware.failures import Failure, is_unreadable_record
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime.admissions import admit
 from hsm_pool.partition.runtime.command_counter import CommandCounter
@@ -91,10 +91,14 @@ class Commands:
     def view(self) -> ControllerView:
         partition, serving = self._partition, self._partition.holding_keys()
         failure = partition.firmware.failure
-        if partition.faults.fault and time.monotonic() >= self._rejected_until:
-            failure = partition.faults.fault
+        status = partition.status
+        if time.monotonic() >= self._rejected_until:
+            if is_unreadable_record(status.detail):
+                failure = Failure.UNREADABLE
+            elif partition.faults.fault:
+                failure = partition.faults.fault
         known = (
-            partition.state,
+            status.state,
             partition.state_directory.incarnation,
             running().version,
             partition.firmware.confirmed,
@@ -171,7 +175,7 @@ class Commands:
         """Download and verify a firmware image."""
         call.record.firmware_version = version
         firmware = self._partition.firmware
-        with self._firmware_command("StageFirmware", stamp) as serving:
+        with self._firmware_command("StageFirmware", stamp, version) as serving:
             floor = firmware.floor
             if serving:
                 floor = serving.replica.snapshot.state.pool().security_version_floor
@@ -188,7 +192,7 @@ class Commands:
         """
         call.record.firmware_version = version
         firmware = self._partition.firmware
-        with self._firmware_command("ActivateFirmware", stamp) as serving:
+        with self._firmware_command("ActivateFirmware", stamp, version) as serving:
             security_version = firmware.security_version_of(version)
             if serving:
                 _commit(serving, ActivateFirmware(self._index, security_version), call)
@@ -201,13 +205,20 @@ class Commands:
                 return self._end_process()
             return self._partition.state
 
+    def _may_end_quarantine(self, version: int) -> bool:
+        status = self._partition.status
+        if status.state is not PartitionState.QUARANTINED:
+            return False
+        if is_unreadable_record(status.detail) and version > running().version:
+            return True  # do not ask the peers, which the same record may have stopped
+        return self._partition.faults.is_suspect()
+
     @contextmanager
-    def _firmware_command(self, verb: str, stamp: Stamp) -> Iterator[Serving | None]:
+    def _firmware_command(self, verb: str, stamp: Stamp, version: int) -> Iterator[Serving | None]:
         """Like :meth:`_accepted`, but yield None in a quarantine that other firmware may end."""
         partition = self._partition
         with self._exclusive(verb, stamp) as serving:
-            is_quarantined = partition.state is PartitionState.QUARANTINED
-            if serving is None and not (is_quarantined and partition.faults.is_suspect()):
+            if serving is None and not self._may_end_quarantine(version):
                 raise partition.refusal()
             self._rejected_until = 0.0
             try:

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from hsm_pool.common import settings
-from hsm_pool.errors import FirmwareRefused, PartitionQuarantined
+from hsm_pool.errors import FirmwareRefused, FirmwareUnavailable, PartitionQuarantined
 from hsm_pool.node.provisioning import pool_firmware
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.partition import start_checks
@@ -25,6 +25,7 @@ from hsm_pool.partition.runtime import partition as partition_module
 from hsm_pool.partition.runtime.healing import PeerSilent
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.services.admin import controller
+from hsm_pool.partition.store.lazy_records import unreadable_record
 from tests.unit.partition.firmware.publisher import Publisher
 
 WRONG = "ES256: wrong"
@@ -160,6 +161,25 @@ def test_a_quarantine_gives_the_controller_no_other_choice(node, peers, floor, v
     with pytest.raises(error):
         node.command(version)
     assert node.slots.active().version == 2
+
+
+@pytest.mark.parametrize("peers", [[], [1], [2, 2]], ids=str)
+def test_an_unreadable_record_allows_only_a_newer_image(node, peers):
+    node.patch(2)
+    node.peers = peers
+    node.partition.quarantine(str(unreadable_record(5)))
+    assert controller.Commands(node.partition, Mock()).view().firmware_failure is Failure.UNREADABLE
+    for version in (0, 1, 2):
+        with pytest.raises((PartitionQuarantined, FirmwareUnavailable)):
+            node.command(version)
+    node.command(3)
+    assert node.slots.active().version == 3
+
+
+def test_tampering_cannot_pose_as_an_unreadable_record(node):
+    node.partition.quarantine(f"unknown key: {unreadable_record(5)}")
+    with pytest.raises(PartitionQuarantined):
+        node.command(1)
 
 
 def test_an_image_is_tried_again_after_a_timeout_but_not_after_a_wrong_result(node):

@@ -97,13 +97,15 @@ class _FirmwareFailureEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Firmw
     FIRMWARE_FAILURE_CRASHED: _FirmwareFailure.ValueType  # 8
     """The image exited three times before it was confirmed, and was rolled back. Release 1.3 includes hangs."""
     FIRMWARE_FAILURE_READ_BACK: _FirmwareFailure.ValueType  # 9
-    """The running code encoded a write incorrectly. Nothing was stored."""
+    """The running code could not read back its own write. Nothing was stored."""
     FIRMWARE_FAILURE_FAULTY: _FirmwareFailure.ValueType  # 10
     """The image was rejected or rolled back, because it has failed a self-test or read-back on this node before."""
     FIRMWARE_FAILURE_CHANGED: _FirmwareFailure.ValueType  # 11
     """The installed code has changed since the pool started, so the partition cannot return to it."""
     FIRMWARE_FAILURE_TIMED_OUT: _FirmwareFailure.ValueType  # 12
     """The self-test or the start exceeded its time limit. The code may be correct."""
+    FIRMWARE_FAILURE_UNREADABLE: _FirmwareFailure.ValueType  # 13
+    """The running code cannot decode an authentic record. The partition is quarantined, and accepts a newer image."""
 
 class FirmwareFailure(_FirmwareFailure, metaclass=_FirmwareFailureEnumTypeWrapper):
     """Why a partition rejected or rolled back a firmware version."""
@@ -127,13 +129,15 @@ FIRMWARE_FAILURE_SELF_TEST: FirmwareFailure.ValueType  # 7
 FIRMWARE_FAILURE_CRASHED: FirmwareFailure.ValueType  # 8
 """The image exited three times before it was confirmed, and was rolled back. Release 1.3 includes hangs."""
 FIRMWARE_FAILURE_READ_BACK: FirmwareFailure.ValueType  # 9
-"""The running code encoded a write incorrectly. Nothing was stored."""
+"""The running code could not read back its own write. Nothing was stored."""
 FIRMWARE_FAILURE_FAULTY: FirmwareFailure.ValueType  # 10
 """The image was rejected or rolled back, because it has failed a self-test or read-back on this node before."""
 FIRMWARE_FAILURE_CHANGED: FirmwareFailure.ValueType  # 11
 """The installed code has changed since the pool started, so the partition cannot return to it."""
 FIRMWARE_FAILURE_TIMED_OUT: FirmwareFailure.ValueType  # 12
 """The self-test or the start exceeded its time limit. The code may be correct."""
+FIRMWARE_FAILURE_UNREADABLE: FirmwareFailure.ValueType  # 13
+"""The running code cannot decode an authentic record. The partition is quarantined, and accepts a newer image."""
 Global___FirmwareFailure: _TypeAlias = FirmwareFailure  # noqa: Y015
 
 @_typing.final

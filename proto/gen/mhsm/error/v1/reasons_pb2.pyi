@@ -169,7 +169,7 @@ class _ReasonEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Reason.ValueTy
     REASON_REGION_STATE: _Reason.ValueType  # 94
     """The request needs the Managed HSM's primary region, or conflicts with the state of its replication."""
     REASON_WRITE_NOT_VERIFIED: _Reason.ValueType  # 95
-    """The partition's code encoded a write incorrectly, so nothing was stored. Another partition may succeed."""
+    """The partition's code could not read back its write, so nothing was stored. Another partition may succeed."""
     REASON_VERSION_UNREADABLE: _Reason.ValueType  # 96
     """Faulty firmware stored this version of a key, secret or certificate in a form that cannot be read."""
 
@@ -321,7 +321,7 @@ REASON_DISALLOWED_BY_POLICY: Reason.ValueType  # 93
 REASON_REGION_STATE: Reason.ValueType  # 94
 """The request needs the Managed HSM's primary region, or conflicts with the state of its replication."""
 REASON_WRITE_NOT_VERIFIED: Reason.ValueType  # 95
-"""The partition's code encoded a write incorrectly, so nothing was stored. Another partition may succeed."""
+"""The partition's code could not read back its write, so nothing was stored. Another partition may succeed."""
 REASON_VERSION_UNREADABLE: Reason.ValueType  # 96
 """Faulty firmware stored this version of a key, secret or certificate in a form that cannot be read."""
 Global___Reason: _TypeAlias = Reason  # noqa: Y015

@@ -87,6 +87,10 @@ class Partition:
         self.key_provider = SimpleNamespace(begin=lambda: b"nonce", give=self.give)
         self.on_giving: Callable[[], None] = lambda: None
 
+    @property
+    def status(self) -> Any:
+        return SimpleNamespace(state=self.state, detail="")
+
     def _submit(self, mutation: Any, _: float) -> None:
         self.submitted.append(mutation.command)
         self.commit()
