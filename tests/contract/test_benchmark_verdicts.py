@@ -114,3 +114,13 @@ def test_burst_fails_if_a_case_misses_its_target(monkeypatch, case, figures, cod
     monkeypatch.setattr(burst, "_stored_versions", lambda *_: figures.get("versions", 100))
     monkeypatch.setattr(sys, "argv", ["burst", "--sizes=100", f"--cases={case}"])
     assert burst.main() == code
+
+
+@pytest.mark.parametrize(
+    ("name", "now", "is_met"),
+    [("Pool writes", 96, True), ("Pool writes", 94, False), ("kill, ms", 50, True), ("kill, ms", 111, False)],
+)
+def test_clients_fails_for_a_lower_rate_or_a_longer_failover(name: str, now: int, is_met: bool) -> None:
+    from benchmarks.clients import compare
+
+    assert compare({name: [(now, 100)]})[name]["within_target"] is is_met
