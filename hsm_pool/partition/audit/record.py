@@ -159,6 +159,8 @@ class Operation:
     """Additional properties for the audit record, such as the arguments of a call to the test control API."""
     fault: Fault | None = None
     """The fault that a test injected into this request."""
+    has_no_deadline: bool = False
+    """Whether a unary gRPC call would wait forever. It is written only with an injected fault."""
     code: str = "OK"
     reason: str = ""
     kept_from: tuple[RetentionBoundary, ...] = ()
@@ -247,6 +249,8 @@ class Operation:
             properties["keptFrom"] = [boundary.document() for boundary in self.kept_from]
         if self.fault:
             properties.update(injectedFault=self.fault.fault_id, injectedEffect=self.fault.effect)
+            if self.has_no_deadline:
+                properties["noDeadline"] = True
         return properties
 
 

@@ -41,6 +41,7 @@ from hsm_pool.partition.store import peers
 from hsm_pool.testing.calls import Calls
 from hsm_pool.tools.access_report.usage import Usage
 from mhsm.audit.v1 import audit_pb2
+from mhsm.crypto.v1 import crypto_pb2
 from mhsm.testing.v1 import testing_pb2
 from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient, send, token_of
@@ -411,6 +412,18 @@ def test_grpc_clients_get_the_equivalent_error(
     with Pool(pool.connection, partition=0) as without_retries, pytest.raises(error, match="injected fault"):
         without_retries.create_key(name, **EC)
     assert any(name in key.name for key in user.list_keys()) == committed
+
+
+def test_a_message_of_a_stream_gets_the_fault_of_its_operation(administrator: Pool, user: Pool) -> None:
+    key = user.create_key(uuid.uuid4().hex, **EC)
+    sign = crypto_pb2.SignRequest(name=key.name, algorithm="ES256", digests=[DIGEST])
+    messages = [crypto_pb2.StreamOperationsRequest(sign=sign)] * 3
+    administrator.add_fault(status=503, operations="KeySign", name=key.name.split("/")[1], skip=1, count=1)
+    assert [each.WhichOneof("result") for each in user.stream(messages)] == ["sign", "error", "sign"]
+    for reset in ("before", "after"):
+        administrator.add_fault(connection_reset=reset, operations="KeySign", count=1)
+        with pytest.raises(MHSMError, match="injected fault"):
+            list(user.stream(messages))
 
 
 def test_the_typed_client_retries_a_lost_response_without_a_second_version(

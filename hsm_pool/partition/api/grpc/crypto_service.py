@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Generic, TypeVar
 
 from hsm_pool.errors import InvalidField
 from hsm_pool.partition.api.grpc import convert
 from hsm_pool.partition.api.grpc.contract_errors import contract_errors
 from hsm_pool.partition.api.grpc.errors import error_status
+from hsm_pool.partition.api.grpc.injected_faults import resource_of
 from hsm_pool.partition.services.keys.crypto import Ciphertext, Crypto, EncryptedData, Plaintext, Use
 from hsm_pool.partition.services.keys.secure_wrap import SecureWraps
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.pipeline.error_translation import Translate
 from hsm_pool.partition.services.pipeline.operations import audit_name
+from hsm_pool.partition.services.testing.fault_injector import FaultInjector
 from mhsm.crypto.v1 import crypto_pb2
 
 M = TypeVar("M")  # a message
@@ -41,7 +44,14 @@ class CryptoService:
     the generated registration code looks it up.
     """
 
-    def __init__(self, crypto: Crypto, secure_wraps: SecureWraps, translate: Translate) -> None:
+    def __init__(
+        self,
+        crypto: Crypto,
+        secure_wraps: SecureWraps,
+        translate: Translate,
+        faults: FaultInjector | None = None,
+    ) -> None:
+        self._faults = faults
         self._crypto = crypto
         self._secure_wraps = secure_wraps
         self._translate = translate
@@ -128,7 +138,9 @@ class CryptoService:
             response = crypto_pb2.StreamOperationsResponse(correlation_id=request.correlation_id)
             try:
                 self._dispatch(request, response, call)
-            except Exception as error:  # noqa: BLE001 - returned as this batch's error
+            except Exception as error:
+                if call.record.fault and call.record.fault.connection_reset:
+                    raise  # a broken connection ends the stream
                 failure = self._translate(error, "StreamOperations", call.record)
                 call.record.refused(failure.code, failure.reason)
                 response.error.CopyFrom(error_status(failure))
@@ -142,14 +154,17 @@ class CryptoService:
     ) -> None:
         """Run the operation in one stream message by calling the unary method for that operation.
 
-        The audit record uses the name of that unary method.
+        The audit record and injected faults use the name of that unary method.
         """
         kind = request.WhichOneof("operation")
         if kind is None:
             raise InvalidField("the stream message must have its 'operation' field set", field="operation")
         method = "".join(word.capitalize() for word in kind.split("_"))
         call.record.name = audit_name(_SERVICE + method)
-        result = getattr(self, method)(getattr(request, kind), call)
+        operation = getattr(request, kind)
+        if self._faults:
+            self._faults.inject(call, partial(resource_of, operation), _SERVICE + method)
+        result = getattr(self, method)(operation, call)
         getattr(response, kind).CopyFrom(result)
 
 

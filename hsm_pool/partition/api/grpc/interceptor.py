@@ -10,7 +10,7 @@ import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import grpc
 
@@ -27,6 +27,9 @@ from hsm_pool.partition.services.pipeline.authorization import Caller
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.pipeline.pipeline import IncomingRequest, RequestPipeline
 from hsm_pool.partition.services.testing.fault_injector import FaultInjector
+
+_ENDLESS_SECONDS: Final = 365 * 86_400
+"""gRPC reports a missing deadline as one in the distant future."""
 
 
 @dataclass(slots=True, eq=False)
@@ -60,6 +63,7 @@ class _UnaryCall:
     def run(self, call: Call) -> Any:
         request = parse_request(self.data, self.parse)
         if self.faults:
+            call.record.has_no_deadline = _call_deadline(self.context).remaining() > _ENDLESS_SECONDS
             self.faults.inject(call, partial(resource_of, request))
             self.fault = call.record.fault
         grpc_call = GrpcCall(call.identity, call.rule, call.record, call.deadline, self.context)
@@ -186,10 +190,10 @@ class PipelineInterceptor(grpc.ServerInterceptor):
         messages.
         """
 
-        def run(data: bytes, observed: Observation, call: Call) -> Any:
+        def run(data: bytes, observed: Observation, call: Call) -> tuple[Any, Fault | None]:
             (response,) = handle(iter((parse_request(data, parse),)), call)
             observed.code = call.record.code  # a response may carry an error without ending the stream
-            return response
+            return response, call.record.fault
 
         def serve(messages: Iterator[bytes], context: grpc.ServicerContext) -> Iterator[Any]:
             observed = self._observer.begin(method, context.invocation_metadata)
@@ -197,7 +201,9 @@ class PipelineInterceptor(grpc.ServerInterceptor):
                 with self._pipeline.open_stream(self._authenticate(context, method)) as execute:
                     for data in messages:
                         observed = self._observer.begin(method, context.invocation_metadata)
-                        response = execute(_call_deadline(context), partial(run, data, observed))
+                        response, fault = execute(_call_deadline(context), partial(run, data, observed))
+                        if fault:
+                            check_delivery(fault)
                         self._observer.end(observed)
                         yield response
             except grpc.RpcError:

@@ -158,7 +158,9 @@ class PlaneServers:
         self.health_watchers = HealthWatchers(services.pool_status.is_healthy)
         self._node_service = NodeService(partition)
         health = HealthService(services.pool_status, self.health_watchers)
-        crypto = CryptoService(services.crypto, services.secure_wraps, services.translate)
+        crypto = CryptoService(
+            services.crypto, services.secure_wraps, services.translate, services.fault_injector
+        )
         self._call_streams = CallStreams(services, crypto, observer)
         keys = KeyService(
             services.objects, services.keys, services.key_creation, services.key_releases, services.backups

@@ -29,7 +29,7 @@ from hsm_pool.partition.core.testing import faults
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.serving import Serving
-from hsm_pool.partition.services.pipeline import values
+from hsm_pool.partition.services.pipeline import operations, values
 from hsm_pool.partition.services.pipeline.call import Call
 from hsm_pool.partition.services.testing import fault_targets
 from hsm_pool.partition.services.vaults.vaults import checked_name
@@ -45,12 +45,13 @@ class FaultInjector:
     def __init__(self, partition: Partition) -> None:
         self._partition = partition
 
-    def inject(self, call: Call, resource: Callable[[], str]) -> None:
+    def inject(self, call: Call, resource: Callable[[], str], method: str = "") -> None:
         """Delay or fail a call if a configured fault matches it. The API calls this before the operation.
 
         The injected fault is stored in ``call.record.fault``. Some faults simulate a connection reset after
         the operation has committed. For those, the API must run the operation and then drop the response.
         ``resource`` returns the request's unvalidated target, ``[vaults/{vault}/]{collection}/{name}``.
+        For a message of a stream, ``method`` is the unary method that the message stands for.
 
         Raises:
             MHSMError: Either the injected error, or an error from committing the fault's request counter.
@@ -60,9 +61,11 @@ class FaultInjector:
         """
         serving = self._partition.holding_keys()
         listed = faults.stored(serving.replica.snapshot.state).faults if serving else ()
-        if not listed or serving is None or call.rule.method not in fault_targets.METHODS:
+        method = method or call.rule.method
+        if not listed or serving is None or method not in fault_targets.METHODS:
             return
-        operation, (vault, collection, name) = call.rule.audit_name, _split(resource())
+        operation = operations.audit_name(method)
+        vault, collection, name = _split(resource())
         command = DrawFault(operation, operation in fault_targets.OBJECT_OPERATIONS, vault, name.lower())
         if not any(faults.matches(fault, command) for fault in listed):
             return

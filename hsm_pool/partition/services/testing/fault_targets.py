@@ -27,8 +27,8 @@ METHODS: Final = frozenset(
 )
 """The methods into which faults can be injected.
 
-This allow list excludes the test controls, ceremonies, the audit log, streams, status polls, health checks
-and all calls between the pool's own processes.
+This allow list excludes the test controls, ceremonies, the audit log, status polls, health checks and all
+calls between the pool's own processes. A message of a stream counts as a call of its unary method.
 """
 
 ALL_OPERATIONS: Final = frozenset(OPERATIONS[method].audit_name for method in METHODS)
