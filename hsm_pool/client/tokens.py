@@ -44,6 +44,11 @@ def development_token(connection: Connection, name: str, groups: Sequence[str] =
     return issued
 
 
+def set_token_lifetime(connection: Connection, seconds: int) -> None:
+    """Set the lifetime of new access tokens, at most an hour, until the pool restarts. Raises NoIssuer."""
+    _post(connection, "/token-lifetime", {"seconds": seconds})
+
+
 def principal_credentials(connection: Connection, name: str) -> dict[str, Any]:
     """Request the credentials with which the principal ``name`` can sign in to the simulated Entra ID.
 

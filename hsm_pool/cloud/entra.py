@@ -12,7 +12,6 @@ import re
 from typing import Final, Protocol
 from urllib.parse import parse_qsl, unquote_plus
 
-from hsm_pool import limits
 from hsm_pool.cloud import client_authentication
 from hsm_pool.cloud.directory import Principal
 from hsm_pool.cloud.messages import Request, Response
@@ -99,8 +98,10 @@ class Entra:
             return Response(
                 200, version_1_token(self._principals, principal, form["resource"], tenant), NO_STORE
             )
-        token = self._principals.access_token(principal, _audience_of(form.get("scope", "")), tenant)
-        lifetimes = dict.fromkeys(("expires_in", "ext_expires_in"), limits.DEVELOPMENT_TOKEN_SECONDS)
+        audience = _audience_of(form.get("scope", ""))
+        seconds = self._principals.sign_in_seconds
+        token = self._principals.access_token(principal, audience, tenant, seconds=seconds)
+        lifetimes = dict.fromkeys(("expires_in", "ext_expires_in"), seconds)
         return Response(200, {"token_type": "Bearer", **lifetimes, "access_token": token.value}, NO_STORE)
 
     def _authenticate(self, request: Request, form: dict[str, str]) -> Principal:
@@ -152,14 +153,15 @@ def version_1_token(
     principals: Principals, principal: Principal, audience: str, tenant: str = ""
 ) -> dict[str, str]:
     """Return a token in the format of the v1.0 endpoint, which the managed identity endpoint also uses."""
-    token = principals.access_token(principal, audience, tenant)
+    seconds = principals.sign_in_seconds
+    token = principals.access_token(principal, audience, tenant, seconds=seconds)
     return {
         "token_type": "Bearer",
         "access_token": token.value,
         "resource": audience,
-        "expires_in": str(limits.DEVELOPMENT_TOKEN_SECONDS),
+        "expires_in": str(seconds),
         "expires_on": str(token.expires_at),
-        "not_before": str(token.expires_at - limits.DEVELOPMENT_TOKEN_SECONDS),
+        "not_before": str(token.expires_at - seconds),
     }
 
 

@@ -88,6 +88,8 @@ class Principals:
         self.development_client_id = development_client_id
         self.directory = directory
         self.microsoft = MicrosoftPrincipals(self.tenant_id, directory)
+        self.sign_in_seconds = limits.DEVELOPMENT_TOKEN_SECONDS
+        """The lifetime of the tokens that the sign-in endpoints issue. A chaos test shortens it."""
 
     def object_id(self, name: str) -> str:
         """Return the object id of the named principal. The same GUID is also its client id."""
@@ -135,6 +137,7 @@ class Principals:
         trusted_service: bool = False,
         private_network: bool = False,
         policy_exempt: bool = False,
+        seconds: int = limits.DEVELOPMENT_TOKEN_SECONDS,
     ) -> AccessToken:
         """Return a token with the claims that Entra ID gives a service principal.
 
@@ -162,7 +165,7 @@ class Principals:
             claims[PRIVATE_NETWORK_CLAIM] = True
         if policy_exempt:
             claims[POLICY_EXEMPT_CLAIM] = True
-        return self._sign(claims, limits.DEVELOPMENT_TOKEN_SECONDS)
+        return self._sign(claims, seconds)
 
     def by_secret(self, secret: str) -> Principal | None:
         """Return the principal to which :meth:`credentials` gave this secret, if it still exists."""

@@ -71,6 +71,7 @@ fast_imports.finish_imports()
 
 TOKEN_PATH = "/token"  # noqa: S105 - a path
 CREDENTIALS_PATH = "/credentials"
+_LIFETIME_PATH = "/token-lifetime"
 _GRANT_PATH = re.compile(r"(/[A-Za-z0-9.-]{1,64}){1,2}/oauth2(/v2\.0)?/token/?")
 _FORWARDED_HOST = re.compile(r"127\.0\.0\.1:[0-9]{1,5}")
 """A client that uses a forwarded port, such as a container's, must find the token endpoint on that port."""
@@ -87,7 +88,9 @@ _CONNECTIONS_MAX = 512
 """Connections that are being served, wait for their turn, or are idle."""
 _TLS_HANDSHAKE = b"\x16"
 """The first byte that a TLS client sends."""
-_ADMINISTRATOR_PATHS = frozenset({TOKEN_PATH, CREDENTIALS_PATH, attestation_authority.TOKEN_PATH, *RUN_PATHS})
+_ADMINISTRATOR_PATHS = frozenset(
+    {TOKEN_PATH, CREDENTIALS_PATH, _LIFETIME_PATH, attestation_authority.TOKEN_PATH, *RUN_PATHS}
+)
 
 
 class Issuer:
@@ -112,6 +115,8 @@ class Issuer:
         name = settings.issuer + development_authority.ISSUER_PATH
         self.attestation = AttestationAuthority(name, attestation_key or new_key())
         self._key = key or new_key()
+        self.token_seconds = limits.DEVELOPMENT_TOKEN_SECONDS
+        """The lifetime of new access tokens. A chaos test shortens it."""
 
     def key_set(self) -> dict[str, Any]:
         return {"keys": [self._key.as_dict(private=False)]}
@@ -128,7 +133,7 @@ class Issuer:
             "aud": self.settings.audience,
             "iat": now,
             "nbf": now,
-            "exp": now + limits.DEVELOPMENT_TOKEN_SECONDS,
+            "exp": now + self.token_seconds,
             "oid": object_id(pool_id, name),
             "groups": [object_id(pool_id, f"group/{group}") for group in groups],
             **_requested(resource),
@@ -159,7 +164,7 @@ class Issuer:
         if not matches or client_id.lower() not in self._client_ids:
             raise ValueError("unknown client_id or wrong client_secret")
         token = self.token(development_client.NAME, [], resource)["access_token"]
-        return _token_response(token, limits.DEVELOPMENT_TOKEN_SECONDS)
+        return _token_response(token, self.token_seconds)
 
     def storage_token(self) -> tuple[str, int]:
         """Return (token, expiry time) for the pool's managed identity to access Azure Blob Storage.
@@ -335,6 +340,9 @@ class _Handler(PersistentHandler):
             if self.path == attestation_authority.TOKEN_PATH:
                 self._send_json(200, self.server.issuer.attestation.token(request))
                 return
+            if self.path == _LIFETIME_PATH:
+                self._set_token_lifetime(request["seconds"])
+                return
             name, groups = request["name"], request.get("groups", [])
             if not isinstance(groups, list) or len(groups) > limits.TOKEN_GROUPS_MAX:
                 raise ValueError
@@ -353,6 +361,15 @@ class _Handler(PersistentHandler):
             self._send_json(200, principals.credentials(principals.named(name)))
         else:
             self._send_json(404, {"error": "not_found"})
+
+    def _set_token_lifetime(self, seconds: object) -> None:
+        """Set the lifetime of the access tokens that clients get, until this process exits."""
+        if not isinstance(seconds, int) or not 1 <= seconds <= limits.DEVELOPMENT_TOKEN_SECONDS:
+            raise ValueError
+        self.server.issuer.token_seconds = seconds
+        if self.server.cloud:
+            self.server.cloud.principals.sign_in_seconds = seconds
+        self._send_json(200, {"seconds": seconds})
 
     def _begin_job(self, body: bytes) -> None:
         """Handle a partition's request to start a backup or restore job.

@@ -187,6 +187,7 @@ ENDPOINTS = [
     (LOGIN, "POST", "/credentials", '{"name": "development"}', 404),
     ("issuer", "POST", "/token", '{"name": "development"}', 403),
     ("issuer", "POST", "/credentials", '{"name": "development"}', 403),
+    ("issuer", "POST", "/token-lifetime", '{"seconds": 1}', 403),
     ("issuer", "POST", "/attestation/token", '{"claims": {}, "keys": []}', 403),
     ("issuer", "POST", JOBS_PATH, "{}", 403),
     ("issuer", "GET", f"{JOBS_PATH}/1", "", 404),
