@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.tools.chaos import Plan, Result, Verdict, injector, run
-from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS
 from hsm_pool.tools.chaos.plan import REGION_FAULTS
 from tests.chaos import totals
 
@@ -57,7 +56,7 @@ def test_two_regions_keep_their_promises_through_100_faults(
         result = run_valid(
             replace(PLAN, faults=faults, seconds=540, seed=seed + number), output, record_property
         )
-        injected.update(fault.name for fault in result.faults if not fault.victims.startswith(NO_VICTIMS))
+        injected.update(fault.name for fault in result.faults if fault.had_victims)
         if sum(injected[name] for name in REGION_FAULTS) >= 100:
             break
     assert sum(injected[name] for name in REGION_FAULTS) >= 100

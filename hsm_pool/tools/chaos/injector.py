@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from hsm_pool.client import real_clock
-from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS, Fault, not_injected
+from hsm_pool.tools.chaos.faults.fault import Fault, not_injected
 from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 
@@ -75,6 +75,8 @@ class FaultInjector:
         began = self._now()
         active = fault.inject(self._pool, self._rng)
         record = FaultRecord(fault.name, active.victims, began)
+        if not active.was_injected:
+            record.discount(active.victims)
         self.injected.append(record)
         is_observed = False
         try:
@@ -84,7 +86,7 @@ class FaultInjector:
             is_observed = active.was_observed()
         finally:
             if record.had_victims and not is_observed:
-                record.victims = f"{NO_VICTIMS}no effect was observed ({active.victims})"
+                record.discount(f"no effect was observed ({active.victims})")
             if active.revert:
                 active.revert()
         record.ended = self._now()

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
-from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS
 from hsm_pool.tools.chaos.observations import Observations, percentile
 from hsm_pool.tools.chaos.plan import Plan
 from hsm_pool.tools.chaos.workloads.program import FailedRun
@@ -40,11 +39,13 @@ class FaultRecord:
     """When the fault was reverted. The pool may recover later."""
     recovered: float = 0.0
     """When all partitions were serving again."""
+    had_victims: bool = True
+    """False if the fault could not be injected, or if it ended without an observed effect."""
 
-    @property
-    def had_victims(self) -> bool:
-        """False if the fault could not be injected, or if it ended without an observed effect."""
-        return not self.victims.startswith(NO_VICTIMS)
+    def discount(self, reason: str) -> None:
+        """Mark the fault as one without victims."""
+        self.had_victims = False
+        self.victims = f"nothing: {reason}"
 
     def overlaps(self, began: float, ended: float) -> bool:
         """Return whether a period overlaps the time from this fault until the pool's recovery."""

@@ -24,7 +24,7 @@ from hsm_pool.tools.chaos.arrivals import count_arrivals
 from hsm_pool.tools.chaos.checkers import convergence
 from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.faults import FAULTS
-from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS, Fault
+from hsm_pool.tools.chaos.faults.fault import Fault
 from hsm_pool.tools.chaos.faults.regions import why_not_extended
 from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.idle import IdlePeriods, LoadNotPaused
@@ -407,7 +407,7 @@ class _Run:
 
     def _report_fault(self, fault: FaultRecord) -> None:
         if not fault.had_victims:
-            self._say(f"{fault.name} does not count: {fault.victims.removeprefix(NO_VICTIMS)}")
+            self._say(f"{fault.name} does not count; it affected {fault.victims}")
             return
         kinds = filter(self._observations.has_succeeded, GAP_KINDS)
         gaps = {kind: self._observations.longest_gap_ms(kind, fault.began) / 1000 for kind in kinds}

@@ -5,26 +5,25 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Final
 
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
-
-NO_VICTIMS: Final = "nothing: "
-"""Begins the victims of a fault that could not be injected, or whose effect was not observed."""
 
 
 @dataclass(frozen=True, slots=True)
 class ActiveFault:
     victims: str
-    """Human-readable description of the affected components."""
+    """Describes the affected components, or why the fault was not injected."""
     revert: Callable[[], object] | None = None
     """Reverts the fault. None for an instantaneous fault, such as a kill."""
     was_observed: Callable[[], bool] = field(kw_only=True)
     """Returns whether the fault has taken effect. It is called once, before ``revert``."""
+    was_injected: bool = field(default=True, kw_only=True)
+    is_running: Callable[[], bool] | None = field(default=None, kw_only=True)
+    """Only a fault that ends by itself has this, such as a patch."""
 
 
 def not_injected(reason: str) -> ActiveFault:
-    return ActiveFault(f"{NO_VICTIMS}{reason}", was_observed=lambda: False)
+    return ActiveFault(reason, was_observed=lambda: False, was_injected=False)
 
 
 def no_prerequisites(_: PoolUnderTest) -> str:

@@ -65,7 +65,7 @@ def _either_region(pool: PoolUnderTest, rng: random.Random) -> PoolUnderTest:
     return rng.choice(regions)
 
 
-def _signal(pool: PoolUnderTest, victims: Victims, number: signal.Signals) -> ActiveFault:
+def signal_victims(pool: PoolUnderTest, victims: Victims, number: signal.Signals) -> ActiveFault:
     """Signal all victims at once. The result names only those that were seen to exit or stop."""
     sent = {victim: pool.send_signal(*victim, number) for victim in victims}
     affected = [victim for victim, process_id in sent.items() if signal_took_effect(process_id, number)]
@@ -79,12 +79,12 @@ def _signal(pool: PoolUnderTest, victims: Victims, number: signal.Signals) -> Ac
 
 def _kill(choose: Choose, pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     pool = _either_region(pool, rng)
-    return _signal(pool, choose(pool, rng), signal.SIGKILL)
+    return signal_victims(pool, choose(pool, rng), signal.SIGKILL)
 
 
 def pause(choose: Choose, pool: PoolUnderTest, rng: random.Random) -> ActiveFault:
     pool = _either_region(pool, rng)
-    return _signal(pool, choose(pool, rng), signal.SIGSTOP)
+    return signal_victims(pool, choose(pool, rng), signal.SIGSTOP)
 
 
 def _service(name: str, number: signal.Signals, pool: PoolUnderTest, _: random.Random) -> ActiveFault:
@@ -119,7 +119,7 @@ def _kill_all_partitions(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     does not unlock itself, it is unlocked at the end of the fault with the key shares of its development
     officers.
     """
-    active = _signal(pool, _ALL_PARTITIONS, signal.SIGKILL)
+    active = signal_victims(pool, _ALL_PARTITIONS, signal.SIGKILL)
     if pool.connection.attended:
         return replace(active, revert=partial(development_officers.unlock, pool.directory))
     return active

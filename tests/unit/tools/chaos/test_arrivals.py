@@ -15,7 +15,7 @@ from hsm_pool.tools.chaos import Plan, Verdict, invariants, run
 from hsm_pool.tools.chaos.arrivals import count_arrivals
 from hsm_pool.tools.chaos.checkers.committed import Committed
 from hsm_pool.tools.chaos.report import page
-from hsm_pool.tools.chaos.result import NO_VICTIMS, FaultRecord
+from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.run import _Run
 from hsm_pool.tools.chaos.workloads.program import Program
 
@@ -60,7 +60,10 @@ def test_the_requests_are_in_the_text_the_json_and_the_page(run_once):
     assert document["program_requests"] == {"arrived": 1, "during_faults": 0, "gaps": []}
     assert "the program's requests: 1 arrived, 0 during a fault" in _summary_lines(document, result)
     assert "<dt>Requests during a fault</dt><dd>0 of 1</dd>" in page(result)
-    result.faults = [FaultRecord("kill-node", "node agent 0", 1), FaultRecord("cut-link", NO_VICTIMS, 2)]
+    result.faults = [
+        FaultRecord("kill-node", "node agent 0", 1),
+        FaultRecord("cut-link", "", 2, had_victims=False),
+    ]
     assert {"the program's requests during a fault", "recovery from cut-link"} <= set(result.not_checked)
 
 
@@ -104,5 +107,5 @@ def test_each_request_counts_once_and_only_observed_faults_have_requests(target)
     after = ("partition 0", 3000, 3001, 3002)
     assert count(before, after) == (4, 0)
     assert count(before, ("partition 0", 4, 5, 2000), after) == (4, 4)
-    assert count((NO_VICTIMS, 4, 5, 2000)) == (4, 0)
+    assert count(("", 4, 5, 2000, False)) == (4, 0)
     assert count(beside_workloads=True) == (2, 0)

@@ -11,7 +11,7 @@ from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.chaos.observations import Observations
 from hsm_pool.tools.chaos.plan import Plan
 from hsm_pool.tools.chaos.report import page
-from hsm_pool.tools.chaos.result import NO_VICTIMS, FaultRecord, Result, Sample
+from hsm_pool.tools.chaos.result import FaultRecord, Result, Sample
 from hsm_pool.tools.chaos.workloads.program import FailedRun
 
 
@@ -100,7 +100,7 @@ def test_an_outage_that_never_ends_is_a_gap_and_lowers_availability(monkeypatch:
 )
 def test_a_failed_run_is_linked_to_its_time_and_fault(result, began, ended, text, numbers) -> None:
     result.start_seconds = 7.0
-    result.faults.append(FaultRecord("cut-link", NO_VICTIMS, 14, 15, 17))
+    result.faults.append(FaultRecord("cut-link", "", 14, 15, 17, had_victims=False))
     result.failed_run = FailedRun(5, began, ended, 3)
     assert result.failed_run_summary.startswith(f"run 5 of the program began at {text}")
     assert [fault["number"] for fault in result.as_document()["failed_run"]["faults"]] == numbers

@@ -17,7 +17,7 @@ from hsm_pool.testing.managed_hsm import Chaos
 from hsm_pool.tools.chaos import Plan, Verdict
 from hsm_pool.tools.chaos.faults import FAULTS, effects
 from hsm_pool.tools.chaos.injector import FaultInjector
-from hsm_pool.tools.chaos.result import NO_VICTIMS, FaultRecord
+from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.run import _Run
 from hsm_pool.tools.chaos.under_test import PARTS, PoolUnderTest
 from tests.support.running_pool import until
@@ -120,12 +120,12 @@ def test_a_healthy_partition_shows_no_disk_or_clock_fault(target):
     ("victims", "reasons"),
     [
         ([], ["the load ended before the first fault"]),
-        ([NO_VICTIMS], ["no fault had an observed effect"]),
-        ([NO_VICTIMS, "partition 0"], []),
+        ([False], ["no fault had an observed effect"]),
+        ([False, True], []),
     ],
 )
 def test_a_run_with_planned_faults_needs_one_that_was_observed(victims, reasons):
     chaos = _Run(Plan(("writes",)), PoolUnderTest(Path()), print)
-    chaos._injected += [FaultRecord("kill-partition", text, 0) for text in victims]
+    chaos._injected += [FaultRecord("kill-partition", "partition 0", 0, had_victims=each) for each in victims]
     assert chaos._verdict() is (Verdict.UNKNOWN if reasons else Verdict.VALID)
     assert chaos._inconclusive == reasons

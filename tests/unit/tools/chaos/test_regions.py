@@ -14,7 +14,6 @@ from hsm_pool.tools.chaos import Plan, Verdict, run
 from hsm_pool.tools.chaos.checkers import convergence, history
 from hsm_pool.tools.chaos.checkers.linearizability import check
 from hsm_pool.tools.chaos.checkers.region_versions import REGION_VERSIONS
-from hsm_pool.tools.chaos.faults.fault import NO_VICTIMS
 from hsm_pool.tools.chaos.observations import Findings, Observations
 from hsm_pool.tools.chaos.plan import PlanRefused
 from hsm_pool.tools.chaos.result import FaultRecord
@@ -55,14 +54,14 @@ def test_the_other_regions_versions_arrive_once_and_in_order(calls, verdict, tmp
 @pytest.mark.parametrize(
     ("name", "victims", "verdict"),
     [
-        ("kill-region-link", "the link", Verdict.VALID),
-        ("kill-region-link", f"{NO_VICTIMS}the link is not running", Verdict.UNKNOWN),
-        ("kill-partition", "partition 0", Verdict.UNKNOWN),
+        ("kill-region-link", True, Verdict.VALID),
+        ("kill-region-link", False, Verdict.UNKNOWN),
+        ("kill-partition", True, Verdict.UNKNOWN),
     ],
 )
 def test_a_run_without_a_region_fault_is_inconclusive(name, victims, verdict):
     chaos = _Run(Plan(("writes",), ("kill-region-link", "kill-partition")), PoolUnderTest(Path()), print)
-    chaos._injected.append(FaultRecord(name, victims, 0))
+    chaos._injected.append(FaultRecord(name, "", 0, had_victims=victims))
     assert chaos._verdict() is verdict
 
 

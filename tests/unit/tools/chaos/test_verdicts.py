@@ -22,7 +22,7 @@ from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.observations import Findings, Observations
 from hsm_pool.tools.chaos.plan import PlanRefused
 from hsm_pool.tools.chaos.report import page
-from hsm_pool.tools.chaos.result import _CHECKED_BY, NO_VICTIMS, FaultRecord, IdleRecord
+from hsm_pool.tools.chaos.result import _CHECKED_BY, FaultRecord, IdleRecord
 from hsm_pool.tools.chaos.run import _Run
 from hsm_pool.tools.chaos.under_test import PoolUnderTest, RecoveryTimeout
 from hsm_pool.tools.chaos.watch import Watch
@@ -212,7 +212,7 @@ def test_a_write_whose_outcome_stays_unknown_is_inconclusive(monkeypatch):
 
 def test_counts_that_no_workload_can_raise_are_not_checked():
     assert set().union(*_CHECKED_BY.values()) <= WORKLOADS.keys()
-    result = result_of("cryptography", faults=[FaultRecord("lost-disk", f"{NO_VICTIMS}rate limit", 1, 2, 3)])
+    result = result_of("cryptography", faults=[FaultRecord("lost-disk", "", 1, 2, 3, had_victims=False)])
     document = result.as_document()
     assert (document["acknowledged_writes_lost"], document["faults"]) == (0, 0)
     assert document["not_checked"] == [
