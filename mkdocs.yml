@@ -86,6 +86,7 @@ nav:
           - guides/testing/regions.md
           - guides/testing/chaos.md
           - guides/testing/sweep.md
+          - guides/testing/service-tests.md
           - guides/testing/demo.md
       - Keys and access:
           - guides/keys/keys.md
@@ -139,6 +140,7 @@ nav:
       - reference/payment-commands.md
       - reference/policy-rules.md
       - reference/compatibility-rules.md
+      - reference/chaos-faults.md
       - reference/built-in-roles.md
       - reference/resource-types.md
       - reference/templates.md

@@ -510,6 +510,12 @@ SWEEP_REPEATS_DEFAULT: Final = 10
 SWEEP_REQUESTS_MAX: Final = 50_000
 SWEEP_TIMEOUT_SECONDS_MAX: Final = 86_400
 """A sweep's cases, the equal requests that are not yet a loop, and the requests and duration of one run."""
+SWEEP_OUTAGE_ATTEMPTS_MAX: Final = 1000
+"""An outage ends after this many attempts, so that retries without a pause do not fill the audit log."""
+SWEEP_OUTPUT_BYTES_MAX: Final = 16 * 1024 * 1024
+"""How much of each of a run's two output streams is compared and passed to ``--check``."""
+PROBE_SECONDS_DEFAULT: Final = 30
+"""The time limit of one probe of a service in a chaos test."""
 
 CRYPTO_SECONDS_MAX: Final = 10.0
 """How long a cryptographic call may take, regardless of the caller's deadline."""

@@ -1,88 +1,160 @@
-"""Runs a shell command on request, so that one ``mhsm run`` serves all runs of a program in a chaos test.
+"""Runs shell commands on request, so that one ``mhsm run`` serves all runs of a program in a chaos test.
 
-A separate ``mhsm run`` for each would fail to start whenever a fault has stopped a part of the pool.
+A separate ``mhsm run`` for each would fail to start whenever a fault has stopped a part of the pool. An
+isolated service and its probe also need the same network.
 
-The runner prints an empty line when it is ready. Each input line is a JSON array of the arguments of
-:func:`_run`, and the response is an array of its results.
+The runner prints an empty line when it is ready. Each input line is a JSON array of a method of
+:class:`_Runner` and its arguments, and the response is the method's result.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import selectors
 import signal
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Mapping
-from contextlib import suppress
-from typing import Final
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import IO, Final
 
+from hsm_pool import limits
 from hsm_pool.node.supervision.processes import bound_to_parent
 from hsm_pool.tools.interruption import interruptible
 
+STDOUT: Final = "stdout"
+STDERR: Final = "stderr"
+"""The names of the files that receive a run's output."""
 _LINES: Final = 40
-_OUTPUT_BYTES_MAX: Final = 16 * 1024
+_TAIL_BYTES: Final = 16 * 1024
 _DRAIN_SECONDS: Final = 1.0
 """A daemon that has left the process group can hold the output open forever."""
 
-
-def _run(
-    command: str, changes: Mapping[str, str | None], timeout_seconds: float, kill_leftovers: bool
-) -> tuple[int | None, str]:
-    """Return the exit code, or None after a timeout, and the end of the output.
-
-    None in ``changes`` unsets a variable. Without ``kill_leftovers``, the run lasts until the command's
-    background processes have closed its output.
-    """
-    variables = {name: value for name, value in {**os.environ, **changes}.items() if value is not None}
-    deadline = time.monotonic() + timeout_seconds
-    read_end, write_end = os.pipe()
-    running = subprocess.Popen(
-        bound_to_parent(["/bin/sh", "-c", command]),
-        env=variables,
-        stdin=subprocess.DEVNULL,
-        stdout=write_end,
-        stderr=write_end,
-        process_group=0,
-    )
-    os.close(write_end)
-    output = bytearray()
-    reader = threading.Thread(target=_read_tail, args=(read_end, output), daemon=True)
-    reader.start()
-    exit_code = None
-    try:
-        with suppress(subprocess.TimeoutExpired):
-            exit_code = running.wait(timeout_seconds)
-        if not kill_leftovers:
-            reader.join(deadline - time.monotonic())
-    finally:
-        if kill_leftovers or exit_code is None or reader.is_alive():
-            with suppress(ProcessLookupError):
-                os.killpg(running.pid, signal.SIGKILL)
-        running.wait()
-    reader.join(_DRAIN_SECONDS)
-    lines = output.decode(errors="replace").strip().splitlines()
-    return exit_code, "\n".join(lines[-_LINES:])
+Changes = Mapping[str, str | None]
+"""Changes to the environment. None unsets a variable."""
 
 
-def _read_tail(descriptor: int, output: bytearray) -> None:
-    while chunk := os.read(descriptor, _OUTPUT_BYTES_MAX):
-        output += chunk
-        del output[:-_OUTPUT_BYTES_MAX]
-    os.close(descriptor)
+class _Output(threading.Thread):
+    """Reads a process's output, and retains its end. With a ``directory``, it also stores each stream."""
+
+    def __init__(self, process: subprocess.Popen[bytes], directory: str = "") -> None:
+        super().__init__(daemon=True)
+        self._tail = bytearray()
+        self._files = ExitStack()
+        self._selector = self._files.enter_context(selectors.DefaultSelector())
+        for name, stream in ((STDERR, process.stderr), (STDOUT, process.stdout)):
+            if stream:
+                copy = self._create(Path(directory, name)) if directory else None
+                self._selector.register(self._files.enter_context(stream), selectors.EVENT_READ, copy)
+        self.start()
+
+    def _create(self, file: Path) -> IO[bytes]:
+        file.unlink(missing_ok=True)  # a daemon of an earlier run may still write to it
+        return self._files.enter_context(file.open("xb", buffering=0))
+
+    def run(self) -> None:
+        with self._files:
+            while self._selector.get_map():
+                for key, _ in self._selector.select():
+                    chunk = os.read(key.fd, _TAIL_BYTES)
+                    if not chunk:
+                        self._selector.unregister(key.fd)
+                    self._tail = (self._tail + chunk)[-_TAIL_BYTES:]
+                    if key.data:
+                        key.data.write(chunk[: limits.SWEEP_OUTPUT_BYTES_MAX - key.data.tell()])
+
+    @property
+    def tail(self) -> str:
+        return "\n".join(self._tail.decode(errors="replace").strip().splitlines()[-_LINES:])
+
+
+class _Runner:
+    def __init__(self) -> None:
+        self.has_failed = False
+        """Whether the last run failed."""
+        self._service: tuple[subprocess.Popen[bytes], _Output] | None = None
+
+    def run(
+        self, command: str, changes: Changes, timeout_seconds: float, kill_leftovers: bool, directory: str
+    ) -> tuple[int | None, str]:
+        """Return the exit code, or None after a timeout, and the end of the output.
+
+        Without ``kill_leftovers``, the run lasts until the command's background processes have closed its
+        output.
+        """
+        deadline = time.monotonic() + timeout_seconds
+        running = subprocess.Popen(
+            bound_to_parent(["/bin/sh", "-c", command]),
+            env=_environment(changes),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE if directory else subprocess.STDOUT,
+            process_group=0,
+        )
+        output = _Output(running, directory)
+        exit_code = None
+        try:
+            with suppress(subprocess.TimeoutExpired):
+                exit_code = running.wait(timeout_seconds)
+            if not kill_leftovers:
+                output.join(deadline - time.monotonic())
+        finally:
+            if kill_leftovers or exit_code is None or output.is_alive():
+                with suppress(ProcessLookupError):
+                    os.killpg(running.pid, signal.SIGKILL)
+            running.wait()
+        output.join(_DRAIN_SECONDS)
+        self.has_failed = exit_code != 0
+        return exit_code, output.tail
+
+    def start_service(self, command: str, changes: Changes) -> None:
+        self.stop_service()
+        keeper = subprocess.Popen(
+            [sys.executable, "-P", "-m", "hsm_pool.tools.service_keeper", command],
+            env=_environment(changes),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
+        self._service = keeper, _Output(keeper)
+
+    def service_state(self) -> tuple[int | None, str]:
+        """Return the service's exit code, or None while it runs, and the end of its output."""
+        assert self._service
+        keeper, output = self._service
+        if keeper.poll() is not None:
+            output.join(_DRAIN_SECONDS)
+        return keeper.returncode, output.tail
+
+    def stop_service(self) -> None:
+        if self._service:
+            keeper, _ = self._service
+            assert keeper.stdin
+            keeper.stdin.close()
+            keeper.wait()
+
+
+def _environment(changes: Changes) -> dict[str, str]:
+    return {name: value for name, value in {**os.environ, **changes}.items() if value is not None}
 
 
 def main() -> int:
     """Serve requests until the input ends. Return 1 if the last run failed, so mhsm run explains denials."""
     print(flush=True)
-    code: int | None = 0
+    runner = _Runner()
     with suppress(KeyboardInterrupt), interruptible():
-        for line in sys.stdin:
-            code, output = _run(*json.loads(line))
-            print(json.dumps([code, output]), flush=True)
-    return int(code != 0)
+        try:
+            for line in sys.stdin:
+                method, *arguments = json.loads(line)
+                print(json.dumps(getattr(runner, method)(*arguments)), flush=True)
+        finally:
+            runner.stop_service()
+    return int(runner.has_failed)
 
 
 if __name__ == "__main__":

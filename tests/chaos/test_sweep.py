@@ -57,7 +57,7 @@ def test_corrected_programs_pass(machine, client, warnings, soak):
     """The SDK repeats a write whose response was lost. With a request ID, gRPC does not."""
     for _ in range(10 if soak else 1):
         result = sweep(machine, client, "corrected", code=0)
-        assert result["counts"] == {"coped": 16, "failed": 0, "hung": 0, "not_reached": 0, "skipped": 0}
+        assert result["counts"] == dict.fromkeys(result["counts"], 0) | {"coped": 16}
         assert [case["fault"] for case in result["cases"] if case["warning"]] == ["lost-response"] * warnings
 
 

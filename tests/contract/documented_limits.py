@@ -274,7 +274,10 @@ PAGES = {
         "| `--max-repeats` |": [limits.SWEEP_REPEATS_DEFAULT],
         "| `--timeout` |": [limits.CHAOS_PROGRAM_SECONDS],
         "requests of one run": [limits.SWEEP_REQUESTS_MAX],
+        "output of one run": [limits.SWEEP_OUTPUT_BYTES_MAX >> 20],
+        "A program that outlasts it": [limits.SWEEP_OUTAGE_ATTEMPTS_MAX],
     },
+    "guides/testing/service-tests.md": {"one probe": [limits.PROBE_SECONDS_DEFAULT]},
 }
 
 INTERNAL = {

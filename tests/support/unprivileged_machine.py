@@ -55,7 +55,7 @@ class Machine:
         }
 
     def run(self, *command, code=0, **options):
-        options |= {"env": self.variables, "capture_output": True, "text": True, "timeout": 150}
+        options = {"timeout": 150, **options, "env": self.variables, "capture_output": True, "text": True}
         ended = subprocess.run([*self.enter, *command], check=False, **options)
         assert ended.returncode == code, ended.stdout + ended.stderr
         return ended

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
     from hsm_pool.tools.chaos.result import Result
     from hsm_pool.tools.sweep.plan import SweepPlan
 
-_SWEEP_OPTIONS: Final = ("request", "max_cases", "max_repeats", "timeout")
+_SWEEP_OPTIONS: Final = ("request", "max_cases", "max_repeats", "check")
+_SWEEP_OR_SERVICE_OPTIONS: Final = ("timeout", "accepted")
 _RANDOM_OPTIONS: Final = (
     "workloads",
     "seconds",
@@ -80,13 +81,38 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
 @click.option(
     "--workload", "workloads", multiple=True, metavar="NAME", help="Client workload to run; repeatable."
 )
-@click.option("--program", default="", metavar="COMMAND", help="Run a program of yours as the workload.")
+@click.option(
+    "--program",
+    default="",
+    metavar="COMMAND",
+    help="Run a program of yours as the workload. With --service, this is the probe.",
+)
+@click.option(
+    "--service",
+    default="",
+    metavar="COMMAND",
+    help="Keep this service running through a series of events, and probe it (mhsm help service-tests).",
+)
 @click.option(
     "--sweep",
     is_flag=True,
     help="Run the program once for each of its requests and each fault (mhsm help sweep).",
 )
 @click.option("--request", default="", metavar="LABEL", help="Sweep only this row of the table.")
+@click.option(
+    "--check",
+    default="",
+    metavar="COMMAND",
+    help="Run this after each case of a sweep, with the program's output as its input, and the program's "
+    "exit code in MHSM_EXIT_CODE. The case fails if the command fails.",
+)
+@click.option(
+    "--accept",
+    "accepted",
+    multiple=True,
+    metavar="CASE",
+    help='Accept a known failure: "FAULT at REQUEST" in a sweep, or an event of a service; repeatable.',
+)
 @click.option(
     "--max-cases",
     type=click.IntRange(1, limits.SWEEP_CASES_MAX),
@@ -107,13 +133,14 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
     "--timeout",
     type=click.IntRange(1, limits.SWEEP_TIMEOUT_SECONDS_MAX),
     metavar="SECONDS",
-    help="Time limit for each run in a sweep. By default, it follows from the runs without faults.",
+    help="Time limit for each run in a sweep, which by default follows from the runs without faults, "
+    f"or for each probe of a service (default {limits.PROBE_SECONDS_DEFAULT}).",
 )
 @click.option(
     "--faults",
     multiple=True,
     metavar="NAME",
-    help="Faults to inject: all, none (not in a sweep), or names from --list, separated by commas.",
+    help="Faults or events: all, none (only in random chaos), or names from --list, separated by commas.",
 )
 @click.option(
     "--time",
@@ -169,8 +196,11 @@ def _split_names(given: tuple[str, ...]) -> tuple[str, ...]:
 def chaos(
     workloads: tuple[str, ...],
     program: str,
+    service: str,
     sweep: bool,
     request: str,
+    check: str,
+    accepted: tuple[str, ...],
     max_cases: int,
     max_repeats: int,
     timeout: int | None,
@@ -209,7 +239,7 @@ def chaos(
     if listed:
         _list(as_json=as_json)
         return
-    _check_mode(sweep=sweep, program=program, faults=_split_names(faults))
+    _check_mode(sweep=sweep, service=service, program=program, faults=_split_names(faults))
     if judge:
         _judge(judge, as_json=as_json)
         return
@@ -219,7 +249,7 @@ def chaos(
     clients += ("program",) if program and "program" not in clients else ()
     if "regions" in clients and not _split_names(faults):
         wanted = (*REGION_FAULTS, *wanted)
-    named = () if sweep or wanted == ("none",) else wanted
+    named = () if sweep or service or wanted == ("none",) else wanted
     try:
         plan = Plan(
             workloads=clients,
@@ -237,11 +267,23 @@ def chaos(
             isolate=isolate,
             allowed_hosts=allowed_hosts,
         )
-        if sweep:
+        if sweep or service:
+            from hsm_pool.tools.sweep.events import event_names
             from hsm_pool.tools.sweep.plan import SweepPlan, fault_names
 
-            chosen = fault_names(_split_names(faults))
-            _sweep(SweepPlan(plan, chosen, request, max_cases, max_repeats, timeout), output, as_json=as_json)
+            expand = event_names if service else fault_names
+            sweep_plan = SweepPlan(
+                chaos=plan,
+                faults=expand(_split_names(faults)),
+                request=request,
+                cases_max=max_cases,
+                repeats_max=max_repeats,
+                timeout_seconds=timeout,
+                check=check,
+                accepted=accepted,
+                service=service,
+            )
+            _sweep(sweep_plan, output, as_json=as_json)
         if data_dir is None:
             prerequisites.check_temporary_pool()
         if hosts:
@@ -259,27 +301,38 @@ def chaos(
     click.get_current_context().exit(_EXIT_CODES[document["verdict"]])
 
 
-def _check_mode(*, sweep: bool, program: str, faults: tuple[str, ...]) -> None:
-    """Reject the options of the other mode."""
+def _check_mode(*, sweep: bool, service: str, program: str, faults: tuple[str, ...]) -> None:
+    """Reject the options of the other modes."""
     from hsm_pool.tools.sweep.plan import FAULTS
 
-    for name in faults:
-        if name in FAULTS and not sweep:
-            raise click.UsageError(f"the fault {name} needs --sweep")
     context = click.get_current_context()
-    if sweep and not program:
-        raise click.UsageError("--sweep needs --program")
-    for option in context.command.params:
-        if context.get_parameter_source(str(option.name)) is not ParameterSource.COMMANDLINE:
-            continue
-        if sweep and option.name == "data_dir":
+    given = {
+        str(option.name): option.opts[0]
+        for option in context.command.params
+        if context.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE
+    }
+    for name in ("service", "check"):
+        if name in given and not context.params[name].strip():
+            raise click.UsageError(f"--{name} must not be empty")
+    if sweep and service:
+        raise click.UsageError("--sweep and --service cannot be combined")
+    mode = "--sweep" if sweep else "--service" if service else ""
+    if mode and not program:
+        raise click.UsageError(f"{mode} needs --program")
+    for name in faults:
+        if name in FAULTS and not mode:
+            raise click.UsageError(f"the fault {name} needs --sweep")
+    for name, flag in given.items():
+        if sweep and name == "data_dir":
             raise click.UsageError(
                 "a sweep resets its pool, so it starts its own; use --seed-file instead of --data-dir"
             )
-        if sweep and option.name in _RANDOM_OPTIONS:
-            raise click.UsageError(f"--sweep and {option.opts[0]} cannot be combined")
-        if not sweep and option.name in _SWEEP_OPTIONS:
-            raise click.UsageError(f"{option.opts[0]} needs --sweep")
+        if mode and name in _RANDOM_OPTIONS:
+            raise click.UsageError(f"{mode} and {flag} cannot be combined")
+        if not sweep and name in _SWEEP_OPTIONS:
+            raise click.UsageError(f"{flag} needs --sweep")
+        if not mode and name in _SWEEP_OR_SERVICE_OPTIONS:
+            raise click.UsageError(f"{flag} needs --sweep or --service")
 
 
 def _become_root() -> None:
@@ -305,19 +358,18 @@ def _run(plan: Plan, data_dir: Path | None, output: Path | None, *, as_json: boo
 
 def _sweep(plan: SweepPlan, output: Path | None, *, as_json: bool) -> NoReturn:
     from hsm_pool.cli.tools.sweep_summary import quoted, summary_lines
-    from hsm_pool.tools.sweep import report
-    from hsm_pool.tools.sweep.run import UnsuitableProgram, run
+    from hsm_pool.tools.sweep import report, run, service
 
     prerequisites.check_temporary_pool("rm")
-    directory = _new_directory(output, "chaos-sweep")
+    directory = _new_directory(output, "chaos-service" if plan.service else "chaos-sweep")
     log = _progress_log(time.monotonic(), as_json=as_json)
     log(f"starting a temporary pool; the report will be in {directory}")
     with _running(plan.chaos, None, directory, plan.command()):
         try:
-            result = run(plan, log)
-        except UnsuitableProgram as error:
+            result = service.run(plan, log) if plan.service else run.run(plan, log)
+        except run.UnsuitableProgram as error:
             echo(*quoted(error.output.splitlines()), err=True)
-            fail(str(error), "mhsm help sweep")
+            fail(str(error), "mhsm help service-tests" if plan.service else "mhsm help sweep")
         files = [str(directory / name) for name in report.write(result, directory)]
     if as_json:
         click.echo(json.dumps({**result.as_document(), "files": files}))
@@ -402,11 +454,19 @@ def _list(*, as_json: bool) -> None:
     from hsm_pool.tools.chaos.plan import DEFAULT_FAULTS, DEFAULT_WORKLOADS
     from hsm_pool.tools.chaos.workloads import WORKLOADS
     from hsm_pool.tools.sweep import plan as sweep
+    from hsm_pool.tools.sweep.events import DEFAULT_EVENTS, EVENTS
 
     descriptions = {
         "workloads": {name: kind.description for name, kind in WORKLOADS.items()},
         "faults": {name: fault.description for name, fault in FAULTS.items()},
         "sweep_faults": {name: fault.description for name, fault in sweep.FAULTS.items()},
+        "service_events": {name: event.description for name, event in EVENTS.items()},
+    }
+    defaults = {
+        "workloads": DEFAULT_WORKLOADS,
+        "faults": DEFAULT_FAULTS,
+        "sweep_faults": sweep.DEFAULT_FAULTS,
+        "service_events": DEFAULT_EVENTS,
     }
     if as_json:
         click.echo(json.dumps(descriptions))
@@ -414,7 +474,7 @@ def _list(*, as_json: bool) -> None:
     for title, texts in descriptions.items():
         echo(f"{title.replace('_', ' ')} (* by default)")
         for name, what in texts.items():
-            mark = "*" if name in {*DEFAULT_FAULTS, *DEFAULT_WORKLOADS, *sweep.DEFAULT_FAULTS} else " "
+            mark = "*" if name in defaults[title] else " "
             echo(f" {mark} {name:20} {what}")
 
 

@@ -1,18 +1,18 @@
-"""Prints the result of ``mhsm chaos --sweep``."""
+"""Prints the result of ``mhsm chaos --sweep`` or ``--service``."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
 
 from hsm_pool.tools.sweep.outcomes import Outcome
-from hsm_pool.tools.sweep.result import FAILURES, SweepResult
+from hsm_pool.tools.sweep.table import FAILURES, Table
 
 _OUTPUT_LINES: Final = 5
 _SKIPPED_LINES: Final = 10
 
 
-def summary_lines(result: SweepResult) -> Iterator[str]:
+def summary_lines(result: Table[Any]) -> Iterator[str]:
     """The table and the verdict come last, so that they stay on the screen."""
     for case in result.with_outcome(*FAILURES, Outcome.NOT_REACHED):
         yield ""
@@ -25,20 +25,21 @@ def summary_lines(result: SweepResult) -> Iterator[str]:
         yield f"to reproduce: {result.replay(case)}"
     if result.cases:
         yield ""
-        yield from _aligned([["request", *result.plan.faults], *result.table()])
+        yield from _aligned(result.table())
         yield ""
-    for case in result.cases:
-        if case.judgment.warning:
-            yield f"warning: {case}: {case.judgment.warning}"
-    skipped = list(result.skipped.values())
+    for remark, output in result.remarks():
+        yield remark
+        yield from quoted(output)
+    skipped = list(result.skip_reasons())
     yield from (f"skipped: {each}" for each in skipped[:_SKIPPED_LINES])
     if len(skipped) > _SKIPPED_LINES:
         yield f"skipped: {len(skipped) - _SKIPPED_LINES} more requests, which the report lists"
+    yield from (f"not tested: {text}" for text in result.not_tested())
     yield f"{result.verdict.value}: {result.counted}"
     yield from result.gaps()
 
 
-def quoted(output: list[str]) -> Iterator[str]:
+def quoted(output: Iterable[str]) -> Iterator[str]:
     return (f"  | {line.expandtabs(4)}" for line in output)
 
 

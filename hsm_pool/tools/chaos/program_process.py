@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final
+from pathlib import Path
+from typing import Any, Final
 
 from hsm_pool.client import azure_environment, ca_bundles, proxy_settings
 from hsm_pool.client.connection import Connection
@@ -49,12 +50,31 @@ class ProgramProcess:
         )
         self._read_response()
 
-    def run(self, command: str, timeout_seconds: float, *, kill_leftovers: bool) -> tuple[int | None, str]:
-        """Return a shell command's exit code, or None after a timeout, and the end of its output."""
-        request = [command, self._changes, timeout_seconds, kill_leftovers]
-        with suppress(BrokenPipeError):  # reading the response reports it
-            print(json.dumps(request), file=self._runner.stdin, flush=True)
-        exit_code, output = json.loads(self._read_response())
+    def run(
+        self,
+        command: str,
+        timeout_seconds: float,
+        *,
+        kill_leftovers: bool,
+        output_directory: Path | None = None,
+        variables: Mapping[str, str] | None = None,
+    ) -> tuple[int | None, str]:
+        """Return a shell command's exit code, or None after a timeout, and the end of its output.
+
+        ``output_directory`` receives a file for each of the two output streams.
+        """
+        changes = {**self._changes, **(variables or {})}
+        directory = str(output_directory or "")
+        exit_code, output = self._call("run", command, changes, timeout_seconds, kill_leftovers, directory)
+        return exit_code, output
+
+    def start_service(self, command: str) -> None:
+        """Start a shell command that runs until :meth:`close`. An earlier service is stopped first."""
+        self._call("start_service", command, self._changes)
+
+    def service_state(self) -> tuple[int | None, str]:
+        """Return the service's exit code, or None while it runs, and the end of its output."""
+        exit_code, output = self._call("service_state")
         return exit_code, output
 
     def close(self) -> None:
@@ -64,6 +84,11 @@ class ProgramProcess:
                 self._runner.communicate(timeout=_EXIT_SECONDS)
             self._runner.kill()
             self._runner.wait()
+
+    def _call(self, *request: object) -> Any:
+        with suppress(BrokenPipeError):  # reading the response reports it
+            print(json.dumps(request), file=self._runner.stdin, flush=True)
+        return json.loads(self._read_response())
 
     def _read_response(self) -> str:
         assert self._runner.stdout

@@ -1,5 +1,11 @@
-"""``mhsm chaos --sweep``: runs a program once for each of its requests and each fault.
+"""Tests a user's program with one fault at a time, and presents the outcomes as a table.
 
-``requests`` reads what a run sent, ``cases`` decides what to inject, and ``outcomes`` judges each case.
-``run`` drives the pool and the program, and ``result`` and ``report`` present the outcomes.
+``mhsm chaos --sweep`` runs a program once for each of its requests and each fault. ``requests`` reads what a
+run sent, and ``cases`` decides what to inject. ``outcomes`` and ``suspicions`` judge each case, ``run``
+drives the pool and the program, and ``result`` collects the cases.
+
+``mhsm chaos --service`` keeps one process running through the ``events``. ``service`` drives it, ``probing``
+tracks its recovery, and ``service_result`` collects the cases.
+
+Both use ``plan`` for their options, ``table`` for their verdict, and ``report`` for their files.
 """

@@ -32,10 +32,16 @@ class Skip(Enum):
 class CleanRuns:
     first: Run
     second: Run
+    seeded: frozenset[tuple[str, str]] = frozenset()
+    """The vault and name of each object that exists before a run. A vault itself has an empty name."""
+
+    @cached_property
+    def seeded_names(self) -> frozenset[str]:
+        return frozenset(name for target in self.seeded for name in target)
 
     @cached_property
     def fixed_names(self) -> frozenset[str]:
-        return self.first.names & self.second.names
+        return (self.first.names & self.second.names) | self.seeded_names
 
     def count(self, run: Run) -> Counter[Request]:
         return Counter(request.pattern(self.fixed_names) for request in run.requests)

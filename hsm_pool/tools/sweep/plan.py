@@ -1,4 +1,4 @@
-"""The options of a sweep, and the faults that it can inject."""
+"""The options of a sweep or of a service's test, and the faults that a sweep can inject."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from hsm_pool import limits
 from hsm_pool.client.testing_calls import FaultFields
 from hsm_pool.tools.chaos.plan import ALL, Plan, PlanRefused
+from hsm_pool.tools.sweep.events import DEFAULT_EVENTS
 
 
 class RequestFault(NamedTuple):
@@ -25,9 +26,11 @@ FAULTS: Final = {
         "the connection breaks before the request runs", {"connection_reset": "before"}
     ),
     LOST_RESPONSE: RequestFault("the connection breaks after the request ran", {"connection_reset": "after"}),
-    "slow": RequestFault("the request runs after 5 s", {"latency": "5s"}),
-    # Azure's SDKs make four attempts, and a gRPC channel at most five.
-    OUTAGE: RequestFault("five attempts get 503; the program may give up", {"status": 503, "count": 5}),
+    "slow": RequestFault("the request runs after 5 s, unless its caller has gone", {"latency": "5s"}),
+    OUTAGE: RequestFault(
+        "every attempt gets 503 until the program gives up",
+        {"status": 503, "count": limits.SWEEP_OUTAGE_ATTEMPTS_MAX},
+    ),
 }
 DEFAULT_FAULTS: Final = ("429", "503", "lost-request", LOST_RESPONSE)
 
@@ -44,13 +47,17 @@ def fault_names(given: tuple[str, ...]) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class SweepPlan:
-    """The configuration of one sweep.
+    """The configuration of one sweep, or of one test of a service.
 
     Args:
-        chaos: Names the program, and has the options that a sweep shares with a random chaos run.
+        chaos: Names the program or probe, and has the options that a random chaos run has too.
+        faults: The names of faults, or with a service those of events.
         request: The label of the only row to test, or "" for all.
         repeats_max: More equal requests than this count as a loop.
-        timeout_seconds: The time limit of each run. By default, it follows from the runs without faults.
+        timeout_seconds: The time limit of each run. In a sweep, the default follows from the clean runs.
+        check: A shell command that judges each run of the program.
+        accepted: The cases whose failure is known, as "FAULT at REQUEST" or as the name of an event.
+        service: The shell command of the service.
     """
 
     chaos: Plan
@@ -59,17 +66,39 @@ class SweepPlan:
     cases_max: int = limits.SWEEP_CASES_DEFAULT
     repeats_max: int = limits.SWEEP_REPEATS_DEFAULT
     timeout_seconds: int | None = None
+    check: str = ""
+    accepted: tuple[str, ...] = ()
+    service: str = ""
+
+    def __post_init__(self) -> None:
+        for case in self.accepted:
+            fault, _, request = case.partition(" at ")
+            if self.service and case not in self.faults:
+                raise PlanRefused(f"--accept must name one of the events {', '.join(self.faults)}")
+            if not self.service and not (request and fault in self.faults):
+                example = f"{self.faults[0]} at SecretGet kv1/db"
+                raise PlanRefused(
+                    f"--accept must name a fault of this sweep and a request, as in {example!r}"
+                )
 
     def command(self) -> str:
-        """Return the command that repeats the sweep."""
-        words = ["mhsm", "chaos", "--program", self.chaos.program, "--sweep"]
+        """Return the command that repeats the test."""
+        words = ["mhsm", "chaos", "--program", self.chaos.program]
+        if self.service:
+            words += ["--service", self.service]
+            default_faults: tuple[str, ...] = DEFAULT_EVENTS
+        else:
+            words.append("--sweep")
+            default_faults = DEFAULT_FAULTS
         words += [*self.chaos.pool_options(), *self.chaos.program_options()]
         for option, value, default in (
             ("--max-cases", self.cases_max, limits.SWEEP_CASES_DEFAULT),
             ("--max-repeats", self.repeats_max, limits.SWEEP_REPEATS_DEFAULT),
             ("--timeout", self.timeout_seconds, None),
+            ("--check", self.check, ""),
+            *(("--accept", case, None) for case in self.accepted),
             ("--request", self.request, ""),
-            ("--faults", ",".join(self.faults), ",".join(DEFAULT_FAULTS)),
+            ("--faults", ",".join(self.faults), ",".join(default_faults)),
         ):
             if value != default:
                 words += [option, str(value)]

@@ -1,62 +1,75 @@
-"""Writes the report of a sweep as HTML and JSON."""
+"""Writes the report of a sweep, or of a service's test, as HTML and JSON."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from html import escape
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from hsm_pool.tools.chaos import report_page
 from hsm_pool.tools.chaos.report_page import card
 from hsm_pool.tools.sweep.outcomes import Outcome
-from hsm_pool.tools.sweep.plan import FAULTS
-from hsm_pool.tools.sweep.result import FAILURES, Case, SweepResult
+from hsm_pool.tools.sweep.table import FAILURES, JudgedCase, Table
 
 _TONES: Final[dict[str, str]] = {Outcome.COPED: "good", Outcome.FAILED: "bad", Outcome.HUNG: "bad"}
 
 
-def write(result: SweepResult, directory: Path) -> list[str]:
+def write(result: Table[Any], directory: Path) -> list[str]:
     """Write the HTML and JSON reports, which must not exist yet, and return their file names."""
     return report_page.write(directory, page(result), result.as_document())
 
 
-def page(result: SweepResult) -> str:
-    warnings = [f"{case}: {case.judgment.warning}" for case in result.cases if case.judgment.warning]
+def page(result: Table[Any]) -> str:
+    remarks = "".join(_paragraph(text, "\n".join(lines)) for text, lines in result.remarks())
     parts = [
         _list("Not proved", result.gaps()),
         _table(result),
         *(_failure(result, case) for case in result.with_outcome(*FAILURES, Outcome.NOT_REACHED)),
-        _list("Warnings", warnings),
-        _list("Skipped", map(str, result.skipped.values())),
+        _card("Warnings", remarks),
+        _list("Skipped", result.skip_reasons()),
+        _list("Not tested", result.not_tested()),
     ]
-    return report_page.render(f"Sweep: {result.counted}", result.verdict.value, parts, result.plan.command())
+    title = "Service" if result.plan.service else "Sweep"
+    return report_page.render(
+        f"{title}: {result.counted}", result.verdict.value, parts, result.plan.command()
+    )
 
 
-def _table(result: SweepResult) -> str:
-    faults = result.plan.faults
-    head = "".join(f"<th>{heading}</th>" for heading in ("Request", *faults))
-    body = ""
-    for label, *cells in result.table():
-        badges = "".join(
-            f'<td><span class="badge {_TONES.get(cell, "warn")}">{cell}</span></td>' for cell in cells
-        )
-        body += f'<tr><th scope="row">{escape(label)}</th>{badges}</tr>'
+def _table(result: Table[Any]) -> str:
+    headings, *rows = result.table()
+    head = "".join(f"<th>{heading}</th>" for heading in headings)
+    body = "".join(
+        f'<tr><th scope="row">{escape(label)}</th>{"".join(map(_cell, cells))}</tr>' for label, *cells in rows
+    )
     table = f"<table><thead><tr>{head}</tr></thead><tbody>{body}</tbody></table>"
-    legend = " ".join(f"{name}: {FAULTS[name].description}." for name in faults)
-    return card("Cases", f'<div class="scroll" tabindex="0">{table}</div>', legend)
+    legend = " ".join(f"{name}: {description}." for name, description in result.legend().items())
+    return card("Cases", f'<div class="scroll" tabindex="0">{table}</div>', escape(legend))
 
 
-def _failure(result: SweepResult, case: Case) -> str:
-    content = f"<p>{escape(case.judgment.reason)}</p>"
-    if case.output:
-        content += f"<pre>{escape(case.output)}</pre>"
-    content += f"<p>To repeat this case:</p><pre>{escape(result.replay(case))}</pre>"
-    return card(escape(f"{case}: {case.cell}"), f'<div class="body">{content}</div>')
+def _cell(text: str) -> str:
+    if not text.startswith(tuple(Outcome)):
+        return f"<td>{text}</td>"
+    return f'<td><span class="badge {_TONES.get(text, "warn")}">{text}</span></td>'
+
+
+def _failure(result: Table[Any], case: JudgedCase) -> str:
+    content = _paragraph(case.judgment.reason, case.output)
+    content += _paragraph("To repeat this case:", result.replay(case))
+    return _card(escape(f"{case}: {case.judgment.outcome}"), content)
+
+
+def _paragraph(text: str, preformatted: str = "") -> str:
+    if preformatted:
+        return f"<p>{escape(text)}</p><pre>{escape(preformatted)}</pre>"
+    return f"<p>{escape(text)}</p>"
 
 
 def _list(title: str, lines: Iterable[str]) -> str:
-    paragraphs = "".join(f"<p>{escape(line)}</p>" for line in lines)
-    if not paragraphs:
+    return _card(title, "".join(map(_paragraph, lines)))
+
+
+def _card(title: str, content: str) -> str:
+    if not content:
         return ""
-    return card(title, f'<div class="body">{paragraphs}</div>')
+    return card(title, f'<div class="body">{content}</div>')

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Container, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from datetime import datetime
 from functools import cached_property
 from typing import Final
 
@@ -28,6 +29,11 @@ class Request:
     injectable: bool = True
     """Whether an injected fault can select it."""
     over_rest: bool = True
+    has_no_deadline: bool = False
+    """It is known only for a unary gRPC call that got a fault."""
+    began: float = field(default=0.0, compare=False)
+    """Unix seconds."""
+    seconds: float = field(default=0.0, compare=False)
 
     @property
     def target(self) -> str:
@@ -54,7 +60,11 @@ class Run:
     requests: tuple[Request, ...]
     exit_code: int | None = 0
     output: str = ""
+    """The end of both output streams."""
     seconds: float = 0.0
+    stdout: str = ""
+    outage_ended: bool = False
+    """Whether an outage reached one of its limits before the program exited."""
 
     @cached_property
     def names(self) -> frozenset[str]:
@@ -67,9 +77,9 @@ class Run:
 
 
 def is_from_program(record: AuditRecord) -> bool:
-    """Exclude the pool's own work, polls of its status and logs, and the envelope of a batch."""
+    """Exclude the pool's own work, polls of its status and logs, a batch's envelope and an outage's end."""
     traits = record.traits
-    if not record.principal or record.operation == "BatchWrite":
+    if not record.principal or record.operation in {"BatchWrite", "ClearFaults"}:
         return False
     if traits.job_step and record.has_token:
         return False
@@ -94,4 +104,7 @@ def _request(record: AuditRecord) -> Request:
         faulted="injectedFault" in record.properties,
         injectable=record.operation in fault_targets.ALL_OPERATIONS and not is_denied_early,
         over_rest=bool(record.uri),
+        has_no_deadline="noDeadline" in record.properties,
+        began=datetime.fromisoformat(record.time).timestamp(),
+        seconds=record.duration_ms / 1000,
     )

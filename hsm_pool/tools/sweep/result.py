@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from typing import Any, Final
+from typing import Any
 
-from hsm_pool.tools.chaos.checkers.linearizability import Verdict
 from hsm_pool.tools.sweep.cases import Row, Skip
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome
-from hsm_pool.tools.sweep.plan import SweepPlan
+from hsm_pool.tools.sweep.plan import FAULTS, OUTAGE, SweepPlan
 from hsm_pool.tools.sweep.requests import Request
-
-FAILURES: Final = (Outcome.FAILED, Outcome.HUNG)
+from hsm_pool.tools.sweep.table import Table, cell_of, count_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,11 +27,9 @@ class Case:
 
     @property
     def cell(self) -> str:
-        if self.judgment.outcome is Outcome.COPED and self.exit_code:
+        if self.judgment.outcome is Outcome.COPED and self.exit_code and not self.judgment.warning:
             return "coped (gave up)"
-        if self.judgment.warning:
-            return "coped (warning)"
-        return self.judgment.outcome
+        return cell_of(self.judgment)
 
 
 @dataclass(slots=True)
@@ -52,17 +48,16 @@ class Skipped:
         return f"{self.first.pattern} #{self.first.occurrence} to #{self.last.occurrence}"
 
     def __str__(self) -> str:
-        return f"{self.label} ({_cases(self.cases)}): {self.reason.value}"
+        return f"{self.label} ({count_of(self.cases, 'case')}): {self.reason.value}"
 
 
-@dataclass(slots=True)
-class SweepResult:
+@dataclass
+class SweepResult(Table[Case]):
     plan: SweepPlan
     requests: int = 0
     cases: list[Case] = field(default_factory=list)
     skipped: dict[tuple[Request, Skip], Skipped] = field(default_factory=dict)
     doubts: list[str] = field(default_factory=list)
-    """Reasons to distrust the sweep, other than its cases' outcomes."""
     run_seconds: list[float] = field(default_factory=list)
     """The duration of each run of the program, including those without faults."""
     was_interrupted: bool = False
@@ -72,23 +67,13 @@ class SweepResult:
         skipped.last = row
         skipped.cases += 1
 
-    def with_outcome(self, *outcomes: Outcome) -> list[Case]:
-        return [case for case in self.cases if case.judgment.outcome in outcomes]
-
     @property
     def counts(self) -> Counter[Outcome]:
-        counts = Counter(case.judgment.outcome for case in self.cases)
+        counts = super().counts
         counts[Outcome.SKIPPED] = sum(skipped.cases for skipped in self.skipped.values())
         return counts
 
-    @property
-    def counted(self) -> str:
-        counts = self.counts
-        parts = [f"{counts[outcome]} {outcome}" for outcome in Outcome if counts[outcome]]
-        return ", ".join([_cases(counts.total()), *parts])
-
     def gaps(self) -> Iterator[str]:
-        """Yield the reasons why the sweep proves less than it should."""
         yield from self.doubts
         if self.was_interrupted:
             yield Skip.INTERRUPTED.value
@@ -100,63 +85,58 @@ class SweepResult:
         elif not self.cases:
             yield "no fault could be injected"
         if not_reached := self.with_outcome(Outcome.NOT_REACHED):
-            yield f"the fault did not reach its request in {_cases(len(not_reached))}"
+            yield f"the fault did not reach its request in {count_of(len(not_reached), 'case')}"
         reasons = {reason for _, reason in self.skipped}
         if Skip.VARIES in reasons:
             yield "the program's requests differ between runs, so some were not tested"
         if Skip.LIMIT in reasons:
-            yield f"only the first {_cases(self.plan.cases_max)} ran; raise --max-cases"
+            yield f"only the first {count_of(self.plan.cases_max, 'case')} ran; raise --max-cases"
 
-    @property
-    def verdict(self) -> Verdict:
-        if self.with_outcome(*FAILURES):
-            return Verdict.INVALID
-        if any(self.gaps()):
-            return Verdict.UNKNOWN
-        return Verdict.VALID
+    def not_tested(self) -> Iterator[str]:
+        coped = self.with_outcome(Outcome.COPED)
+        is_absorbed = len(coped) == len(self.cases) and all(case.judgment.was_retried for case in coped)
+        if coped and is_absorbed and OUTAGE not in self.plan.faults:
+            command = replace(self.plan, faults=(*self.plan.faults, OUTAGE)).command()
+            yield (
+                "retries absorbed every fault, so the program's own error handling never ran; "
+                f"to test it: {command}"
+            )
+        if any(case.row.request.over_rest for case in self.cases):
+            yield "sign-in got no faults"
+
+    def skip_reasons(self) -> Iterable[str]:
+        return map(str, self.skipped.values())
+
+    def legend(self) -> Mapping[str, str]:
+        return {name: FAULTS[name].description for name in self.plan.faults}
 
     def table(self) -> list[list[str]]:
-        """Return the label of each tested request, followed by a cell for each fault."""
         rows: dict[str, dict[str, str]] = {}
         for case in self.cases:
             cells = rows.setdefault(case.row.label, dict.fromkeys(self.plan.faults, Outcome.SKIPPED))
             cells[case.fault] = case.cell
-        return [[label, *cells.values()] for label, cells in rows.items()]
+        return [["request", *self.plan.faults], *([label, *cells.values()] for label, cells in rows.items())]
 
     def replay(self, case: Case) -> str:
-        return replace(self.plan, request=case.row.label, faults=(case.fault,)).command()
+        return replace(self.plan, request=case.row.label, faults=(case.fault,), accepted=()).command()
 
     def as_document(self) -> dict[str, Any]:
-        failures = [f"{case}: {case.judgment.reason}" for case in self.with_outcome(*FAILURES)]
         return {
-            "verdict": self.verdict.value,
-            "reasons": [*failures, *self.gaps()],
+            **super().as_document(),
             "requests": self.requests,
-            "counts": {outcome.name.lower(): self.counts[outcome] for outcome in Outcome},
-            "cases": [self._case_document(case) for case in self.cases],
             "skipped": [
                 {"request": each.label, "cases": each.cases, "reason": each.reason.value}
                 for each in self.skipped.values()
             ],
             "runs": len(self.run_seconds),
             "program_seconds": round(sum(self.run_seconds), 2),
-            "replay": self.plan.command(),
         }
 
-    def _case_document(self, case: Case) -> dict[str, Any]:
+    def case_document(self, case: Case) -> dict[str, Any]:
         return {
             "request": case.row.label,
             "fault": case.fault,
-            "outcome": case.judgment.outcome.name.lower(),
-            "reason": case.judgment.reason or None,
-            "warning": case.judgment.warning or None,
+            **super().case_document(case),
+            "difference": list(case.judgment.difference),
             "exit_code": case.exit_code,
-            "output": case.output,
-            "replay": self.replay(case),
         }
-
-
-def _cases(count: int) -> str:
-    if count == 1:
-        return "1 case"
-    return f"{count} cases"

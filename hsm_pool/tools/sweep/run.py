@@ -3,34 +3,39 @@
 from __future__ import annotations
 
 import difflib
+import tempfile
+import threading
 import time
 import warnings
-from collections.abc import Callable
-from contextlib import closing, suppress
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from http.client import HTTPException
 from pathlib import Path
 from typing import Final
 
-from hsm_pool import limits
+from hsm_pool import limits, seed
 from hsm_pool.client import audit_calls, region_pair, testing_calls
 from hsm_pool.client.audit_records import read_records
 from hsm_pool.client.pool import Pool
 from hsm_pool.client.testing_calls import FaultFields
 from hsm_pool.common.audit_record import AuditRecord
+from hsm_pool.errors import MHSMError
 from hsm_pool.seed.policies import follow_reset
 from hsm_pool.tools.chaos.plan import PlanRefused
 from hsm_pool.tools.chaos.program_process import ProgramProcess
 from hsm_pool.tools.chaos.under_test import PoolUnderTest
 from hsm_pool.tools.operator_command import mhsm
 from hsm_pool.tools.pending_writes import await_writes
+from hsm_pool.tools.program_runner import STDERR, STDOUT
 from hsm_pool.tools.sweep import outcomes, requests
 from hsm_pool.tools.sweep.cases import CleanRuns, Row, Skip, rows_of
-from hsm_pool.tools.sweep.outcomes import Outcome
+from hsm_pool.tools.sweep.outcomes import Judgment, Outcome
 from hsm_pool.tools.sweep.plan import FAULTS, LOST_RESPONSE, OUTAGE, SweepPlan
 from hsm_pool.tools.sweep.requests import Request, Run
-from hsm_pool.tools.sweep.result import FAILURES, Case, SweepResult
+from hsm_pool.tools.sweep.result import Case, SweepResult
+from hsm_pool.tools.sweep.table import FAILURES, accept
 from hsm_pool.tools.temporary_data import temporary_data_directory
 
 Say = Callable[[str], None]
@@ -38,13 +43,16 @@ Say = Callable[[str], None]
 _BACKOFF_SECONDS: Final = 60.0
 """How long a program may wait before it retries. Azure's older Go libraries wait for 30 s."""
 _SLOWDOWN: Final = 3
+_RECORD_SECONDS: Final = 10.0
+"""How long a delayed request may lack its audit record after the program has exited."""
+_POLL_SECONDS: Final = 0.05
 _KEEPS_STATE: Final = (
     "it may depend on files of an earlier run, or on something that a reset keeps (mhsm help reset)"
 )
 
 
 class UnsuitableProgram(Exception):
-    """The program fails without faults, or sends too many requests."""
+    """The program fails without faults or sends too many requests, or a service does not start."""
 
     def __init__(self, message: str, output: str = "") -> None:
         super().__init__(message)
@@ -60,27 +68,50 @@ def run(plan: SweepPlan, say: Say) -> SweepResult:
         RuntimeError: The pool did not start.
         UnsuitableProgram: There is no verdict.
     """
+    with temporary_pool(plan, say) as directory:
+        return run_on(directory, plan, say)
+
+
+@contextmanager
+def temporary_pool(plan: SweepPlan, say: Say) -> Iterator[Path]:
+    """Start a seeded testing pool, and yield its data directory."""
     with temporary_data_directory("mhsm-sweep-") as directory:
         options = ["--ignore-env", "--activate", "--testing", *plan.chaos.pool_options()]
         mhsm("up", f"--data-dir={directory}", *options, warn=say)
         say("a new pool serves")
-        return run_on(directory, plan, say)
+        yield directory
 
 
 def run_on(directory: Path, plan: SweepPlan, say: Say) -> SweepResult:
     """Sweep on a running testing pool, and destroy everything in it that was not seeded."""
-    with Pool.connect(directory, "administrator") as pool:
-        process = ProgramProcess(pool.connection, plan.chaos.principal, plan.chaos.run_options())
-        with closing(process):
-            return _Sweep(plan, pool, process, say).run()
+    with (
+        Pool.connect(directory, "administrator") as pool,
+        tempfile.TemporaryDirectory(prefix="output-", dir=directory.parent) as output,
+        closing(ProgramProcess(pool.connection, plan.chaos.principal, plan.chaos.run_options())) as process,
+    ):
+        return _Sweep(plan, pool, process, Path(output), say).run()
+
+
+def log_sizes(pool: Pool) -> list[int]:
+    return [pool.call(audit_calls.get_checkpoint(), index).size for index in range(limits.PARTITIONS)]
+
+
+def records_since(pool: Pool, starts: list[int]) -> Iterator[AuditRecord]:
+    """Yield the record of each request once, although a write is in every partition's log."""
+    for index, start in enumerate(starts):
+        for record in read_records(pool, index, start, warnings.warn):
+            if record.partition == index:
+                yield record
 
 
 class _Sweep:
-    def __init__(self, plan: SweepPlan, pool: Pool, process: ProgramProcess, say: Say) -> None:
+    def __init__(self, plan: SweepPlan, pool: Pool, process: ProgramProcess, output: Path, say: Say) -> None:
         self._plan = plan
         self._pool = pool
         self._nodes = PoolUnderTest(Path(pool.connection.data_directory))
         self._process = process
+        self._output = output
+        """The directory with the output of the latest run."""
         self._say = say
         self._result = SweepResult(plan)
         self._timeout_seconds: float = plan.timeout_seconds or limits.CHAOS_PROGRAM_SECONDS
@@ -90,14 +121,16 @@ class _Sweep:
         clean = CleanRuns(
             self._run_clean("a sweep needs a program that succeeds"),
             self._run_clean(f"its first run succeeded, so {_KEEPS_STATE}"),
+            _seeded(self._plan.chaos.seed_file),
         )
         if self._plan.timeout_seconds is None:
             self._timeout_seconds = _BACKOFF_SECONDS + _SLOWDOWN * max(result.run_seconds)
         rows = rows_of(clean, self._plan.repeats_max)
         result.requests = len(rows)
+        accepted = {_find_case(name, rows) for name in self._plan.accepted}
         planned = self._choose_cases(rows)
         try:
-            self._run_cases(clean, planned)
+            self._run_cases(clean, planned, accepted)
         except KeyboardInterrupt:
             result.was_interrupted = True
             for row, _ in planned[len(result.cases) :]:
@@ -106,10 +139,14 @@ class _Sweep:
             result.doubts.append("the requests to additional Managed HSMs were not tested")
         return result
 
-    def _run_cases(self, clean: CleanRuns, planned: list[tuple[Row, str]]) -> None:
+    def _run_cases(
+        self, clean: CleanRuns, planned: list[tuple[Row, str]], accepted: set[tuple[str, str]]
+    ) -> None:
         result = self._result
         for number, (row, fault) in enumerate(planned, start=1):
             case = self._run_case(clean, row, fault)
+            if (row.label, fault) in accepted:
+                case = replace(case, judgment=accept(case.judgment))
             result.cases.append(case)
             self._say(f"case {number} of {len(planned)}: {case}: {case.cell}")
         # One failure may have caused the others, for example by leaving a lock file.
@@ -124,6 +161,9 @@ class _Sweep:
             advice = "raise --timeout if it needs longer"
         if run.exit_code != 0:
             raise UnsuitableProgram(f"without faults, {outcomes.describe_exit(run)}; {advice}", run.output)
+        if failed := self._check(run):
+            message = f"without faults, {outcomes.describe_exit(failed, 'the check')}; it must pass then"
+            raise UnsuitableProgram(message, failed.output)
         self._say(f"the program ran without faults in {run.seconds:.1f} s; requests: {len(run.requests)}")
         return run
 
@@ -146,30 +186,94 @@ class _Sweep:
 
     def _run_case(self, clean: CleanRuns, row: Row, fault: str) -> Case:
         for selector in row.selectors:
-            run = self._run_program({"count": 1, **FAULTS[fault].fields, **selector})
+            run = self._run_program({"count": 1, **FAULTS[fault].fields, **selector}, lasts=fault == OUTAGE)
             if run.faulted or run.exit_code != 0:
                 break
         judgment = outcomes.judge(clean, row, run, may_give_up=fault == OUTAGE)
+        if judgment.outcome is Outcome.COPED and (failed := self._check(run)):
+            reason = f"{outcomes.describe_exit(run)}, and {outcomes.describe_exit(failed, 'the check')}"
+            output = f"{run.output}\n{failed.output}".strip()
+            return Case(row, fault, Judgment(Outcome.FAILED, reason), run.exit_code, output)
         if judgment.outcome is Outcome.COPED and run.exit_code == 0:
             return Case(row, fault, judgment, run.exit_code)
         return Case(row, fault, judgment, run.exit_code, run.output)
 
-    def _run_program(self, fault: FaultFields | None = None) -> Run:
+    def _check(self, run: Run) -> Run | None:
+        """Run the user's check of the latest run, and return the check's own run if it fails."""
+        if not self._plan.check:
+            return None
+        self._pool.clear_faults()
+        variables = {
+            "MHSM_EXIT_CODE": str(run.exit_code),
+            "MHSM_STDOUT": str(self._output / STDOUT),
+            "MHSM_STDERR": str(self._output / STDERR),
+        }
+        command = f'exec <"$MHSM_STDOUT"; {self._plan.check}'
+        seconds = self._plan.timeout_seconds or limits.CHAOS_PROGRAM_SECONDS
+        exit_code, output = self._process.run(command, seconds, kill_leftovers=True, variables=variables)
+        if exit_code == 0:
+            return None
+        return Run((), exit_code, output, seconds)
+
+    def _run_program(self, fault: FaultFields | None = None, *, lasts: bool = False) -> Run:
+        """A fault that ``lasts`` ends at the time limit. The program then gets the same time again."""
         pool = self._pool
         self._reset()
         if fault:
             pool.add_fault(**fault)
-        starts = self._nodes.retry_while_unavailable(self._log_sizes)
+        starts = self._nodes.retry_while_unavailable(partial(log_sizes, pool))
+        timeout_seconds = self._timeout_seconds
+        end_of_fault = threading.Timer(timeout_seconds, self._end_fault)
+        if lasts:
+            end_of_fault.start()
+            timeout_seconds *= 2
         began = time.monotonic()
-        exit_code, output = self._process.run(
-            self._plan.chaos.program, self._timeout_seconds, kill_leftovers=True
-        )
+        try:
+            exit_code, output = self._process.run(
+                self._plan.chaos.program, timeout_seconds, kill_leftovers=True, output_directory=self._output
+            )
+        finally:
+            end_of_fault.cancel()
         seconds = time.monotonic() - began
+        if lasts:
+            end_of_fault.join()  # it must not end the next run's fault
         self._result.run_seconds.append(seconds)
         if not self._await_writes():
             raise UnsuitableProgram("the program has exited, but one of its processes keeps writing", output)
         read = partial(self._read_requests, starts, may_truncate=exit_code != 0)
-        return Run(self._nodes.retry_while_unavailable(read), exit_code, output, seconds)
+        sent = self._nodes.retry_while_unavailable(read)
+        faulted = sum(request.faulted for request in sent)
+        if fault and not faulted:
+            sent = self._await_faulted_request(read, sent)
+        outage_ended = lasts and (
+            seconds > self._timeout_seconds or faulted >= limits.SWEEP_OUTAGE_ATTEMPTS_MAX
+        )
+        return Run(sent, exit_code, output, seconds, self._read_stdout(), outage_ended)
+
+    def _end_fault(self) -> None:
+        with suppress(MHSMError):  # the case then ends at its time limit
+            self._pool.clear_faults()
+
+    def _await_faulted_request(
+        self, read: Callable[[], tuple[Request, ...]], sent: tuple[Request, ...]
+    ) -> tuple[Request, ...]:
+        """A delayed request gets its record only when the partition notices that its caller has gone."""
+        if not any(fault.injected for fault in self._pool.list_faults()):
+            return sent
+        deadline = time.monotonic() + _RECORD_SECONDS
+        while not any(request.faulted for request in sent) and time.monotonic() < deadline:
+            time.sleep(_POLL_SECONDS)
+            sent = self._nodes.retry_while_unavailable(read)
+        return sent
+
+    def _read_stdout(self) -> str:
+        content = (self._output / STDOUT).read_bytes()
+        doubt = (
+            f"only the first {limits.SWEEP_OUTPUT_BYTES_MAX >> 20} MiB of the program's output were compared"
+        )
+        if len(content) == limits.SWEEP_OUTPUT_BYTES_MAX and doubt not in self._result.doubts:
+            self._result.doubts.append(doubt)
+        return content.decode(errors="replace")
 
     def _await_writes(self) -> bool:
         """The program may have left a request in flight, which must not change the state of the next run."""
@@ -178,11 +282,6 @@ class _Sweep:
                 return True
         self._nodes.wait_until_healthy()
         return await_writes([self._nodes.connection])
-
-    def _log_sizes(self) -> list[int]:
-        return [
-            self._pool.call(audit_calls.get_checkpoint(), index).size for index in range(limits.PARTITIONS)
-        ]
 
     def _reset(self) -> None:
         # Otherwise a program with fixed request IDs would get stored responses instead of new writes.
@@ -196,18 +295,32 @@ class _Sweep:
     def _read_requests(self, starts: list[int], *, may_truncate: bool) -> tuple[Request, ...]:
         """A failed run is not compared, so an endless retry loop need not end the sweep."""
         records: list[AuditRecord] = []
-        for index, start in enumerate(starts):
-            for record in read_records(self._pool, index, start, warnings.warn):
-                # A write is in every partition's log.
-                if record.partition != index or not requests.is_from_program(record):
-                    continue
-                if len(records) < limits.SWEEP_REQUESTS_MAX or "injectedFault" in record.properties:
-                    records.append(record)
-                elif not may_truncate:
-                    raise UnsuitableProgram(
-                        f"a run sent more than {limits.SWEEP_REQUESTS_MAX:,} requests; sweep only a part"
-                    )
+        for record in filter(requests.is_from_program, records_since(self._pool, starts)):
+            if len(records) < limits.SWEEP_REQUESTS_MAX:
+                records.append(record)
+            elif not may_truncate:
+                raise UnsuitableProgram(
+                    f"a run sent more than {limits.SWEEP_REQUESTS_MAX:,} requests; sweep only a part"
+                )
+            elif "injectedFault" in record.properties:
+                records.append(record)
         return requests.in_order(records)
+
+
+def _seeded(seed_file: Path | None) -> frozenset[tuple[str, str]]:
+    if not seed_file:
+        return frozenset()
+    with warnings.catch_warnings(action="ignore", category=seed.SeedWarning):  # mhsm up has printed them
+        loaded = seed.load(seed_file)
+    vaults = {(vault.name.lower(), "") for vault in loaded.vaults}
+    objects = {(each.entry.vault.lower(), each.entry.name.lower()) for each in loaded.objects}
+    return frozenset(vaults | objects)
+
+
+def _find_case(name: str, rows: list[Row]) -> tuple[str, str]:
+    """Return the row's label and the fault of the case that ``--accept`` names."""
+    fault, _, label = name.partition(" at ")
+    return _find(label, rows).label, fault
 
 
 def _find(label: str, rows: list[Row]) -> Row:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import sys
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from hsm_pool.client.tokens import development_token
 from hsm_pool.node.supervision.processes import is_running
 from hsm_pool.tools.chaos import Plan
 from hsm_pool.tools.chaos.plan import PlanRefused
+from hsm_pool.tools.sweep import service
 from hsm_pool.tools.sweep.plan import SweepPlan
 from hsm_pool.tools.sweep.run import UnsuitableProgram, run_on
 from tests.support.running_pool import until
@@ -83,6 +85,59 @@ def test_a_hung_program_and_its_children_are_killed(sweep):
 def test_an_outage_exposes_an_error_that_is_swallowed_after_the_retries(sweep):
     cases = sweep("create a || create a || true", ("503", "outage"))["cases"]
     assert [case["outcome"] for case in cases] == ["coped", "failed"]
+
+
+def test_an_outage_outlasts_any_number_of_retries_until_its_time_limit(sweep):
+    loop = "for attempt in 1 2 3 4 5 6 7 8; do create a && exit; done; true"
+    assert outcomes(sweep(loop, ("outage",))) == {"KeyCreate a": "failed"}
+    (case,) = sweep("until create a; do sleep 0.2; done", ("outage",), timeout_seconds=3)["cases"]
+    assert case["warning"].startswith("it outlasted the outage")
+
+
+def test_a_slow_request_is_reached_although_the_client_has_gone(sweep):
+    assert outcomes(sweep("send keys --max-time 2", ("slow",))) == {"KeyList": "failed"}
+
+
+def test_the_check_reads_the_output_and_exit_code_and_gets_no_faults(sweep):
+    script = "if send keys >/dev/null; then echo right; else echo wrong; echo note >&2; exit 3; fi"
+    check = 'echo "$(cat) $MHSM_EXIT_CODE $(tail -n 1 "$MHSM_STDERR")" >>seen; grep -q right "$MHSM_STDOUT"'
+    check = f"{shlex.quote(sys.executable)} -m hsm_pool.cli key list </dev/null && {{ {check}; }}"
+    (case,) = sweep(script, ("outage",), check=check)["cases"]
+    assert case["reason"] == "the program exited with 3, and the check exited with 1"
+    assert Path("seen").read_text().splitlines() == ["right 0 ", "right 0 ", "wrong 3 note"]
+    with pytest.raises(UnsuitableProgram, match="without faults, the check exited with 1"):
+        sweep(script, check="false")
+
+
+def test_only_the_named_cell_is_accepted(sweep):
+    result = sweep("create a; create b; true", accepted=("503 at keycreate a",))
+    assert outcomes(result) == {"KeyCreate a": "accepted", "KeyCreate b": "failed"}
+    assert sweep("create a", accepted=("503 at KeyCreate a",))["verdict"] == "valid"
+    with pytest.raises(PlanRefused, match="did not send the request 'KeyCreate c'"):
+        sweep("create a", accepted=("503 at KeyCreate c",))
+
+
+def test_the_result_says_if_retries_absorbed_every_fault(sweep):
+    assert sweep("create a || create a")["not_tested"][0].endswith("--faults 503,outage")
+    assert sweep("send keys >/dev/null; true")["not_tested"] == ["sign-in got no faults"]
+
+
+def test_a_service_that_does_not_start_or_is_not_probed_gets_an_error(pool):
+    def run(command, probe):
+        plan = SweepPlan(
+            Plan(("program",), (), program=probe), ("outage",), timeout_seconds=1, service=command
+        )
+        with pytest.raises(UnsuitableProgram) as raised:
+            service.run_on(pool.directory, plan, print)
+        return str(raised.value), raised.value.output
+
+    assert run("echo no port; exit 3", "false") == (
+        "the service did not start: the service exited with 3",
+        "no port",
+    )
+    assert "must stay in the foreground" in run("sleep 600 &", "false")[0]
+    assert "did not pass 3 times in a row within 4 s" in run("sleep 600", "false")[0]
+    assert "passes before the service has started" in run("sleep 600", "true")[0]
 
 
 def test_cases_past_the_limit_make_the_verdict_unknown(sweep):

@@ -27,14 +27,14 @@ def run_of(text, exit_code=0):
     return Run(tuple(requests), exit_code)
 
 
-def clean_of(text):
+def clean_of(text, seeded=()):
     """A bar separates two runs that differ."""
     first, _, second = text.partition("|")
-    return CleanRuns(run_of(first), run_of(second or first))
+    return CleanRuns(run_of(first), run_of(second or first), frozenset(("kv", name) for name in seeded))
 
 
-def judged(clean_text, text, exit_code=0, **options):
-    clean = clean_of(clean_text)
+def judged(clean_text, text, exit_code=0, seeded=(), **options):
+    clean = clean_of(clean_text, seeded)
     run = run_of(text, exit_code)
     position = run.requests.index(run.faulted) if run.faulted else 0
     return judge(clean, rows_of(clean, 10)[position], run, **options)
@@ -102,6 +102,73 @@ def test_a_program_may_give_up_in_an_outage_but_must_say_so_and_overwrite_nothin
     assert outcome("Get:a! Get:a!", 1) is Outcome.COPED
     assert outcome("Get:a! Get:a!", 0) is Outcome.FAILED
     assert outcome("Get:a! Set:a", 1) is Outcome.FAILED
+
+
+@pytest.mark.parametrize(
+    ("exit_code", "outcome"),
+    [(-11, "failed"), (139, "failed"), (134, "failed"), (128, "coped"), (255, "coped")],
+)
+def test_a_fatal_signal_fails_even_in_an_outage(exit_code, outcome):
+    assert judged("Get:a", "Get:a!", exit_code, may_give_up=True).outcome == outcome
+
+
+@pytest.mark.parametrize(
+    ("clean", "run", "exit_code", "write"),
+    [
+        ("Set:a", "Set:a! Delete:a", 1, "SecretDelete kv/a"),
+        ("Get:b Set:key1", "Get:b! Set:key2", 0, "SecretSet kv/key2"),
+        ("Set:a", "Set:a? Set:a Update:a", 0, "SecretUpdate kv/a"),
+    ],
+)
+def test_only_the_cleanup_of_a_runs_own_objects_is_excused(clean, run, exit_code, write):
+    assert judged(clean, run, exit_code, may_give_up=True).outcome is Outcome.COPED
+    judgment = judged(clean, run, exit_code, seeded=("a", "key1", "key2"), may_give_up=True)
+    assert judgment.reason.endswith(f"existed before the run: {write}")
+
+
+@pytest.mark.parametrize(
+    ("operations", "outcome"),
+    [("CreateRoleAssignment DeleteRoleAssignment", "coped"), ("DeleteRoleAssignment", "failed")],
+)
+def test_a_failed_run_may_delete_only_a_role_assignment_that_it_created(operations, outcome):
+    clean = clean_of("Get:a")
+    writes = [Request(operation, committed=True) for operation in operations.split()]
+    run = Run((*run_of("Get:a!").requests, *writes), 1)
+    assert judge(clean, rows_of(clean, 10)[0], run, may_give_up=True).outcome == outcome
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "actual", "difference"),
+    [
+        ("db\nid 1", "id 2\ndb", "localhost\nid 1", ("- db", "+ localhost")),
+        ("a\nb", "a\nb", "a", ("- b",)),
+        ("a\nb", "a\nb", "retrying\nb\r\na", ()),
+        ("09:15:01 ok in 0.5s", "09:15:01 ok in 0.5s", "09:15:07 ok in 12.25s", ()),
+        ("09:15:01 db", "09:15:02 db", "09:15:07 none", ("- 09:15:01 db", "+ 09:15:07 none")),
+    ],
+)
+def test_missing_output_is_shown_in_a_warning(first, second, actual, difference):
+    clean = CleanRuns(*(replace(run_of("Get:a"), stdout=text) for text in (first, second)))
+    judgment = judge(clean, rows_of(clean, 10)[0], replace(run_of("Get:a!"), stdout=actual))
+    assert judgment.difference == difference
+    assert bool(judgment.warning) == bool(difference)
+
+
+@pytest.mark.parametrize(
+    ("threads", "starts", "warns"),
+    [
+        (1, [0, 0.02, 0.04, 0.06, 0.08], True),
+        (1, [0, 0.02, 0.04, 0.06], False),
+        (1, [0, 0.02, 0.04, 0.14, 0.34, 0.74], False),
+        (20, [0, 0.02, 0.2, 0.6, 1.4], False),
+    ],
+)
+def test_retries_without_a_pause_get_a_warning(threads, starts, warns):
+    clean = clean_of("Get:a " * threads)
+    (faulted,) = run_of("Get:a!").requests
+    attempts = [replace(faulted, began=start, seconds=0.01) for start in starts for _ in range(threads)]
+    judgment = judge(clean, rows_of(clean, 10)[0], Run(tuple(attempts), 1), may_give_up=True)
+    assert ("without a pause" in judgment.warning) == warns
 
 
 def test_a_loop_costs_three_rows_and_hides_no_other_request():

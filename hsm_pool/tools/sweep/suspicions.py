@@ -1,0 +1,75 @@
+"""Finds the behaviour in a run that deserves a warning, but does not prove a bug. Does no I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Iterator, Sequence
+from typing import Final
+
+from hsm_pool.tools.sweep.cases import CleanRuns
+from hsm_pool.tools.sweep.requests import Request, Run
+
+_ATTEMPTS_MIN: Final = 5
+"""Fewer attempts may be immediate: Azure's SDKs and failover clients begin with such retries."""
+_PAUSE_SECONDS_MIN: Final = 0.05
+_SLOW_SECONDS: Final = 1.0
+_LINES_MAX: Final = 5
+_LINE_LENGTH_MAX: Final = 200
+_TIMES: Final = re.compile(
+    r"\d\d?:\d\d(?::\d\d(?:[.,]\d{1,9})?)?"  # a time of day
+    r"|\b1\d{9}(?:\d{3})?\b"  # Unix seconds or milliseconds
+    r"|\b\d{1,9}(?:\.\d{1,9})? ?(?:[mµn]?s|secs?|seconds?)\b"  # a duration
+)
+"""These can be equal in both clean runs by chance."""
+
+
+def about_attempts(clean: CleanRuns, run: Run, fixed_names: Container[str]) -> Iterator[str]:
+    """Yield warnings about the requests that got the fault, of which there must be one."""
+    attempts = [request for request in run.requests if request.faulted]
+    pattern = attempts[0].pattern(fixed_names)
+    # This many threads may have sent the request at once.
+    callers = max(1, sum(sent.pattern(fixed_names) == pattern for sent in clean.first.requests))
+    if len(attempts) >= _ATTEMPTS_MIN * callers and _mean_pause(attempts, callers) < _PAUSE_SECONDS_MIN:
+        yield f"it retried without a pause ({len(attempts):,} attempts)"
+    if run.outage_ended and run.exit_code == 0:
+        yield (
+            f"it outlasted the outage ({len(attempts):,} attempts in {_span(attempts):.0f} s), "
+            "so its handling of a lasting error never ran"
+        )
+    if attempts[0].has_no_deadline and attempts[0].seconds > _SLOW_SECONDS:
+        yield "the call has no deadline, so a stalled request would block it forever"
+
+
+def _span(attempts: Sequence[Request]) -> float:
+    return max(attempt.began + attempt.seconds for attempt in attempts) - attempts[0].began
+
+
+def _mean_pause(attempts: Sequence[Request], callers: int) -> float:
+    paused = _span(attempts) * callers - sum(attempt.seconds for attempt in attempts)
+    return paused / (len(attempts) - callers)
+
+
+def output_difference(clean: CleanRuns, run: Run) -> tuple[str, ...]:
+    """Compare the lines of standard output in any order. The result is empty unless a line is missing."""
+    if run.exit_code != 0:
+        return ()
+    first = _lines(clean.first)
+    second = _lines(clean.second)
+    actual = _lines(run)
+    missing = [line for key, line in first.items() if key in second and key not in actual]
+    if not missing:
+        return ()
+    added = [line for key, line in actual.items() if key not in first and key not in second]
+    return (*_marked("-", missing), *_marked("+", added))
+
+
+def _lines(run: Run) -> dict[str, str]:
+    """Return the lines that are not blank, by their text without times."""
+    return {_TIMES.sub("", line): line for line in run.stdout.splitlines() if line.strip()}
+
+
+def _marked(mark: str, lines: Sequence[str]) -> Iterator[str]:
+    for line in lines[:_LINES_MAX]:
+        yield f"{mark} {line[:_LINE_LENGTH_MAX]}"
+    if len(lines) > _LINES_MAX:
+        yield f"{mark} ... and {len(lines) - _LINES_MAX:,} more lines"
