@@ -29,6 +29,10 @@ class PoolStarting(NoConnection):
     """The pool is starting and has not written its connection file yet."""
 
 
+class PoolElsewhere(NoConnection):
+    """The pool runs, but its processes are in another container or on another machine."""
+
+
 class NoClient(Exception):
     """The pool has no client of that name."""
 
@@ -172,6 +176,8 @@ class Connection:
     """The number of consecutive failed starts of ``cloud_process`` and ``gateway``, if they run here."""
     disabled_hardening: list[str] = field(default_factory=list)
     """The measures that ``mhsm up --disable-hardening`` turned off."""
+    supervisor_host: str = ""
+    """The host name of the supervisor's machine or container; "" in a file that an older version wrote."""
 
     @classmethod
     def to_grpc_port(cls, endpoint: str, ca_file: Path | str) -> Connection:
@@ -311,6 +317,7 @@ def load_connection(path: Path) -> Connection:
             store=value["store"],
             fabric_controller=value["fabric_controller"],
             supervisor_process_id=value["supervisor"]["process_id"],
+            supervisor_host=value["supervisor"].get("host", ""),
             token_issuer=value.get("token_issuer"),
             users=value.get("users", {}),
             disabled_hardening=value.get("disabled_hardening", []),

@@ -643,7 +643,7 @@ class Supervisor:
             },
             "fabric_controller": self._fabric_controller(),
             **({"region_stopped": True} if self._region_stopped else {}),
-            "supervisor": {"process_id": os.getpid()},
+            "supervisor": {"process_id": os.getpid(), "host": os.uname().nodename},
             "failures": self._failures(),
             "users": {"separated": self._users is not None, "reason": self._not_separated},
             "disabled_hardening": process_environment.disabled_measures(),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import signal
 import time
@@ -15,6 +14,7 @@ from hsm_pool.client.connection import NoConnection, load_connection
 from hsm_pool.client.pool import Pool
 from hsm_pool.errors import MHSMError
 from hsm_pool.limits import PARTITIONS
+from hsm_pool.node.supervision.process_facts import signal_own
 from hsm_pool.node.supervision.processes import is_running
 from hsm_pool.tools.operator_command import down, mhsm
 from mhsm.enclave.v1 import enclave_pb2
@@ -103,9 +103,8 @@ class AttendedPool:
 
     def kill(self, index: int, what: str) -> None:
         process_id = load_connection(self.data).partitions[index].process_ids[what]
-        if not process_id:
+        if not process_id or not signal_own(process_id, signal.SIGKILL, self.data):
             raise RuntimeError(f"cannot kill the {what} process of node {index}: it is not running")
-        os.kill(process_id, signal.SIGKILL)
 
     def status(self, index: int) -> Any:
         """Return a partition's status, or None if it does not respond."""

@@ -7,7 +7,13 @@ import click
 from hsm_pool.cli.common import inactive_pool, programs
 from hsm_pool.cli.common.exit_codes import FAILED, LOCKED, QUORUM, UNKNOWN, UNREACHABLE, VERIFICATION, Failure
 from hsm_pool.cli.common.suggestions import hints_for_error, quote, with_pool_options
-from hsm_pool.client.connection import NoClient, NoConnection, NotAClientDirectory, PoolStarting
+from hsm_pool.client.connection import (
+    NoClient,
+    NoConnection,
+    NotAClientDirectory,
+    PoolElsewhere,
+    PoolStarting,
+)
 from hsm_pool.client.errors import NoResponse, PoolUnreachable, SignatureInvalid
 from hsm_pool.client.outages import UNAVAILABLE_PARTITION
 from hsm_pool.cloud.client import CloudError, OutcomeUnknown
@@ -57,6 +63,7 @@ _OTHER_MEASUREMENT = (
     f"repository, or --policy\nif it is not published there, {_STOP}"
 )
 _ALWAYS: dict[type[Exception], tuple[str, int]] = {
+    PoolElsewhere: ("run the command there, for example with docker exec or kubectl exec", UNREACHABLE),
     PoolStarting: ("to wait until it is ready:\nmhsm up\nto stop it:\nmhsm down", UNREACHABLE),
     NoConnection: (
         "use --data-dir to select the pool; mhsm pools lists those that are running\nmhsm up",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import time
 from pathlib import Path
@@ -12,11 +11,12 @@ import click
 from hsm_pool.cli.common.exit_codes import UNREACHABLE, fail
 from hsm_pool.cli.common.options import data_directory_option, json_option
 from hsm_pool.cli.common.output import report
+from hsm_pool.cli.common.runner import typed_errors
 from hsm_pool.cli.common.suggestions import given_data_directory
 from hsm_pool.client.connection import NoConnection, load_running
 from hsm_pool.client.data_directory import DirectoryRefused, local_nodes, pool_settings
 from hsm_pool.limits import PARTITIONS
-from hsm_pool.node.supervision.process_facts import signal_own, supervisor_process_id
+from hsm_pool.node.supervision.process_facts import local_supervisor, signal_own, supervisor_process_id
 from hsm_pool.tools.reuse.slots import Slot
 
 _DOWN_SECONDS = 40.0
@@ -26,10 +26,11 @@ _POLL_SECONDS = 0.01
 @click.command()
 @data_directory_option
 @json_option
+@typed_errors
 def down(data_dir: Path, as_json: bool) -> None:
     """Stop all of the pool's processes. No data is deleted."""
     directory = data_dir.absolute()
-    process_id = supervisor_process_id(directory)
+    process_id = local_supervisor(directory)
     what = _describe_local_processes(directory)
     is_reusable = Slot(directory.parent).reaper_lock.exists()
     advice = (
@@ -40,7 +41,7 @@ def down(data_dir: Path, as_json: bool) -> None:
 
         cloud_options.refuse_hosted(directory)
     if process_id is not None:
-        os.kill(process_id, signal.SIGTERM)
+        signal_own(process_id, signal.SIGTERM, directory)
         deadline = time.monotonic() + _DOWN_SECONDS
         while supervisor_process_id(directory) == process_id:  # mhsm up may start the next one at once
             if time.monotonic() > deadline:
@@ -84,6 +85,7 @@ def _describe_local_processes(directory: Path) -> str:
 )
 @data_directory_option
 @json_option
+@typed_errors
 def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: bool) -> None:
     """Send a signal to a partition's processes, for chaos testing. Killed processes are restarted.
 
@@ -99,10 +101,11 @@ def kill(partition: int, what: str, signal_name: str, data_dir: Path, as_json: b
         "node": ["store_member", "partition"],
         "agent": ["node_agent"],
     }[what]
+    directory = Path(connection.data_directory)
     sent: dict[str, int] = {}
     for name in names:
         process_id = connection.partitions[partition].process_ids.get(name)
-        if process_id and signal_own(process_id, signal.Signals[f"SIG{signal_name}"], connection):
+        if process_id and signal_own(process_id, signal.Signals[f"SIG{signal_name}"], directory):
             sent[name] = process_id
     entry = connection.partitions[partition]
     if not entry.is_here:

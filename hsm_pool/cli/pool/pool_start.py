@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING
 from hsm_pool.cli.pool import bytecode, outage, start_failures
 from hsm_pool.client import region_files
 from hsm_pool.client.command_failures import STILL_STARTING
-from hsm_pool.client.connection import NoConnection, load_connection
+from hsm_pool.client.connection import NoConnection, PoolElsewhere, load_connection
 from hsm_pool.cloud import settings as cloud_settings
 from hsm_pool.limits import START_SECONDS_DEFAULT
 from hsm_pool.node.provisioning import ports
 from hsm_pool.node.supervision import partition_states
-from hsm_pool.node.supervision.process_facts import supervisor_process_id
+from hsm_pool.node.supervision.process_facts import local_supervisor, supervisor_process_id
 from hsm_pool.tools.interruption import defer_signals
 
 if TYPE_CHECKING:
@@ -144,6 +144,11 @@ class PoolStart:
 
     def _check_not_attached(self) -> None:
         if self.attached and self.joined:
+            try:
+                local_supervisor(self._directory)
+            except PoolElsewhere as error:
+                steps = "stop the pool there, or give this one its own data directory or volume"
+                raise NotStarted(str(error), steps) from None
             raise NotStarted("the pool is running already", "mhsm down\nthen run this command again")
 
     def end(self) -> bool:
@@ -213,10 +218,14 @@ class PoolStart:
         return NotStarted(text, "\n".join(steps), permanent=failure.permanent, reason=failure.reason)
 
     def _timed_out(self, waits_for: str) -> NotStarted:
+        problem = f"the pool is not ready after {self._timeout_seconds} s ({waits_for})"
+        advice = "to wait longer, set MHSM_START_TIMEOUT to a number of seconds"
+        logs = f"logs: {self._directory}/nodes/*/logs"
+        if self.attached:  # the pool stops with this command
+            return NotStarted(f"{problem}; {advice}", logs, permanent=False)
         return NotStarted(
-            f"the pool is not ready after {self._timeout_seconds} s ({waits_for}), and is still starting; "
-            "to wait longer, set MHSM_START_TIMEOUT to a number of seconds",
-            f"mhsm status\nmhsm down\nlogs: {self._directory}/nodes/*/logs",
+            f"{problem}, and is still starting; {advice}",
+            f"mhsm status\nmhsm down\n{logs}",
             permanent=False,
             reason=STILL_STARTING,
         )

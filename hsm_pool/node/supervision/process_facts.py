@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
+import stat
 import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from hsm_pool.client.connection import SUPERVISOR_LOCK, Connection, is_locked
+from hsm_pool.client.connection import (
+    SUPERVISOR_LOCK,
+    Connection,
+    NoConnection,
+    PoolElsewhere,
+    is_locked,
+    load_connection,
+)
 from hsm_pool.node.supervision import pidfd
 
 _KINDS = {
@@ -27,12 +36,17 @@ _START_SECONDS = 120
 """How long an unresponsive pool is assumed to be starting, allowing for a busy machine."""
 _GENERATIONS = 3
 """Depth of the process tree below the supervisor: two processes of bubblewrap, then the controller."""
+_EXIT_SECONDS = 0.25
 _STOP_SECONDS = 10.0
 _STOP_POLL_SECONDS = 0.05
 
 
 def supervisor_process_id(directory: Path) -> int | None:
-    """Return the process id of the pool's supervisor, or None if no supervisor holds the pool's lock file."""
+    """Return the id that the pool's supervisor recorded, or None if no supervisor holds the lock file.
+
+    The lock also holds across PID namespaces, so the id may be that of an unrelated process here. To use it,
+    call :func:`local_supervisor`.
+    """
     lock = directory / SUPERVISOR_LOCK
     if not is_locked(lock):
         return None
@@ -42,6 +56,49 @@ def supervisor_process_id(directory: Path) -> int | None:
     except OSError:
         return None
     return int(text) if text.isdigit() else None
+
+
+def local_supervisor(directory: Path) -> int | None:
+    """Return the id of the pool's supervisor in this PID namespace, or None if the pool is not running.
+
+    Raises:
+        PoolElsewhere: The process with the recorded id does not hold the pool's lock file.
+    """
+    process_id = supervisor_process_id(directory)
+    if process_id is None or _holds_lock(process_id, directory / SUPERVISOR_LOCK):
+        return process_id
+    time.sleep(_EXIT_SECONDS)  # an exiting process closes its files shortly before their locks are released
+    if supervisor_process_id(directory) != process_id:
+        return None
+    place = "another container or on another machine"
+    with suppress(NoConnection):
+        if host := load_connection(directory).supervisor_host:
+            place += f", with the host name {host}"
+    raise PoolElsewhere(f"the pool runs in {place}")
+
+
+def _holds_lock(process_id: int, lock: Path) -> bool:
+    try:
+        # /proc must show this process's own PID namespace, and the process must be in no nested one.
+        if Path("/proc/self").readlink().name != str(os.getpid()):
+            return False
+        if innermost_process_id(process_id) not in {process_id, None}:
+            return False
+        try:
+            return any(_is_open_for_writing(link, lock) for link in Path(f"/proc/{process_id}/fd").iterdir())
+        except PermissionError:  # another user's process; root in a container may signal it all the same
+            holder = rf"FLOCK +ADVISORY +WRITE +{process_id} +\w+:\w+:{lock.stat().st_ino} "
+            return bool(re.search(holder, Path("/proc/locks").read_text()))
+    except OSError:
+        return False
+
+
+def _is_open_for_writing(descriptor: Path, file: Path) -> bool:
+    """A process that only checks the lock opens it for reading. The link's mode shows which it is."""
+    try:
+        return bool(descriptor.lstat().st_mode & stat.S_IWUSR) and descriptor.samefile(file)
+    except FileNotFoundError:  # it was closed meanwhile
+        return False
 
 
 def startup_message(connection: Connection) -> str:
@@ -58,16 +115,20 @@ def startup_message(connection: Connection) -> str:
     return f"the pool is starting ({seconds} s so far): mhsm up waits until it is ready, mhsm down stops it"
 
 
-def signal_own(process_id: int, number: signal.Signals, connection: Connection) -> bool:
+def signal_own(process_id: int, number: signal.Signals, directory: Path) -> bool:
     """Send a signal to a process, but only if it is the pool's supervisor or a descendant of it.
 
-    Return whether the signal was sent. The check is needed because the kernel reuses process ids.
+    Return whether the signal was sent. Every signal to a recorded id must go through this function, because
+    the kernel reuses ids, and each PID namespace has its own.
+
+    Raises:
+        PoolElsewhere: The pool's processes are not in this PID namespace.
     """
-    return signal_descendant(process_id, number, supervisor_process_id(Path(connection.data_directory)))
+    return signal_descendant(process_id, number, local_supervisor(directory))
 
 
 def signal_descendant(process_id: int, number: signal.Signals, supervisor: int | None) -> bool:
-    """Like :func:`signal_own`, for a caller that has the supervisor's process id."""
+    """Like :func:`signal_own`, for a caller that has already identified the supervisor."""
     if supervisor is None:
         return False
     return pidfd.signal_if(process_id, number, lambda: supervisor in _ancestors(process_id))
@@ -93,14 +154,18 @@ def _pool_starters(directory: Path) -> set[int]:
         starts_pool = b"\0up\0" in command or b"\0hsm_pool.node.supervisor\0" in command
         if starts_pool and b"\0--data-dir\0%b\0" % bytes(directory) in command and _is_own(process_id):
             found.add(process_id)
-    if supervisor := supervisor_process_id(directory):
-        found.add(supervisor)
+    with suppress(PoolElsewhere):
+        if supervisor := local_supervisor(directory):
+            found.add(supervisor)
     return found
 
 
 def suspended_process_id(directory: Path) -> int | None:
     """Return the id of a suspended process of a pool. It is found by its parent, which nobody can fake."""
-    supervisor = supervisor_process_id(directory)
+    try:
+        supervisor = local_supervisor(directory)
+    except PoolElsewhere:
+        return None
     if supervisor is None:
         return None
     for process_id, status in process_files("status").items():
@@ -140,6 +205,11 @@ def inspect_users(connection: Connection) -> dict[str, Any]:
     In the result, ``user_ids`` maps each kind of process to a list of user ids. ``separated`` is true if no
     two kinds of process share a user. If it is false, ``reason`` holds the supervisor's explanation.
     """
+    try:
+        local_supervisor(Path(connection.data_directory))
+    except PoolElsewhere:
+        reason = "not known, because the pool runs in another container or on another machine"
+        return {"separated": False, "reason": reason, "user_ids": {}}
     found: dict[str, set[int]] = {}
     for kind, process_id in _processes(connection):
         user_id = _status_field(process_id, "Uid:", 2)

@@ -65,12 +65,17 @@ class PoolOnHosts(PoolUnderTest):
 
     def signal_on_node(self, index: int, process_id: int | None, number: signal.Signals, /) -> int | None:
         """Translate the host's PIDs, because each simulated host has its own PID namespace."""
-        running = self.hosts.processes(index)
-        target = running.get(process_id or 0)
-        supervisor = running.get(supervisor_process_id(self._machine(index)) or 0)
-        if target and signal_descendant(target, number, supervisor):
+        target = self.hosts.processes(index).get(process_id or 0)
+        if target and self.signal_process(target, number):
             return target
         return None
+
+    def signal_process(self, process_id: int, number: signal.Signals) -> bool:
+        for index in PARTITIONS:
+            recorded = supervisor_process_id(self._machine(index))
+            if signal_descendant(process_id, number, self.hosts.processes(index).get(recorded or 0)):
+                return True
+        return False
 
     def fabric(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         """Run the fabric controller's command-line tool with ``arguments`` on the first simulated host."""

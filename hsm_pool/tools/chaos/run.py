@@ -189,6 +189,7 @@ class _Run:
 
     def result(self, output: Path | None) -> Result:
         """Run the workloads and faults, then the final checks."""
+        self._pool.supervisor()  # the recorded process ids must be those of this PID namespace
         self._check_regions()
         faults = self._usable_faults()
         if self._plan.program and not self._pool.connection.gateway:

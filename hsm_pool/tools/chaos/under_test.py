@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import os
 import re
 import signal
 import subprocess
@@ -24,7 +23,7 @@ from hsm_pool.client.region_files import condition
 from hsm_pool.client.region_pair import RegionPair, region_directories
 from hsm_pool.common.inner_channels import DIRECT
 from hsm_pool.errors import AvailabilityError, MHSMError
-from hsm_pool.node.supervision.process_facts import signal_own
+from hsm_pool.node.supervision.process_facts import local_supervisor, signal_descendant, signal_own
 from hsm_pool.node.supervision.processes import is_running
 from mhsm.enclave.v1 import enclave_pb2
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
@@ -99,13 +98,12 @@ class PoolUnderTest:
 
     def signal_process(self, process_id: int, number: signal.Signals) -> bool:
         """Signal a process only if it belongs to this pool, and return whether the signal was sent."""
-        return signal_own(process_id, number, self.connection)
+        return signal_own(process_id, number, self.directory)
 
     def resume(self, stopped: Sequence[tuple[int, int]]) -> None:
         """Resume paused processes, given as (node index, PID) pairs."""
         for _, process_id in stopped:
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(process_id, signal.SIGCONT)
+            self.signal_process(process_id, signal.SIGCONT)
 
     def fabric(self, *arguments: str) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, "-P", "-m", "fabric_controller", *arguments]
@@ -131,14 +129,17 @@ class PoolUnderTest:
     def files(self) -> Path:
         return self.directory
 
-    def kill_supervisor(self, connection: Connection | None = None) -> None:
+    def supervisor(self) -> int | None:
+        """Return the supervisor's PID, or None if the data directory has none. Raises PoolElsewhere."""
+        return local_supervisor(self.directory)
+
+    def kill_supervisor(self, process_id: int | None = None) -> None:
         """Kill the supervisor, and so all of the pool's processes on this machine.
 
-        ``connection`` was read earlier, for when the file is no longer readable.
+        ``process_id`` is an earlier result of :meth:`supervisor`, for when the disk is no longer readable.
         """
-        process_id = (connection or self.connection).supervisor_process_id
-        assert process_id, "the pool's supervisor runs on this machine"
-        os.kill(process_id, signal.SIGKILL)
+        if supervisor := process_id or self.supervisor():
+            signal_descendant(supervisor, signal.SIGKILL, supervisor)
 
     def store_leader(self) -> int | None:
         """Return the index of etcd's leader, or None unless all three members respond and agree on it."""

@@ -14,8 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.node.supervision.process_facts import suspended_process_id
+from hsm_pool.cli.pool.pool_start import NotStarted, PoolStart
+from hsm_pool.client.connection import PoolElsewhere
+from hsm_pool.node.supervision.process_facts import stop_pool, suspended_process_id
 from hsm_pool.node.supervision.processes import state_of
+from hsm_pool.tools import chaos
 from tests.support.running_pool import until
 from tests.unit.tools.ceremony_runner.helpers import make_administrator
 
@@ -109,6 +112,30 @@ def test_a_process_of_the_pool_gets_its_signal(tmp_path: Path) -> None:
         completed = mhsm("kill", "1", "--data-dir", str(directory))
         assert completed.returncode == 0, completed.stderr
         until(lambda: not is_alive(partition), 60, "its end")
+
+
+@pytest.mark.parametrize("command", [("down",), ("kill", "1"), ("up", "--foreground")])
+def test_nothing_is_signaled_if_the_lock_is_held_in_another_container(
+    tmp_path: Path, command: tuple[str, ...]
+) -> None:
+    """Here, the recorded id of the supervisor belongs to a process that does not hold the lock."""
+    with (
+        waiting_process(grandchild=False) as stranger,
+        left_behind(tmp_path / "pool", stranger, supervised=True) as directory,
+    ):
+        (directory / "supervisor.lock").write_text(str(stranger))
+        if command[0] == "up":
+            with pytest.raises(NotStarted, match="the pool runs in another container"):
+                PoolStart(directory, attached=True).begin()
+        else:
+            completed = mhsm(*command, "--data-dir", str(directory))
+            assert completed.returncode == 5
+            assert "the pool runs in another container" in completed.stderr
+            assert "docker exec" in completed.stderr
+        stop_pool(directory)
+        with pytest.raises(PoolElsewhere):
+            chaos.run(chaos.Plan(), directory)
+        assert is_alive(stranger)
 
 
 def test_status_says_that_the_pool_does_not_run_when_its_supervisor_was_killed(tmp_path: Path) -> None:

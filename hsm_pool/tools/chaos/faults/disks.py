@@ -194,11 +194,11 @@ def _power_cut(pool: PoolUnderTest, _: random.Random) -> ActiveFault:
     """Discard unsynced disk writes and kill all of the pool's processes. The fault ends with a restart."""
     disk = own_disk_of(pool.directory)
     assert disk
-    connection = pool.connection  # nothing can be read afterwards
+    supervisor = pool.supervisor()  # nothing can be read afterwards
     processes = pool.processes()
     disk.lose_power()
     pool.power_cuts.append(real_clock.monotonic())
-    pool.kill_supervisor(connection)
+    pool.kill_supervisor(supervisor)
 
     def end() -> None:
         disk.mount_again()
