@@ -26,7 +26,11 @@ services:
       AZURE_TENANT_ID: *tenant-id
       AZURE_CLIENT_ID: *client-id
       AZURE_CLIENT_SECRET: *client-secret
-      HTTPS_PROXY: http://mhsm:8080
+      # Docker may add a company proxy in both spellings, so override all four.
+      HTTPS_PROXY: &proxy http://mhsm:8080
+      https_proxy: *proxy
+      NO_PROXY: &no-proxy mhsm,localhost,127.0.0.1
+      no_proxy: *no-proxy
       REQUESTS_CA_BUNDLE: /certs/mhsm-ca-bundle.crt
     volumes:
       - certs:/certs:ro

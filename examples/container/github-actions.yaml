@@ -32,8 +32,10 @@ jobs:
           for name in AZURE_TENANT_ID AZURE_CLIENT_ID AZURE_CLIENT_SECRET; do
             echo "$name=$(jq --raw-output ".$name" "$RUNNER_TEMP/mhsm.json")" >> "$GITHUB_ENV"
           done
-      - run: .venv/bin/python app.py
+      # A self-hosted runner may have a company proxy. "env" cannot hold two names that differ only in case.
+      - run: https_proxy=$HTTPS_PROXY no_proxy=$NO_PROXY .venv/bin/python app.py
         env: # for this step only, because the gateway forwards to no other host
           AZURE_KEYVAULT_URL: https://kv1.vault.azure.net
           HTTPS_PROXY: http://127.0.0.1:8080
+          NO_PROXY: localhost,127.0.0.1
           REQUESTS_CA_BUNDLE: ${{ runner.temp }}/mhsm-ca-bundle.crt

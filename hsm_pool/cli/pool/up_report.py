@@ -67,7 +67,10 @@ def report_started(
     url = (
         f"https://{cloud.second_address or cloud_settings.LOOPBACK}:{port}" if port else next(iter(rest), "")
     )
-    from_outside = f"HTTPS_PROXY=http://{cloud.second_address or 'THIS-HOST'}:{cloud.proxy_port}"
+    host = cloud.second_address or "THIS-HOST"
+    proxy = f"http://{host}:{cloud.proxy_port}"
+    # Clients prefer either spelling, and an inherited NO_PROXY could send Azure's hosts past the gateway.
+    from_outside = f"HTTPS_PROXY={proxy} https_proxy={proxy} NO_PROXY={host} no_proxy={host}"
     grpc_endpoint = f"{cloud.second_address or cloud_settings.LOOPBACK}:{cloud.grpc_port}"
     if "QUARANTINED" in names:  # it needs a repair rather than an upgrade
         next_steps = "\n".join([*_quarantine_steps(directory), next_steps])
