@@ -36,6 +36,7 @@ from hsm_pool.cli.pool import (
     pool_start,
     prerequisites,
     store_quota,
+    task_limit,
     up_options,
 )
 from hsm_pool.cli.pool.up_options import SECRET_VARIABLE, CloudOptions, PaymentOptions, PoolOptions
@@ -109,7 +110,7 @@ def up(
         _check_export_directory(export_ca)
     programs.require_setpriv()
     hardening_option.apply(directory, disable_hardening)
-    with interruptible(), ExitStack() as stack:
+    with interruptible(), task_limit.explained(), ExitStack() as stack:
         is_new = not data_directory.is_pool(directory)
         generated = _generate_officers() if is_new and activate else None
         created = is_new and _create_pool(directory, pool)

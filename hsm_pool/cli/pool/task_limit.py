@@ -1,0 +1,58 @@
+"""Names a cgroup's limit on processes and threads as the cause of a failed start.
+
+The processes that reach such a limit fail in many ways, none of which mentions it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from hsm_pool.cli.common.exit_codes import UNREACHABLE, Failure
+from hsm_pool.cli.common.terminal import echo
+
+_TASKS_MIN: Final = 256
+"""An idle pool has about 200 tasks."""
+_ADVICE: Final = "allow at least 1024, for example with docker run --pids-limit or systemd's TasksMax"
+_CGROUPS: Final = Path("/sys/fs/cgroup")
+
+
+def _limited_cgroups() -> dict[Path, int]:
+    """Return the limit of this process's cgroup and of its visible ancestors, for cgroup v1 and v2."""
+    limits = {}
+    with suppress(OSError):
+        for line in Path("/proc/self/cgroup").read_text().splitlines():
+            _, controllers, name = line.split(":", 2)
+            if controllers not in {"", "pids"}:
+                continue
+            own = Path(name.lstrip("/"))
+            for cgroup in (_CGROUPS / controllers / path for path in (own, *own.parents)):
+                with suppress(OSError, ValueError):  # the file is missing, or contains "max"
+                    limits[cgroup] = int((cgroup / "pids.max").read_text())
+    return limits
+
+
+def _denials(cgroup: Path) -> str:
+    with suppress(OSError):
+        return (cgroup / "pids.events").read_text()
+    return ""
+
+
+@contextmanager
+def explained() -> Iterator[None]:
+    """Warn about a low limit, and replace an error of the block if a limit was reached meanwhile."""
+    limits = _limited_cgroups()
+    denials = {cgroup: _denials(cgroup) for cgroup in limits}
+    lowest = min(limits.values(), default=_TASKS_MIN)
+    if lowest < _TASKS_MIN:  # gRPC may abort this process before it can report anything
+        echo(f"warning: the limit of {lowest} processes and threads is too low; {_ADVICE}", err=True)
+    try:
+        yield
+    except Exception as error:
+        for cgroup, limit in limits.items():
+            if _denials(cgroup) != denials[cgroup]:
+                message = f"the pool ran out of threads: its cgroup allows {limit} processes and threads"
+                raise Failure(message, _ADVICE, UNREACHABLE) from error
+        raise
