@@ -120,7 +120,7 @@ class Project:
         run = self.engine.start(*self.command("test_endless.py"))
         started = (self.directory / "running").exists
         until(lambda: started() or run.poll() is not None, 200, "the start of the test")
-        published = self.engine.podman("port", "--all").splitlines()
+        published = self.engine.docker("port", "--all").splitlines()
         victims = (self.directory / "pid").read_text()
         if with_children:
             victims = self.engine.run("cat", f"/proc/{victims}/task/{victims}/children").stdout + victims
@@ -129,7 +129,7 @@ class Project:
         assert {line.split()[-1].partition(":")[0] for line in published if "->" in line} == {"127.0.0.1"}
 
     def containers(self):
-        return self.engine.podman("ps", "--all", "--quiet").split()
+        return self.engine.docker("ps", "--all", "--quiet").split()
 
 
 @pytest.fixture(scope="module")
@@ -236,7 +236,7 @@ def test_a_reusable_pool_outlives_a_killed_run_and_its_container_ends_with_it(pr
     project.write({"a.txt": "second"})
     assert "mhsm: started a new pool" in project.run("test_app.py")
     stop = 'for pool in /tmp/mhsm-reuse-*/*/pool; do mhsm down --data-dir "$pool"; done'
-    project.engine.podman("exec", container, "sh", "-c", stop)
+    project.engine.docker("exec", container, "sh", "-c", stop)
     until(lambda: not project.containers(), 90, "the removal of the container")
 
 

@@ -1,4 +1,4 @@
-"""The Java module and the Go recipe of testcontainers.md, on Podman."""
+"""The Java module and the Go recipe of testcontainers.md, on Docker."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ import textwrap
 
 import pytest
 
+from tests.support.docker import running_engine
 from tests.support.kernel import needs_mounts
-from tests.support.podman import running_engine
 from tests.support.running_pool import ROOT
 
 pytestmark = [
     pytest.mark.pool,
     pytest.mark.slow,
     pytest.mark.full,
-    pytest.mark.needs("container"),
+    pytest.mark.needs("docker"),
     needs_mounts,
 ]
 
@@ -50,7 +50,7 @@ def test_the_java_module_and_the_documented_test_pass_in_one_jvm(engine, tmp_pat
     printed = engine.run(OFFLINE, *maven, "test", variables=VARIABLES).stdout
     passed = re.findall(r"Tests run: [1-9]\d*, Failures: 0, Errors: 0, Skipped: 0, .* in (\S+)", printed)
     assert sorted(passed) == ["GreetingTest", "mhsm.testcontainers.MhsmContainerTest"]
-    assert not engine.podman("ps", "--all", "--quiet")
+    assert not engine.docker("ps", "--all", "--quiet")
 
 
 @pytest.mark.needs(GO)
@@ -58,4 +58,4 @@ def test_the_go_recipe_passes(engine):
     assert textwrap.indent(documented("go"), "\t") in (ROOT / GO / "secrets_test.go").read_text()
     go_test = ("go", "-C", ROOT / GO, "test", "-v", "-vet=off")
     assert "--- PASS: TestSecrets" in engine.run(OFFLINE, *go_test, variables=VARIABLES).stdout
-    assert not engine.podman("ps", "--all", "--quiet")
+    assert not engine.docker("ps", "--all", "--quiet")
