@@ -2,6 +2,8 @@
 x-machine: &machine
   image: mhsm-pool-simulator
   user: "${MHSM_USER:-10001}"
+  environment:
+    MHSM_DATA_DIR: /var/lib/mhsm/pool
   restart: always
   stop_grace_period: 40s
   read_only: true
@@ -16,19 +18,22 @@ x-machine: &machine
 services:
   hsm-0:
     <<: *machine
-    volumes: ["./hsm/machine-0:/var/lib/mhsm/pool"]
+    volumes: ["./hsm/machine-0:/var/lib/mhsm/pool", "./firmware:/srv/firmware:ro"]
   hsm-1:
     <<: *machine
-    volumes: ["./hsm/machine-1:/var/lib/mhsm/pool"]
+    volumes: ["./hsm/machine-1:/var/lib/mhsm/pool", "./firmware:/srv/firmware:ro"]
   hsm-2:
     <<: *machine
-    volumes: ["./hsm/machine-2:/var/lib/mhsm/pool"]
+    volumes: ["./hsm/machine-2:/var/lib/mhsm/pool", "./firmware:/srv/firmware:ro"]
   # docker compose run --rm operator mhsm status
   operator:
     <<: *machine
     profiles: [operator]
     restart: "no"
-    working_dir: /home/mhsm
     environment:
       MHSM_DATA_DIR: /home/mhsm/hsm/operator
-    volumes: ["./hsm/operator:/home/mhsm/hsm/operator", "./officers:/home/mhsm/officers"]
+    volumes:
+      - ./work:/home/mhsm # the working directory
+      - ./hsm/operator:/home/mhsm/hsm/operator
+      - ./officers:/home/mhsm/officers
+      - ./firmware:/srv/firmware

@@ -89,6 +89,7 @@ spec:
         - name: machine
           image: mhsm-pool-simulator:local
           imagePullPolicy: IfNotPresent
+          env: [{name: MHSM_DATA_DIR, value: /var/lib/mhsm/pool}] # for kubectl exec
           securityContext: *closed
           volumeMounts: *volumes
           # Ready means that the partition serves keys. There is no liveness probe: a restart does not unlock it.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -51,8 +52,29 @@ def test_deployments_mount_their_directory_where_the_image_looks_for_it() -> Non
     """Otherwise each container would create a pool of its own."""
     services = yaml.safe_load((DEPLOY / "compose.yaml").read_text())["services"]
     for index in range(3):
-        assert services[f"hsm-{index}"]["volumes"] == [f"./hsm/machine-{index}:{container.DEPLOYED}"]
+        assert services[f"hsm-{index}"]["volumes"][0] == f"./hsm/machine-{index}:{container.DEPLOYED}"
+        assert services[f"hsm-{index}"]["environment"]["MHSM_DATA_DIR"] == str(container.DEPLOYED)
     assert f"mountPath: {container.DEPLOYED.parent}}}" in (DEPLOY / "kubernetes.yaml").read_text()
+
+
+def test_each_recipe_that_sets_the_proxy_overrides_all_four_variables() -> None:
+    """An inherited value of any of them could send the program's requests to Azure."""
+    files = [
+        ROOT / "README.md",
+        *ROOT.glob("docs/**/*.md"),
+        *ROOT.glob("deploy/*.*"),
+        *ROOT.glob("examples/*/*.yaml"),
+    ]
+    recipes = [
+        recipe
+        for file in (*files, ROOT / "hsm_pool/cli/pool/up_report.py")
+        for recipe in file.read_text().split("```")
+        if re.search(r"(?i)\bhttps_proxy(=|: )", recipe)
+    ]
+    assert len(recipes) >= 4
+    for recipe in recipes:
+        names = set(re.findall(r"(?i)\b(https_proxy|no_proxy)(?:=|: )", recipe))
+        assert names == {"HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"}, recipe
 
 
 def test_every_kubernetes_object_is_valid() -> None:

@@ -144,6 +144,11 @@ def _pools_repository(data_dir: Path) -> Path:
     repository = repository_of(data_dir)
     if repository is None and development_firmware.is_available(development_firmware.primary_of(data_dir)):
         fail("the pool has no firmware repository yet", f"mhsm firmware release{option}")
+    if (
+        repository is None
+        and data_directory.pool_settings(data_dir)["format"] == data_directory.MACHINE_FORMAT
+    ):
+        fail("this machine has no firmware repository; all three need the same one", "mhsm help machines")
     if repository is None:
         fail(
             "the pool has no firmware repository; without development officers, its owner must add one",

@@ -1,4 +1,4 @@
-"""The container image on Podman: the commands of container.md, both Compose files and MhsmContainer."""
+"""The container image on Docker and Podman: its guide, both Compose files and MhsmContainer."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.support import grpc_examples, tutorials
+from tests.support import docker, grpc_examples, podman, tutorials
+from tests.support.azure_programs import documented_program
+from tests.support.container_engine import COMMAND_SECONDS, Engine
 from tests.support.kernel import needs_mounts
-from tests.support.podman import COMMAND_SECONDS, Engine, running_engine
 from tests.support.running_pool import ROOT, until
 from tests.upgrade.released import VERSION_1_0, NoHistory, unpack
 
@@ -26,11 +27,12 @@ pytestmark = [
     pytest.mark.pool,
     pytest.mark.slow,
     pytest.mark.full,
-    pytest.mark.needs("container", "python-sdk"),
+    pytest.mark.needs("docker", "python-sdk"),
     needs_mounts,
 ]
 
 IMAGE = "mhsm-pool-simulator"
+GUIDE = "docs/guides/operating/container.md"
 EXAMPLE = ROOT / "examples" / "container"
 SECRET = secrets.token_hex(16)
 CREDENTIALS = {
@@ -48,11 +50,15 @@ TESTCONTAINERS_VARIABLES = {
 }
 
 
-@pytest.fixture(scope="module")
-def shared_engine() -> Iterator[Engine]:
-    # Compose names the application's image after the project and the service.
-    images = {IMAGE: (ROOT / "deploy/Dockerfile", ROOT), "container_app": (EXAMPLE / "Dockerfile", EXAMPLE)}
-    with running_engine(images) as engine:
+only_docker = pytest.mark.parametrize("shared_engine", ["docker"], indirect=True)
+
+
+@pytest.fixture(scope="module", params=["docker", "podman"])
+def shared_engine(request: pytest.FixtureRequest) -> Iterator[Engine]:
+    images = {IMAGE: (ROOT / "deploy/Dockerfile", ROOT)}
+    if request.param == "podman":  # Docker's Compose builds the application itself
+        images["container_app"] = (EXAMPLE / "Dockerfile", EXAMPLE)
+    with {"docker": docker, "podman": podman}[request.param].running_engine(images) as engine:
         yield engine
 
 
@@ -65,8 +71,9 @@ def engine(shared_engine: Engine) -> Iterator[Engine]:
 def await_health(engine: Engine, container: str) -> None:
     deadline = time.monotonic() + COMMAND_SECONDS
     while True:
-        engine.run("podman", "healthcheck", "run", container, check=False)
-        state = engine.podman("inspect", "--format={{.State.Status}} {{.State.Health.Status}}", container)
+        if isinstance(engine, podman.Podman):
+            engine.run("podman", "healthcheck", "run", container, check=False)
+        state = engine.docker("inspect", "--format={{.State.Status}} {{.State.Health.Status}}", container)
         if state == "running healthy":
             return
         assert state.startswith("running") and time.monotonic() < deadline, engine.log(container)
@@ -74,26 +81,26 @@ def await_health(engine: Engine, container: str) -> None:
 
 
 def start(engine: Engine, *options: str) -> None:
-    engine.podman("run", "--detach", "--name=mhsm", *options, IMAGE)
+    engine.docker("run", "--detach", "--name=mhsm", *options, IMAGE)
     await_health(engine, "mhsm")
 
 
 def stop(engine: Engine, container: str) -> str:
     """Return the exit code, which is 137 if the container needed SIGKILL."""
-    engine.podman("stop", "--time=40", container)
-    return engine.podman("inspect", "--format={{.State.ExitCode}}", container)
+    engine.docker("stop", "--time=40", container)
+    return engine.docker("inspect", "--format={{.State.ExitCode}}", container)
 
 
 def test_the_image_needs_no_variables_or_capabilities(engine: Engine) -> None:
     start(engine, "--cap-drop=all", "--publish=127.0.0.1:18443:8443")
-    users = engine.podman("exec", "mhsm", "sh", "-c", "grep -hs ^Uid: /proc/[0-9]*/status || true")
+    users = engine.docker("exec", "mhsm", "sh", "-c", "grep -hs ^Uid: /proc/[0-9]*/status || true")
     assert set(users.split()) == {"Uid:", "10001"}
-    network = engine.podman("inspect", "--format={{.NetworkSettings.SandboxKey}}", "mhsm")
+    network = engine.docker("inspect", "--format={{.NetworkSettings.SandboxKey}}", "mhsm")
     listening = engine.run("nsenter", f"--net={network}", "ss", "-ltnH").stdout.splitlines()
     public = {line.split()[3] for line in listening if "127.0.0.1" not in line}
     assert public == {"0.0.0.0:8080", "0.0.0.0:8443", "0.0.0.0:8451"}
     assert engine.run("curl", "--insecure", "https://127.0.0.1:18443/_mhsm/ready").stdout == '{"ready":true}'
-    printed = json.loads(engine.podman("exec", "mhsm", "mhsm", "env", "--proxy", "--json"))
+    printed = json.loads(engine.docker("exec", "mhsm", "mhsm", "env", "--proxy", "--json"))
     assert stop(engine, "mhsm") == "0"
     log = engine.log("mhsm")
     assert "partition-0 | " in log
@@ -106,10 +113,10 @@ def test_the_quick_start_serves_the_host_and_keeps_its_data(engine: Engine, tmp_
     # Kubernetes sets this variable if a Service is named mhsm-console.
     console = ["--env=MHSM_CONSOLE_PORT=tcp://192.0.2.1:8800", f"--env=MHSM_CONSOLE_SECRET={SECRET}"]
     start(engine, *options, *console, "--publish=127.0.0.1:8800:8800")
-    assert "https://kv1.vault.azure.net" in engine.podman("exec", "mhsm", "mhsm", "vault", "create", "kv1")
-    engine.podman("cp", EXAMPLE / "seed.yaml", "mhsm:/tmp/seed.yaml")
-    engine.podman("exec", "mhsm", "mhsm", "apply", "/tmp/seed.yaml")  # noqa: S108
-    engine.podman("cp", "mhsm:/certs/mhsm-ca-bundle.crt", tmp_path)
+    assert "https://kv1.vault.azure.net" in engine.docker("exec", "mhsm", "mhsm", "vault", "create", "kv1")
+    engine.docker("cp", EXAMPLE / "seed.yaml", "mhsm:/tmp/seed.yaml")
+    engine.docker("exec", "mhsm", "mhsm", "apply", "/tmp/seed.yaml")  # noqa: S108
+    engine.docker("cp", "mhsm:/certs/mhsm-ca-bundle.crt", tmp_path)
     proxy = {
         "AZURE_KEYVAULT_URL": "https://kv1.vault.azure.net",
         "HTTPS_PROXY": "http://127.0.0.1:8080",
@@ -126,10 +133,10 @@ def test_the_quick_start_serves_the_host_and_keeps_its_data(engine: Engine, tmp_
 
     # The CA that macOS and Windows users import is sufficient, and is valid only for Azure's names.
     ca_file = tmp_path / "cloud-ca.crt"
-    engine.podman("cp", "mhsm:/data/pool/pki/cloud-ca.crt", ca_file)
+    engine.docker("cp", "mhsm:/data/pool/pki/cloud-ca.crt", ca_file)
     assert "Name Constraints: critical" in engine.run("openssl", "x509", "-text", "-in", ca_file).stdout
-    engine.podman("kill", "mhsm")
-    engine.podman("rm", "--force", "mhsm")
+    engine.docker("kill", "mhsm")
+    engine.docker("rm", "--force", "mhsm")
     start(engine, *options)
     only_this_ca = client | {"REQUESTS_CA_BUNDLE": str(ca_file)}
     assert engine.run(*APP, variables=only_this_ca).stdout == "hello, run 3\n"
@@ -141,7 +148,7 @@ def test_the_quick_start_serves_the_host_and_keeps_its_data(engine: Engine, tmp_
     ids=["invalid-variable", "no-etcd"],
 )
 def test_a_failed_start_is_reported_in_a_few_lines(engine: Engine, option: str, cause: str) -> None:
-    result = engine.run("podman", "run", option, IMAGE, check=False)
+    result = engine.run("docker", "run", option, IMAGE, check=False)
     assert result.returncode
     assert cause in result.stderr
     assert "Traceback" not in result.stderr
@@ -151,7 +158,11 @@ def test_a_failed_start_is_reported_in_a_few_lines(engine: Engine, option: str, 
 def test_the_compose_example_runs_and_keeps_its_data(engine: Engine) -> None:
     def compose(*arguments: str) -> str:
         command = ("--file", EXAMPLE / "compose.yaml", *arguments)
-        return engine.compose(*command, variables={"MHSM_CLIENT_SECRET": SECRET}).stdout.strip()
+        return (
+            engine.compose(*command, variables={"MHSM_CLIENT_SECRET": SECRET})
+            .stdout.strip()
+            .rpartition("\n")[2]
+        )
 
     with engine.health_checks():
         assert compose("run", "--rm", "-T", "app") == "hello, run 1"
@@ -159,31 +170,84 @@ def test_the_compose_example_runs_and_keeps_its_data(engine: Engine) -> None:
         assert compose("run", "--rm", "-T", "app") == "hello, run 2"
 
 
-def test_three_containers_form_one_pool(engine: Engine, tmp_path: Path) -> None:
+_LOAD = """
+import os, pathlib, uuid
+from hsm_pool.client.pool import Pool
+
+directory = os.environ["MHSM_DATA_DIR"]
+with Pool.connect(directory, timeout_seconds=60) as pool, open("created", "w", 1) as created:
+    names = []
+    while not pathlib.Path("stop").exists():
+        names.append(pool.create_key(f"k-{uuid.uuid4()}", key_type="EC", curve="P-256").name)
+        print(names[-1], file=created)
+        for name in names[-20:]:
+            pool.sign(name, "ES256", bytes(32))
+for index in range(3):
+    with Pool.connect(directory, partition=index, timeout_seconds=60) as pool:
+        for name in names:
+            pool.sign(name, "ES256", bytes(32))
+print(len(names))
+"""
+
+
+@pytest.mark.timeout(1800)
+@only_docker
+def test_three_containers_lose_no_key_in_a_patch_a_kill_and_a_network_cut(
+    engine: Engine, tmp_path: Path
+) -> None:
+    """Follows deploy/README.md as a user other than root, with a client that may not fail."""
     deployment = yaml.safe_load((ROOT / "deploy/compose.yaml").read_text())
     limits = deployment["x-machine"]["ulimits"]  # shared by all services
-    limits["nproc"] = 4096  # Podman's default can exceed the hard limit
     for name, wanted in limits.items():  # root cannot raise its hard limits on every machine
         allowed = resource.getrlimit(getattr(resource, f"RLIMIT_{name.upper()}"))[1]
         limits[name] = wanted if allowed == resource.RLIM_INFINITY else min(wanted, allowed)
     (tmp_path / "compose.yaml").write_text(yaml.safe_dump(deployment))
-    addresses = [f"--address=hsm-{index}" for index in range(3)]
-    create = ["mhsm", "machines", "create", *addresses, "--attended", "--output-dir=/deploy/hsm"]
-    (tmp_path / "officers").mkdir()
-    for directory in (tmp_path, tmp_path / "officers"):
-        shutil.chown(directory, 10001)
-    engine.podman("run", "--rm", f"--volume={tmp_path}:/deploy", IMAGE, *create)
-    project = ("--project-name=deploy", "--file", tmp_path / "compose.yaml")
-    engine.compose(*project, "up", "--detach")
-    deadline = time.monotonic() + COMMAND_SECONDS
-    status = (*project, "run", "--rm", "-T", "operator", "mhsm", "status")
-    while (shown := engine.compose(*status, check=False)).stdout.count("provisioned") < 3:
-        assert time.monotonic() < deadline, shown.stdout + shown.stderr + engine.log("deploy_hsm-0_1")
-    health = engine.run("podman", "exec", "deploy_hsm-0_1", *HEALTH, check=False)
-    assert health.returncode == 1
-    assert health.stdout.startswith("not ready: partition 0 is")
-    assert engine.podman("exec", "deploy_hsm-0_1", "ls", "/data") == ""
-    assert stop(engine, "deploy_hsm-0_1") == "0"
+    shutil.chown(tmp_path, 1234)
+    section = tutorials.section((ROOT / "deploy/README.md").read_text(), "Compose")
+    _build, create, activate, patch = (step.commands for step in tutorials.steps(section))
+    as_user = 'id() { echo 1234; }; mkdir() { install -d -o 1234 "$@"; }; export MHSM_USER=1234'
+    operator = re.search(r"(?m)^operator\(\).*", create)[0]
+
+    def run(commands: str) -> str:
+        script = f"cd {tmp_path}\n{as_user}\n{operator}\n{commands}"
+        variables = {"COMPOSE_PROJECT_NAME": "deploy"}
+        return engine.run("bash", "-ec", script, variables=variables, seconds=600).stdout
+
+    def await_progress(containers: int) -> None:
+        def serving() -> int:
+            rows = json.loads(run("docker exec load mhsm status --json || true"))["partitions"]
+            return sum(row["state"] == "SERVING" for row in rows)
+
+        until(lambda: serving() == containers, 180, f"{containers} serving partitions")
+        size = created.stat().st_size
+        until(lambda: created.stat().st_size > size + 500, 120, "new keys")
+
+    run(create)
+    assert engine.run("docker", "exec", "deploy-hsm-0-1", *HEALTH, check=False).stdout.startswith("not ready")
+    run(activate)
+    (tmp_path / "work/load.py").write_text(_LOAD)
+    created = tmp_path / "work/created"
+    run("docker compose run --detach --name load operator python load.py")
+    until(created.exists, 60, "the start of the load")
+    assert "all partitions run version 1" in run(patch)
+    assert "sent KILL" in run("docker compose exec -T hsm-2 mhsm kill 2")
+    await_progress(3)
+    for fault, remedy in (
+        ("kill deploy-hsm-0-1", "start deploy-hsm-0-1"),
+        (
+            "network disconnect deploy_default deploy-hsm-1-1",
+            "network connect --alias hsm-1 deploy_default deploy-hsm-1-1",
+        ),
+    ):
+        run(f"docker {fault}")
+        await_progress(2)
+        run(f"docker {remedy}")
+        await_progress(3)
+    (tmp_path / "work/stop").touch()
+    assert engine.docker("wait", "load") == "0", engine.log("load")
+    assert int(engine.docker("logs", "load")) == len(created.read_text().splitlines())
+    assert engine.docker("exec", "deploy-hsm-0-1", "ls", "/data") == ""
+    assert stop(engine, "deploy-hsm-0-1") == "0"
 
 
 _TESTCONTAINERS = """
@@ -214,20 +278,107 @@ def test_testcontainers_serves_python_and_java(engine: Engine, tmp_path: Path) -
     program = (sys.executable, "-c", _TESTCONTAINERS, EXAMPLE / "seed.yaml", *java, *APP)
     result = engine.run(*program, variables=TESTCONTAINERS_VARIABLES)
     assert result.stdout == 'hello, run 1\n{"ready":true}\nhttps://kv2.vault.azure.net\n'
-    assert engine.podman("ps", "--all", "--quiet") == ""
+    assert engine.docker("ps", "--all", "--quiet") == ""
 
 
-def follow(engine: Engine, heading: str, directory: Path, then: str = "") -> str:
-    """Run the commands of one section of container.md, followed by ``then``, and return their output."""
-    page = (ROOT / "docs/guides/operating/container.md").read_text()
+def follow(engine: Engine, heading: str, directory: Path, then: str = "", first: str = "") -> str:
+    """Run one section of container.md between ``first`` and ``then``, and return its output."""
+    page = (ROOT / GUIDE).read_text()
     steps = tutorials.steps(page.split(f"## {heading}\n")[1].split("\n## ")[0])
-    script = "\n".join(
-        [f"cd {directory}", 'docker() { podman "$@"; }', *(step.commands for step in steps), then]
+    script = "\n".join([f"cd {directory}", first, *(step.commands for step in steps), then])
+    variables = {"PATH": host_path(engine), "AZURE_CLIENT_SECRET": SECRET, **TESTCONTAINERS_VARIABLES}
+    return engine.run("bash", "-euo", "pipefail", "-c", script, variables=variables, seconds=900).stdout
+
+
+def host_path(engine: Engine) -> str:
+    return f"{Path(sys.executable).parent}:{engine.variables['PATH']}:{os.environ['PATH']}"
+
+
+def follow_exactly(engine: Engine, page: str, heading: str, directory: Path) -> list[str]:
+    """Run a section as it is printed, compare its output, and return that of each step."""
+    section = tutorials.section((ROOT / page).read_text(), heading)
+    variables = {**engine.variables, "PATH": host_path(engine)}
+    return tutorials.follow(section, engine.prefix(directory), variables, directory, seconds=1500)
+
+
+@only_docker
+@pytest.mark.timeout(1800)
+def test_the_tour_works_as_printed(engine: Engine, tmp_path: Path) -> None:
+    for name, heading in (("app.py", "Run an Azure program"), ("sign.py", "Call the partitions over gRPC")):
+        (tmp_path / name).write_text(documented_program("../README.md", f"## {heading}"))
+    follow_exactly(engine, GUIDE, "The README's tour", tmp_path)
+    assert "3 failed" in (tmp_path / "chaos-sweep/report.html").read_text()
+
+
+@only_docker
+@pytest.mark.needs("examples/go")
+@pytest.mark.timeout(1800)
+def test_the_chaos_recipes_write_their_reports_to_the_host(engine: Engine, tmp_path: Path) -> None:
+    shutil.copytree(ROOT / "examples/go", tmp_path, dirs_exist_ok=True)
+    (tmp_path / "app.py").write_text(documented_program("guides/testing/chaos.md", "## A sweep"))
+    (tmp_path / "requirements.txt").write_text("azure-identity\nazure-keyvault-keys\n")
+    (tmp_path / "seed.yaml").write_text("vaults: {contoso-vault: {}}\n")
+    engine.run("chown", "-R", "1234", tmp_path)
+    # The test's user is root, so pretend to be another.
+    prefix = f'id() {{ echo 1234; }}; go() {{ HOME={Path.home()} {ROOT}/scripts/offline go "$@"; }}'
+    follow(engine, "Chaos tests of your program", tmp_path, first=prefix)
+    for directory in ("chaos-sweep", "chaos-sweep-2"):
+        report = tmp_path / directory / "report.json"
+        assert json.loads(report.read_text())["verdict"] == "valid"
+        assert report.stat().st_uid == 1234
+
+
+@only_docker
+def test_the_compose_example_sends_nothing_to_a_company_proxy(engine: Engine, tmp_path: Path) -> None:
+    """Docker gives each container the client's proxy settings, in both spellings."""
+    proxy = f"http://{docker.HOST_ADDRESS}:3128"
+    settings = {"httpProxy": proxy, "httpsProxy": proxy, "noProxy": f".azure.net,{docker.HOST_ADDRESS}"}
+    (tmp_path / "config.json").write_text(json.dumps({"proxies": {"default": settings}}))
+    (tmp_path / "cli-plugins").symlink_to(Path(engine.variables["DOCKER_CONFIG"], "cli-plugins"))
+    log = tmp_path / "proxy.log"
+    mock = f"exec python3 -u -m http.server --bind {docker.HOST_ADDRESS} 3128 >{log} 2>&1"
+    mock_id = engine.run("sh", "-c", f"cd {tmp_path}; ({mock}) & echo $!").stdout.strip()
+    variables = {"MHSM_CLIENT_SECRET": SECRET, "DOCKER_CONFIG": str(tmp_path)}
+    run = ("--file", EXAMPLE / "compose.yaml", "run", "--rm", "-T")
+    try:
+        assert engine.compose(*run, "app", variables=variables).stdout.endswith("hello, run 1\n")
+        assert "CONNECT" not in log.read_text()
+        control = (f"--env=https_proxy={proxy}", "app", "timeout", "10", "python", "/app.py")
+        assert engine.compose(*run, *control, variables=variables, check=False).returncode
+        assert "CONNECT kv1.vault.azure.net" in log.read_text()
+    finally:
+        engine.run("sh", "-c", f"kill {mock_id}")
+
+
+@only_docker
+def test_another_container_on_the_same_volume_signals_nothing(engine: Engine) -> None:
+    start(engine, "--volume=mhsm:/data", "--hostname=first")
+    script = """
+        for _ in $(seq 200); do sleep 600 & done
+        mhsm down; mhsm kill 1; mhsm chaos --data-dir /data/pool; python -m hsm_pool.cli.container
+        jobs -r | wc -l
+    """
+    second = engine.run("docker", "run", "--volume=mhsm:/data", IMAGE, "bash", "-c", script)
+    assert second.stdout.split()[-1] == "200"
+    assert second.stderr.count("with the host name first") == 4, second.stderr
+    assert "sent KILL" in engine.docker("exec", "--user=0", "mhsm", "mhsm", "kill", "1")
+
+
+@only_docker
+def test_any_user_can_run_it_on_a_read_only_file_system(engine: Engine) -> None:
+    writable = ("--volume=/data", "--volume=/certs", "--volume=/home/mhsm", "--tmpfs=/tmp")
+    start(engine, "--user=1234", "--read-only", *writable)
+    engine.docker("exec", "mhsm", "mhsm", "officers", "create", "--output-dir", "officers")
+    engine.docker("exec", "mhsm", "mhsm", "firmware", "release")
+
+
+@only_docker
+def test_a_start_that_runs_out_of_threads_says_so(engine: Engine) -> None:
+    result = engine.run(
+        "docker", "run", "--pids-limit=100", "--env=MHSM_START_TIMEOUT=20", IMAGE, check=False
     )
-    variables = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "AZURE_CLIENT_SECRET": SECRET}
-    return engine.run(
-        "bash", "-euo", "pipefail", "-c", script, variables=variables | TESTCONTAINERS_VARIABLES
-    ).stdout
+    assert result.returncode
+    assert "the pool ran out of threads: its cgroup allows 100" in result.stderr
 
 
 GRPC_RECIPE = "A gRPC client on the host"
@@ -245,11 +396,11 @@ def test_the_grpc_recipe_works_on_a_volume_of_release_1_0(engine: Engine, tmp_pa
         pytest.skip(str(missing))
     engine.run("chmod", "-R", "a+rX", tree)
     start(engine, "--volume=mhsm:/data", f"--volume={tree}:/old:ro", "--env=PYTHONPATH=/old:/old/proto/gen")
-    assert "grpc" not in engine.podman("exec", "mhsm", "cat", "/data/pool/cloud.json")
-    engine.podman("exec", "mhsm", "mhsm", "key", "create", "signer", "--type=EC", "--curve=P-256")
-    engine.podman("rm", "--force", "mhsm")
+    assert "grpc" not in engine.docker("exec", "mhsm", "cat", "/data/pool/cloud.json")
+    engine.docker("exec", "mhsm", "mhsm", "key", "create", "signer", "--type=EC", "--curve=P-256")
+    engine.docker("rm", "--force", "mhsm")
     start(engine, "--volume=mhsm:/data", *GRPC_OPTIONS)
-    assert "signer" in engine.podman("exec", "mhsm", "mhsm", "key", "list")
+    assert "signer" in engine.docker("exec", "mhsm", "mhsm", "key", "list")
     (tmp_path / "host").mkdir()
     assert re.fullmatch(r"[0-9a-f]{32}\n", follow(engine, GRPC_RECIPE, tmp_path / "host"))
 
@@ -257,7 +408,7 @@ def test_the_grpc_recipe_works_on_a_volume_of_release_1_0(engine: Engine, tmp_pa
 def test_the_ceremony_recipe_recovers_a_key_in_a_second_container(engine: Engine, tmp_path: Path) -> None:
     follow(engine, "A ceremony with your own officers", tmp_path)
     await_health(engine, "recovered")
-    assert "signer" in engine.podman("exec", "recovered", "mhsm", "key", "list")
+    assert "signer" in engine.docker("exec", "recovered", "mhsm", "key", "list")
 
 
 def test_the_failover_recipe_passes(engine: Engine, tmp_path: Path) -> None:
@@ -274,7 +425,7 @@ def test_no_grpc_call_from_the_host_fails_while_each_partition_is_killed(
     engine: Engine, tmp_path: Path
 ) -> None:
     def all_serve() -> bool:
-        status = engine.run("podman", "exec", "mhsm", "mhsm", "status", "--json", check=False).stdout
+        status = engine.run("docker", "exec", "mhsm", "mhsm", "status", "--json", check=False).stdout
         return [row["state"] for row in json.loads(status)["partitions"]] == ["SERVING"] * 3
 
     languages = ["python", "go", "java"]
@@ -291,5 +442,5 @@ def test_no_grpc_call_from_the_host_fails_while_each_partition_is_killed(
     ) as (await_calls, _):
         for index, what in (("0", "node"), ("1", "partition"), ("2", "node")):
             until(all_serve, 120, "three serving partitions")
-            engine.podman("exec", "mhsm", "mhsm", "kill", index, f"--what={what}")
+            engine.docker("exec", "mhsm", "mhsm", "kill", index, f"--what={what}")
             await_calls(f"the kill of {what} {index}")
