@@ -34,9 +34,6 @@ if TYPE_CHECKING:
     from tests.support.second_hsm import SecondHsm
     from tests.support.temporary_data import TemporaryData
 
-SHARED = ROOT.parent / "shared"
-"""Test data next to the project in its development environment; users never need it."""
-
 DEFAULT_SEED = 2026
 _OWN_VARIABLES = ("MHSM_HISTORY", "MHSM_TEST_FAILURES")
 """Variables that the tests read themselves."""
@@ -281,9 +278,8 @@ def second_hsm(testing_pool: RunningPool) -> Iterator[SecondHsm]:
 
 
 @pytest.fixture
-def shared_vectors() -> Path:
-    """Test vectors from outside the project; if they are absent, the test is reported as skipped."""
-    path = SHARED / "vectors"
-    if not path.is_dir():
-        pytest.skip("the shared vectors are not on this machine")
+def shared_vectors(request: pytest.FixtureRequest) -> Path:
+    """The directory of --vectors. Without that option, a test that uses this fixture is not selected."""
+    path = request.config.getoption("--vectors")
+    assert path and path.is_dir(), "pass --vectors=DIRECTORY (docs/development/testing.md#vectors)"
     return path

@@ -53,6 +53,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption("--quick", action="store_true", help="leave out slow, chaos and mutant tests")
     group.addoption("--shard", type=_shard, metavar="K/N", help="run part K of N of the selected tests")
     group.addoption("--shuffle", type=int, metavar="SEED", help="run the tests in a random order")
+    group.addoption("--vectors", type=Path, metavar="DIRECTORY", help="also run these outside vector files")
     group.addoption(
         "--write-needs",
         type=Path,
@@ -150,6 +151,8 @@ def _in_tier(item: pytest.Item) -> bool:
     config = item.config
     markers = {marker.name for marker in item.iter_markers()}
     is_basic = _is_basic(markers) and not _has_no_basic_tests(item.path)
+    if "shared_vectors" in getattr(item, "fixturenames", ()) and not config.getoption("--vectors"):
+        return False
     if config.getoption("--basic") and not is_basic:
         return False
     if config.getoption("--rest") and is_basic:

@@ -37,6 +37,7 @@ OF_OTHERS = {
     "--shard",
     "--shuffle",
     "--keep-data",
+    "--vectors",
     "--numprocesses",
     "--quota-backend-bytes",
     "--publish",

@@ -29,6 +29,33 @@ def vectors(shared_vectors: Path) -> list[Any]:
     return json.loads((shared_vectors / "slip39" / "vectors.json").read_text())
 
 
+def decrypt(mnemonic: str, ciphertext: bytes) -> str:
+    share = Share.from_mnemonic(mnemonic)
+    encrypted = EncryptedMasterSecret(
+        share.identifier, share.extendable, share.iteration_exponent, ciphertext
+    )
+    return encrypted.decrypt(PASSPHRASE).hex()
+
+
+def test_the_official_vector_with_our_share_parameters() -> None:
+    """Vector 45 of github.com/trezor/python-shamir-mnemonic."""
+    first = (
+        "western apart academic always artist resident briefing sugar woman oven coding club ajar merit "
+        "pecan answer prisoner artist fraction amount desktop mild false necklace muscle photo wealthy "
+        "alpha category unwrap spew losing making"
+    )
+    second = (
+        "western apart academic acid answer ancient auction flip image penalty oasis beaver multiple "
+        "thunder problem switch alive heat inherit superior teaspoon explain blanket pencil numb lend "
+        "punish endless aunt garlic humidity kidney observe"
+    )
+    secret = decrypt(first, shares.combine([first, second], 2).reveal())
+    assert secret == "8dc652d6d6cd370d8c963141f6d79ba440300f25c467302c1d966bff8f62300d"
+    for invalid in ([first], [first, second.replace("garlic", "kidney")]):
+        with pytest.raises(InvalidShare):
+            shares.combine(invalid, 2)
+
+
 def test_the_library_agrees_with_the_official_vectors(vectors: list[Any]) -> None:
     combined = refused = 0
     for description, mnemonics, secret_hex, _ in vectors:
@@ -53,11 +80,7 @@ def test_our_code_combines_only_vectors_with_our_share_parameters(
                 ciphertext = shares.combine(mnemonics, required).reveal()
             except InvalidShare:
                 continue
-            share = Share.from_mnemonic(mnemonics[0])
-            encrypted = EncryptedMasterSecret(
-                share.identifier, share.extendable, share.iteration_exponent, ciphertext
-            )
-            assert encrypted.decrypt(PASSPHRASE).hex() == secret_hex, description
+            assert decrypt(mnemonics[0], ciphertext) == secret_hex, description
             combined.append(description)
     with capsys.disabled():
         print(f"\nSLIP-39: own code combined {len(combined)} of {len(vectors)} vectors, refused the rest")
