@@ -16,7 +16,8 @@ common/     The code that partitions share with other packages.
 ==========  ==========================================================================================
 
 The code hash that a partition attests covers ``partition/``, ``common/`` and the modules in this directory.
-Start reading at :mod:`hsm_pool.partition`.
+The separate package ``fabric_controller`` reaches a partition only through the enclave interface.
+Start reading at :mod:`hsm_pool.partition`, or at the table in docs/concepts/architecture.md.
 """
 
 from hsm_pool.common import former_names

@@ -6,6 +6,8 @@
 4. ``services/``: the request pipeline and the operations that callers can request, for any transport.
 5. ``api/``: the gRPC, REST and payment servers, which translate requests into those operations.
 
+The enclave interface, which the fabric controller calls, is in ``services/admin/controller.py``.
+
 Supporting packages:
 
 - ``ceremony/``: security domain ceremonies, and the short-lived child process that alone holds shares.
