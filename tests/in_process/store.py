@@ -6,7 +6,7 @@ import threading
 from collections.abc import Iterator, Mapping, Sequence
 
 from hsm_pool.partition.store.etcd_client import (
-    Ambiguous,
+    EtcdError,
     Committed,
     Conflict,
     KeyValue,
@@ -76,7 +76,7 @@ class MemoryStore:
                 pending = self._history[position:]
             position += len(pending)
             yield from pending
-        raise Ambiguous("the watch was cancelled")
+        raise EtcdError("the watch was cancelled")
 
     def member_status(self, number: int = 0) -> MemberStatus:
         del number

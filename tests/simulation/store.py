@@ -15,7 +15,7 @@ from greenlet import getcurrent
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.etcd_client import (
     CALL_SECONDS,
-    Ambiguous,
+    EtcdError,
     Committed,
     Compacted,
     Conflict,
@@ -78,7 +78,7 @@ class Store:
             while revision > max(1, self.compacted) and self._committed_after(revision, seconds_ago):
                 revision -= 1
         if revision < self.compacted:
-            return Ambiguous("OUT_OF_RANGE")
+            return EtcdError("OUT_OF_RANGE")
         values: dict[str, bytes | None]
         if revision == self.revision:
             values = dict(self.values)
@@ -133,7 +133,7 @@ class Link:
         )
         if compare_key == chain.HEAD_KEY and self.commit_replies_to_lose:
             self.commit_replies_to_lose -= 1
-            raise Ambiguous("the connection broke before the response arrived")
+            raise EtcdError("the connection broke before the response arrived")
         return result
 
     def get(self, key: str) -> bytes | None:
@@ -145,7 +145,7 @@ class Link:
         draw = self._scheduler.draw
         lag = draw.uniform(0, 0.8) if draw.random() < self.network_faults.late else 0.0
         response = self._call(lambda: self._store.read(first, end, revision, lag), 5 * CALL_SECONDS)
-        if isinstance(response, Ambiguous):
+        if isinstance(response, EtcdError):
             raise response
         return response
 
@@ -166,7 +166,7 @@ class Link:
                     if stop.is_set() or self._seen_at > scheduler.now:
                         continue
                 if scheduler.draw.random() < self.network_faults.broken:
-                    raise Ambiguous("the watch broke")
+                    raise EtcdError("the watch broke")
                 yield store.revisions[position - 2]
                 position += 1
             else:
@@ -174,7 +174,7 @@ class Link:
                 self._await(me, stop, None)
                 if me in store.watching:
                     store.watching.remove(me)
-        raise Ambiguous("the watch was cancelled")
+        raise EtcdError("the watch was cancelled")
 
     def _await(self, me: Task, stop: stand_ins.Event, seconds: float | None) -> None:
         stop.waiting.append(me)
@@ -217,5 +217,5 @@ class Link:
             scheduler.after(self._latency(), arrive)
         scheduler.suspend(seconds / self._machine.rate)
         if not responses:
-            raise Ambiguous("no response in time")
+            raise EtcdError("no response in time")
         return responses[0]

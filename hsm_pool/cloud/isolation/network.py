@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -11,6 +10,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 from hsm_pool import limits
 from hsm_pool.client import region_files
@@ -23,7 +23,7 @@ from hsm_pool.cloud.settings import authority_files, hosted_directory
 
 _DNS_PORT: Final = 53
 _POLL_SECONDS: Final = 0.2
-_LOCAL_PORT: Final = re.compile(r"(?:localhost|127\.0\.0\.1|0\.0\.0\.0):([0-9]{1,5})\b")
+_LOCAL_HOSTS: Final = ("localhost", "127.0.0.1", "0.0.0.0")  # noqa: S104 - compared, not bound
 
 
 @contextmanager
@@ -59,7 +59,7 @@ def isolated(
         stopping = threading.Event()
 
         def open_ports() -> None:
-            destinations.pool_ports = frozenset(_ports_in(proxy_url) | _pool_ports(directory))
+            destinations.pool_ports = frozenset(_local_ports(proxy_url) | _pool_ports(directory))
             for port in (destinations.ports() | destinations.pool_ports) - listening:
                 with suppress(OSError):  # the program is using the port; the next poll tries again
                     serve(_listen(port))
@@ -126,17 +126,25 @@ def _pool_ports(directory: Path) -> set[int]:
 
 def _client_ports(connection: Connection) -> set[int]:
     """Return a pool's ports for clients, which exclude those of its store, peers and node agents."""
-    urls: list[object] = [connection.grpc, connection.token_issuer, connection.payment]
-    urls += [connection.rest and connection.rest.url, connection.gateway and connection.gateway.proxy_url]
+    addresses = [(connection.token_issuer or {}).get("issuer")]
+    addresses.append((connection.grpc or {}).get("single_port", {}).get("token_target"))
+    if connection.rest:
+        addresses.append(connection.rest.url)
+    if connection.gateway:
+        addresses.append(connection.gateway.proxy_url)
+    if payment := connection.payment:
+        addresses += [payment.endpoint, payment.plain_endpoint, *payment.endpoints]
     for partition in connection.partitions:
-        urls += [
+        addresses += [
             partition.endpoint,
             partition.token_endpoint,
             partition.rest_endpoint,
             partition.metrics_endpoint,
         ]
-    return _ports_in(str(urls))
+    return _local_ports(*filter(None, addresses))
 
 
-def _ports_in(text: str) -> set[int]:
-    return {int(port) for port in _LOCAL_PORT.findall(text)}
+def _local_ports(*addresses: str) -> set[int]:
+    """Return the ports of the URLs and HOST:PORT pairs that are on loopback."""
+    parsed = (urlsplit(address if "://" in address else f"//{address}") for address in addresses)
+    return {url.port for url in parsed if url.port and (url.hostname or "").endswith(_LOCAL_HOSTS)}

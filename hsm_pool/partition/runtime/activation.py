@@ -14,7 +14,7 @@ from hsm_pool.partition.core.state import Changes
 from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.store import chain
-from hsm_pool.partition.store.etcd_client import Ambiguous, Conflict, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdError, Conflict, EtcdClient
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.record.v1.record_pb2 import PoolHeader
 
@@ -56,7 +56,7 @@ class Activation:
         for _ in range(_ATTEMPTS_MAX):
             try:
                 return self._store.get(chain.HEADER_KEY)
-            except Ambiguous:
+            except EtcdError:
                 if self._lifecycle.closing.wait(_RETRY_SECONDS):
                     break
         raise CommitUnknown("the store is not responding; retry the request with the same request_id")
@@ -77,7 +77,7 @@ class Activation:
         for _ in range(_ATTEMPTS_MAX):
             try:
                 result = self._store.transact(chain.HEADER_KEY, None, puts)
-            except Ambiguous:
+            except EtcdError:
                 # A restarting store fails at once. Giving up would make all officers submit again.
                 if self._lifecycle.closing.wait(_RETRY_SECONDS):
                     break

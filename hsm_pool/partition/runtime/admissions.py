@@ -19,7 +19,7 @@ from hsm_pool.partition.core.commands import AdmitPartition, Command, CompleteAd
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.store.committer import Mutation
-from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient
 
 
 def admit(
@@ -53,7 +53,7 @@ def admit(
             return
         if peer_url:
             store.replace_member(admission.member_id, peer_url)
-    except Ambiguous:
+    except EtcdError:
         raise CommitUnknown(
             "etcd did not confirm the replacement, so "
             "the store's membership may or may not have changed; retry the request"

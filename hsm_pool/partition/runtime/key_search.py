@@ -25,7 +25,7 @@ from hsm_pool.partition.runtime.status import (
     StoreUnreachable,
 )
 from hsm_pool.partition.store import chain
-from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
 
@@ -140,7 +140,7 @@ class KeySearch:
         has_head = self._state_directory.has_head()
         try:
             value = self._store.get(chain.HEADER_KEY)
-        except Ambiguous:
+        except EtcdError:
             if status.header is None:
                 self._lifecycle.send(StoreUnreachable())
             return

@@ -49,7 +49,7 @@ from hsm_pool.partition.core.read_sets import ReadSet
 from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.store import chain, read_back
-from hsm_pool.partition.store.etcd_client import Ambiguous, Conflict, EtcdClient, Refused
+from hsm_pool.partition.store.etcd_client import EtcdError, Conflict, EtcdClient, Rejected
 from hsm_pool.partition.store.peers import Stopped
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.snapshot import Snapshot
@@ -341,7 +341,7 @@ class Committer:
             return deferred
         try:
             committed = self._settle(head, transaction)
-        except Refused:
+        except Rejected:
             # Batches are sized to fit, so this is a single oversized mutation. Retrying cannot succeed.
             _log.error(
                 "the store rejected a transaction",
@@ -471,7 +471,7 @@ class Committer:
         it has no record of which transaction took that sequence number.
 
         Raises:
-            Refused: etcd rejected the transaction.
+            Rejected: etcd rejected the transaction.
             Stopped: The partition shut down before the outcome was known.
         """
         puts = {**transaction.puts, **self._confirmation()}
@@ -480,9 +480,9 @@ class Committer:
             ambiguous = False
             if isinstance(result, Conflict):
                 _log.debug("commit conflict", sequence=transaction.sequence)
-        except Refused:
+        except Rejected:
             raise
-        except Ambiguous as error:
+        except EtcdError as error:
             ambiguous = True
             _log.info("commit ambiguous", sequence=transaction.sequence, cause=str(error))
         while not self._replica.wait_applied(transaction.sequence, _DECISION_SECONDS):
@@ -518,5 +518,5 @@ class Committer:
             self._store.transact(chain.HEAD_KEY, head.value, empty.puts)
         except WriteNotVerified as error:
             self._on_faulty_write(error.message)
-        except Ambiguous:
+        except EtcdError:
             return

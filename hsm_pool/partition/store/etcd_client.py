@@ -68,11 +68,11 @@ CHANNEL_OPTIONS = (
 )
 
 
-class Ambiguous(Exception):
-    """An etcd call failed or got no response, so it may or may not have taken effect."""
+class EtcdError(Exception):
+    """An etcd call failed or got no response. Unless this is :class:`Rejected`, it may have taken effect."""
 
 
-class Refused(Ambiguous):
+class Rejected(EtcdError):
     """etcd rejected the transaction for having too many operations or bytes. Nothing was changed."""
 
 
@@ -191,8 +191,8 @@ class EtcdClient:
         does not exist. If ``compare_key`` is None, it commits unconditionally.
 
         Raises:
-            Refused: etcd rejected the transaction; nothing was changed.
-            Ambiguous: There was no response; the transaction may have been committed.
+            Rejected: etcd rejected the transaction; nothing was changed.
+            EtcdError: There was no response; the transaction may have been committed.
         """
         request = rpc_pb2.TxnRequest()
         if compare_key is not None:
@@ -219,9 +219,9 @@ class EtcdClient:
             response = endpoint.kv.Txn(request, timeout=CALL_SECONDS)
         except grpc.RpcError as error:
             if error.code() == grpc.StatusCode.INVALID_ARGUMENT:  # etcd rejects before it proposes
-                raise Refused(_code(error)) from None
+                raise Rejected(_code(error)) from None
             self._failed(endpoint)
-            raise Ambiguous(_code(error)) from None
+            raise EtcdError(_code(error)) from None
         endpoint.failures = 0
         if not response.succeeded:
             return Conflict()
@@ -235,14 +235,14 @@ class EtcdClient:
         """Read one key. The result may be stale.
 
         Raises:
-            Ambiguous: The store was not reached.
+            EtcdError: The store was not reached.
         """
         endpoint = self._best()
         try:
             response = endpoint.kv.Range(rpc_pb2.RangeRequest(key=self._key(key)), timeout=CALL_SECONDS)
         except grpc.RpcError as error:
             self._failed(endpoint)
-            raise Ambiguous(_code(error)) from None
+            raise EtcdError(_code(error)) from None
         return response.kvs[0].value if response.kvs else None
 
     def load(self, first: str = "", end: str = "", revision: int = 0) -> tuple[int, dict[str, bytes]]:
@@ -251,7 +251,7 @@ class EtcdClient:
         ``end`` is exclusive, and "" is the end of the pool's keys. ``revision`` 0 is the newest.
 
         Raises:
-            Ambiguous: The store was not reached.
+            EtcdError: The store was not reached.
         """
         endpoint = self._best()
         found: dict[str, bytes] = {}
@@ -266,7 +266,7 @@ class EtcdClient:
                     limit //= 2  # the page exceeds the message size limit
                     continue
                 self._failed(endpoint)
-                raise Ambiguous(_code(error)) from None
+                raise EtcdError(_code(error)) from None
             revision = revision or response.header.revision
             for kv in response.kvs:
                 found[_text(kv.key)[len(self._prefix) :]] = kv.value
@@ -280,7 +280,7 @@ class EtcdClient:
         The first item is None, which signals that the watch is established.
 
         Raises:
-            Ambiguous: The stream broke. The caller should watch again, starting after the last revision that
+            EtcdError: The stream broke. The caller should watch again, starting after the last revision that
                 it received.
             Compacted: ``start_revision`` has been compacted.
         """
@@ -303,25 +303,25 @@ class EtcdClient:
                 if response.compact_revision:
                     raise Compacted
                 if response.canceled:
-                    raise Ambiguous("the watch was cancelled")
+                    raise EtcdError("the watch was cancelled")
                 if response.created:
                     yield None
                 yield from revisions.take(response)
         except grpc.RpcError as error:
             if not stop.is_set():
                 self._failed(endpoint)
-            raise Ambiguous(_code(error)) from None
+            raise EtcdError(_code(error)) from None
         finally:
             call.cancel()
             stop.set()
             watcher.join()
-        raise Ambiguous("the etcd watch stream ended")
+        raise EtcdError("the etcd watch stream ended")
 
     def compact(self, revision: int) -> None:
         """Discard the history before a revision, and wait until its space is freed.
 
         Raises:
-            Ambiguous: The outcome is unknown. A later compaction covers the same history.
+            EtcdError: The outcome is unknown. A later compaction covers the same history.
         """
         endpoint = self._best()
         request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
@@ -329,20 +329,20 @@ class EtcdClient:
             endpoint.kv.Compact(request, timeout=_COMPACTION_SECONDS)
         except grpc.RpcError as error:
             if error.code() != grpc.StatusCode.OUT_OF_RANGE:
-                raise Ambiguous(_code(error)) from None
+                raise EtcdError(_code(error)) from None
 
     def member_status(self, number: int) -> MemberStatus:
         """Return the status of the member at endpoint index ``number``; 0 is on the partition's own node.
 
         Raises:
-            Ambiguous: The member did not respond.
+            EtcdError: The member did not respond.
         """
         try:
             response = self._endpoints[number].maintenance.Status(
                 rpc_pb2.StatusRequest(), timeout=CALL_SECONDS
             )
         except grpc.RpcError as error:
-            raise Ambiguous(_code(error)) from None
+            raise EtcdError(_code(error)) from None
         return _member_status(response)
 
     def reads(self, number: int) -> bool:
@@ -360,7 +360,7 @@ class EtcdClient:
         The member serves no requests meanwhile.
 
         Raises:
-            Ambiguous: The call failed or was cancelled. The member may still be defragmenting.
+            EtcdError: The call failed or was cancelled. The member may still be defragmenting.
         """
         maintenance = self._endpoints[number].maintenance
         call = maintenance.Defragment.future(rpc_pb2.DefragmentRequest(), timeout=_DEFRAGMENT_SECONDS)
@@ -371,11 +371,11 @@ class EtcdClient:
             except grpc.FutureTimeoutError:
                 if stop.is_set():
                     call.cancel()
-                    raise Ambiguous(
+                    raise EtcdError(
                         "stopped waiting for defragmentation because the partition is stopping"
                     ) from None
             except (grpc.RpcError, grpc.FutureCancelledError):
-                raise Ambiguous("defragmentation of the etcd member failed") from None
+                raise EtcdError("defragmentation of the etcd member failed") from None
 
     def disarm(self) -> None:
         """Clear etcd's NOSPACE alarm. The next write raises it again if a member is still over its quota.
@@ -384,7 +384,7 @@ class EtcdClient:
         so clearing it would let the pool use a corrupt database and lose data.
 
         Raises:
-            Ambiguous: The outcome is unknown.
+            EtcdError: The outcome is unknown.
         """
         maintenance = self._best().maintenance
         try:
@@ -399,20 +399,20 @@ class EtcdClient:
                     )
                     maintenance.Alarm(request, timeout=CALL_SECONDS)
         except grpc.RpcError as error:
-            raise Ambiguous(_code(error)) from None
+            raise EtcdError(_code(error)) from None
 
     def members(self) -> dict[str, int]:
         """Return the ids of the etcd members by peer URL. The result may be stale.
 
         Raises:
-            Ambiguous: The store was not reached.
+            EtcdError: The store was not reached.
         """
         endpoint = self._best()
         try:
             response = endpoint.cluster.MemberList(rpc_pb2.MemberListRequest(), timeout=CALL_SECONDS)
         except grpc.RpcError as error:
             self._failed(endpoint)
-            raise Ambiguous(_code(error)) from None
+            raise EtcdError(_code(error)) from None
         return {url: member.ID for member in response.members for url in member.peerURLs}
 
     def replace_member(self, member_id: int, peer_url: str) -> None:
@@ -421,7 +421,7 @@ class EtcdClient:
         Idempotent: steps that are already complete are skipped.
 
         Raises:
-            Ambiguous: The outcome is unknown, or etcd does not accept the change at the moment.
+            EtcdError: The outcome is unknown, or etcd does not accept the change at the moment.
         """
         endpoint = self._best()
         try:
@@ -433,10 +433,10 @@ class EtcdClient:
                     rpc_pb2.MemberAddRequest(peerURLs=[peer_url]), timeout=_MEMBER_SECONDS
                 )
         except grpc.RpcError as error:
-            raise Ambiguous(_code(error)) from None
+            raise EtcdError(_code(error)) from None
         # A member's list may lag, so report success only when the change is visible.
         if self.members().get(peer_url) in {None, member_id}:
-            raise Ambiguous("the etcd membership change is not visible yet")
+            raise EtcdError("the etcd membership change is not visible yet")
 
     def nearest_status(self) -> MemberStatus | None:
         """Return the status of the preferred etcd member, or None if it does not respond.

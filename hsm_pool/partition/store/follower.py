@@ -21,7 +21,7 @@ from hsm_pool.errors import AuditUnavailable
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain, loading
 from hsm_pool.partition.store.confirmations import Confirmations, as_puts
-from hsm_pool.partition.store.etcd_client import Ambiguous, Committed, Compacted, Conflict, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdError, Committed, Compacted, Conflict, EtcdClient
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import MissingEpoch, RolledBack, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
@@ -124,7 +124,7 @@ class Follower:
             except AuditUnavailable:
                 self._await_audit_log()
                 self._load(self._applied())
-            except Ambiguous as error:
+            except EtcdError as error:
                 _log.debug("watch broken", cause=str(error))
                 self._replica.idleness.keep_awake()
                 self._stopping.wait(_RECONNECT_SECONDS)
@@ -156,7 +156,7 @@ class Follower:
                 self._lacks_epoch = True
                 if not self._fetch_missed_epoch():
                     self._stopping.wait(_FETCH_RETRY_SECONDS)
-            except Ambiguous:
+            except EtcdError:
                 self._stopping.wait(_RECONNECT_SECONDS)
             except AuditUnavailable:
                 self._await_audit_log()
@@ -183,7 +183,7 @@ class Follower:
         """
         try:
             head = record_pb2.Head.FromString(self._store.get(chain.HEAD_KEY) or b"")
-        except (Ambiguous, DecodeError):
+        except (EtcdError, DecodeError):
             return False
         snapshot = self._replica.snapshot
         if head.epoch <= snapshot.keys.epoch:  # the head has changed again
@@ -253,7 +253,7 @@ class Follower:
             return False
         try:
             result = self._send(renewal)
-        except Ambiguous as error:
+        except EtcdError as error:
             _log.debug("renewal ambiguous", cause=str(error))
             return False
         if isinstance(result, Conflict):

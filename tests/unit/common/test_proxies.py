@@ -35,7 +35,7 @@ from hsm_pool.partition.observability.traces import Tracing
 from hsm_pool.partition.runtime import peer_client
 from hsm_pool.partition.runtime.peer_client import PeerCosigning
 from hsm_pool.partition.store import etcd_client
-from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from mhsm.peer.v1 import peer_pb2
 
@@ -122,7 +122,7 @@ def _connect(channel: grpc.Channel) -> None:
 
 def by_store(data_directory: Path, endpoint: str) -> None:
     store = EtcdClient(replace(partition(data_directory).store, endpoints=(endpoint,)))
-    with contextlib.closing(store), contextlib.suppress(Ambiguous):
+    with contextlib.closing(store), contextlib.suppress(EtcdError):
         store.member_status(0)
 
 

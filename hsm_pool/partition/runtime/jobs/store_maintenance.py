@@ -24,7 +24,7 @@ from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.runtime.jobs.periodic_job import PeriodicJob
 from hsm_pool.partition.store.committer import Committer
-from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient, MemberStatus
+from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient, MemberStatus
 from hsm_pool.partition.store.peers import Stopped
 from hsm_pool.partition.store.replica import Replica
 
@@ -88,7 +88,7 @@ class StoreMaintenance(PeriodicJob):
                     self._compact(room)
                 if self._own_members and (status.alarm or room.defragmentation_helps or self._check_due()):
                     self._make_room()
-        except Ambiguous as error:
+        except EtcdError as error:
             _log.debug("store maintenance postponed", cause=str(error))
 
     def _check_due(self) -> bool:
@@ -109,12 +109,12 @@ class StoreMaintenance(PeriodicJob):
         """Return the status of the first member that responds.
 
         Raises:
-            Ambiguous: No member responds.
+            EtcdError: No member responds.
         """
         for number in range(self._store.endpoint_count - 1):
             try:
                 return self._store.member_status(number)
-            except Ambiguous:
+            except EtcdError:
                 continue
         return self._store.member_status(self._store.endpoint_count - 1)
 
@@ -150,7 +150,7 @@ class StoreMaintenance(PeriodicJob):
         for number in self._store.common_order:
             try:
                 status = self._store.member_status(number)
-            except Ambiguous as error:
+            except EtcdError as error:
                 _log.info("a store member is not responding", cause=str(error))
                 continue
             if self._defragmentation_due(number, status) and self._may_defragment(number, status):
@@ -202,6 +202,6 @@ class StoreMaintenance(PeriodicJob):
             return True
         try:
             self._store.member_status(other)
-        except Ambiguous:
+        except EtcdError:
             return status.alarm
         return False

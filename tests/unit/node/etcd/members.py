@@ -12,7 +12,7 @@ from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient
 from tests.support.running_pool import until
 
 SECONDS_MAX = 90.0
@@ -89,13 +89,13 @@ class Members:
         """Commit a value, and wait until all running members respond."""
 
         def written() -> bool:
-            with contextlib.suppress(Ambiguous):
+            with contextlib.suppress(EtcdError):
                 self.client.transact(None, None, {"header": value})
                 return True
             return False
 
         def everywhere() -> bool:
-            with contextlib.suppress(Ambiguous):
+            with contextlib.suppress(EtcdError):
                 return all(self.client.member_status(index).size_bytes for index in self._processes)
             return False
 

@@ -26,7 +26,7 @@ from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest
-from hsm_pool.partition.store.etcd_client import Ambiguous, Committed
+from hsm_pool.partition.store.etcd_client import EtcdError, Committed
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.peer.v1 import peer_pb2
 from mhsm.record.v1 import record_pb2
@@ -177,7 +177,7 @@ def test_a_locked_partition_is_unlocked_with_the_newest_security_domain(harness,
 
 def test_ceremony_survives_a_brief_store_outage(harness) -> None:
     """G4: if the last share failed, all officers would have to submit again."""
-    failures = [Ambiguous("UNAVAILABLE")] * 2
+    failures = [EtcdError("UNAVAILABLE")] * 2
 
     def transact(*_: object, **__: object) -> Committed:
         if failures:
@@ -199,7 +199,7 @@ def test_a_new_pool_is_polled_quickly_for_a_limited_time(
 
     def get(_: str) -> None:
         if not waits:
-            raise Ambiguous
+            raise EtcdError
 
     def wait(seconds: float) -> bool:
         waits.append(seconds)

@@ -12,7 +12,7 @@ from hsm_pool import limits
 from hsm_pool.common import inner_channels
 from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.store import etcd_client
-from hsm_pool.partition.store.etcd_client import Ambiguous, Committed, EtcdClient, Refused
+from hsm_pool.partition.store.etcd_client import EtcdError, Committed, EtcdClient, Rejected
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 from tests.unit.partition.store.etcd_member import running_etcd
 
@@ -106,7 +106,7 @@ def test_grouped_transaction_stays_within_etcds_operation_limit() -> None:
 
 
 def test_permanent_rejection_is_distinguished_from_an_unknown_outcome(client: EtcdClient) -> None:
-    with pytest.raises(Refused):
+    with pytest.raises(Rejected):
         client.transact(None, None, {"large": bytes(limits.MESSAGE_BYTES_MAX + 1)})
 
 
@@ -134,7 +134,7 @@ def test_corruption_alarm_differs_from_a_full_store_and_is_never_disarmed(
         try:
             status = client.member_status(0)
             assert (status.corrupt, status.alarm) == (True, False)
-            with pytest.raises(Ambiguous, match="DATA_LOSS"):
+            with pytest.raises(EtcdError, match="DATA_LOSS"):
                 client.transact(None, None, {"refused": b""})
             client.disarm()
             assert client.member_status(0).corrupt

@@ -25,11 +25,11 @@ from hsm_pool.partition.store import chain, committer, loading, record_levels
 from hsm_pool.partition.store.committer import Mutation
 from hsm_pool.partition.store.confirmations import Confirmations
 from hsm_pool.partition.store.etcd_client import (
-    Ambiguous,
+    EtcdError,
     Committed,
     Conflict,
     KeyValue,
-    Refused,
+    Rejected,
     Revision,
 )
 from hsm_pool.partition.store.follower import Follower
@@ -71,10 +71,10 @@ class Store:
     ) -> Committed | Conflict:
         with self.lock:
             if len(puts) + len(deletes) > self.operations_max:
-                raise Refused("too many operations")
+                raise Rejected("too many operations")
             chance = self.random.random() if compare_key == chain.HEAD_KEY else 1.0
             if chance < self.lost / 2:
-                raise Ambiguous("lost before")
+                raise EtcdError("lost before")
             if compare_key and self.values.get(compare_key) != compare_value:
                 return Conflict()
             self.committed += compare_key == chain.HEAD_KEY
@@ -87,7 +87,7 @@ class Store:
             for watch in self.watches:
                 watch.put(revision)
             if chance < self.lost:
-                raise Ambiguous("lost after")
+                raise EtcdError("lost after")
             return Committed(revision.revision, self.values.get(read_key) if read_key else None)
 
     def get(self, key: str) -> bytes | None:
@@ -115,7 +115,7 @@ class Store:
                     return
                 if found.revision >= start_revision:
                     yield found
-        raise Ambiguous("cancelled")
+        raise EtcdError("cancelled")
 
     def roll_back(self, revision: int) -> None:
         """Roll back to a revision, as a snapshot restore does, and break all watches."""
@@ -379,7 +379,7 @@ def test_late_surrender_does_not_replace_a_newer_renewal(
     def delay_surrenders(compare_key, compare_value, puts, **options):
         if key in puts and record_pb2.Renewal.FromString(puts[key]).surrendered:
             delayed.append((compare_key, compare_value, puts))
-            raise Ambiguous("timed out")
+            raise EtcdError("timed out")
         return transact(compare_key, compare_value, puts, **options)
 
     monkeypatch.setattr(store, "transact", delay_surrenders)

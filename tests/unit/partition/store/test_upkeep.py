@@ -24,7 +24,7 @@ from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.runtime.jobs import store_maintenance
 from hsm_pool.partition.runtime.jobs.store_maintenance import StoreMaintenance
 from hsm_pool.partition.store import etcd_client
-from hsm_pool.partition.store.etcd_client import Ambiguous, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 SECONDS_MAX = 20.0
@@ -133,7 +133,7 @@ def test_member_is_defragmented_only_after_the_previous_one_finishes(
     first, second, third = members
     second.quick = third.quick = True
     for _ in range(2):
-        with contextlib.suppress(Ambiguous):
+        with contextlib.suppress(EtcdError):
             upkeep._make_room()
         assert first.begun.is_set()
         assert not second.begun.is_set()
@@ -170,7 +170,7 @@ def test_a_member_is_not_defragmented_while_another_one_is_down(
     assert not first.begun.is_set()
     for member in (first, second):
         member.errors = ["memberID:1 alarm:NOSPACE "]
-    with contextlib.suppress(Ambiguous):  # this stub cannot disarm the alarm
+    with contextlib.suppress(EtcdError):  # this stub cannot disarm the alarm
         upkeep._make_room()
     assert first.ended.is_set()
     assert second.ended.is_set()
@@ -248,6 +248,6 @@ def test_under_the_alarm_each_compaction_is_followed_by_one_defragmentation(
             member.in_use_bytes = LARGE_BYTES
             member.quick = True
             member.begun.clear()
-        with contextlib.suppress(Ambiguous):  # this stub cannot disarm the alarm
+        with contextlib.suppress(EtcdError):  # this stub cannot disarm the alarm
             upkeep._pass()
         assert [member.begun.is_set() for member in members] == [defragments] * 3
