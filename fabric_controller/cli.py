@@ -156,7 +156,8 @@ def status(settings: FabricSettings, *, watch: bool, as_json: bool) -> None:
     from fabric_controller.observe import initial_snapshot
     from fabric_controller.report import damaged_document, suggestions, work_document
 
-    snapshot, work = initial_snapshot(settings.indexes), Work()
+    snapshot = initial_snapshot(settings.indexes)
+    work = Work()
     found = try_open_journal(settings)
     journal = found if isinstance(found, Journal) else None
     with (

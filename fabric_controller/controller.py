@@ -109,7 +109,8 @@ def running_controller(data_directory: Path) -> dict[str, Any] | None:
     reported = document.get("controller")
     if not isinstance(reported, dict):
         return None
-    user_id, hardening = reported.get("user_id"), reported.get("hardening")
+    user_id = reported.get("user_id")
+    hardening = reported.get("hardening")
     return {
         "user_id": user_id if isinstance(user_id, int) else None,
         "hardening": [name for name in hardening if isinstance(name, str)]
@@ -177,8 +178,11 @@ class StatusFile:
         self._pool_id = settings.pool_id
         self._logger = logger
         self._written: tuple[PoolSnapshot, dict[str, Any]] | None = None
+        """The content of the last successful write."""
         self._rewrite_at = 0.0
+        """When even unchanged content is written again, to show that the controller is alive."""
         self._failure: str | None = None
+        """The error code of the last write if it failed, so that each cause is logged once."""
 
     def update(self, snapshot: PoolSnapshot, work: Work, now: float) -> None:
         """Write the result of a polling round to status.json.
@@ -194,7 +198,8 @@ class StatusFile:
             document = status_document(self._pool_id, *content)
             controller = {"process_id": os.getpid(), "user_id": os.geteuid(), "hardening": in_force()}
             write_atomically(self._path, {**document, "controller": controller})
-            self._written, self._rewrite_at = content, now + REWRITE_SECONDS
+            self._written = content
+            self._rewrite_at = now + REWRITE_SECONDS
         except OSError as error:
             failure = errno.errorcode.get(error.errno or 0, "UNKNOWN")
         if failure != self._failure:

@@ -179,25 +179,26 @@ class EnclaveClient:
         request: Any
         match verb:
             case Verb.DRAIN:
-                method, request = stub.Drain, enclave_pb2.DrainRequest(**stamp)
+                method = stub.Drain
+                request = enclave_pb2.DrainRequest(**stamp)
             case Verb.RESUME:
-                method, request = stub.Resume, enclave_pb2.ResumeRequest(**stamp)
+                method = stub.Resume
+                request = enclave_pb2.ResumeRequest(**stamp)
             case Verb.RELINQUISH:
-                method, request = stub.Relinquish, enclave_pb2.RelinquishRequest(**stamp)
+                method = stub.Relinquish
+                request = enclave_pb2.RelinquishRequest(**stamp)
             case Verb.RESTART:
-                method, request = stub.Restart, enclave_pb2.RestartRequest(**stamp)
+                method = stub.Restart
+                request = enclave_pb2.RestartRequest(**stamp)
             case Verb.HEAL:
-                method, request = stub.Heal, enclave_pb2.HealRequest(**stamp, index=number)
+                method = stub.Heal
+                request = enclave_pb2.HealRequest(**stamp, index=number)
             case Verb.STAGE:
-                method, request = (
-                    stub.StageFirmware,
-                    enclave_pb2.StageFirmwareRequest(**stamp, version=number),
-                )
+                method = stub.StageFirmware
+                request = enclave_pb2.StageFirmwareRequest(**stamp, version=number)
             case Verb.ACTIVATE:
-                method, request = (
-                    stub.ActivateFirmware,
-                    enclave_pb2.ActivateFirmwareRequest(**stamp, version=number),
-                )
+                method = stub.ActivateFirmware
+                request = enclave_pb2.ActivateFirmwareRequest(**stamp, version=number)
         return _state(_reply(method, request, COMMAND_SECONDS).state)
 
     def _status(self, reply: enclave_pb2.GetStatusResponse, *, healthy: bool) -> Status:
@@ -222,9 +223,11 @@ class EnclaveClient:
 
 def _reply(method: Callable[..., Any], request: Any, seconds: float) -> Any:
     try:
-        reply, code = method(request, timeout=seconds), None
+        reply = method(request, timeout=seconds)
+        code = None
     except grpc.RpcError as error:
-        reply, code = None, _code_name(error)
+        reply = None
+        code = _code_name(error)
     if code is not None:
         # Raised outside the handler: the gRPC error with its details and trailers is not kept as context.
         raise EnclaveError(code)

@@ -218,7 +218,8 @@ def replace(
 
     check_partition(settings, partition)
     snapshot = _poll_pool(settings)
-    view, obstacle = snapshot.view(partition), capacity_blocker(snapshot, partition)
+    view = snapshot.view(partition)
+    obstacle = capacity_blocker(snapshot, partition)
     if view.serving:
         fail(f"partition {partition} is serving: only a dead one can be replaced", "mhsm-fabric status")
     if obstacle:

@@ -117,7 +117,9 @@ class Journal:
         self._path = data_directory / JOURNAL_FILE
         self._descriptor = self._open()
         self._offset = 0
+        """The end of the last complete entry that was read. Bytes after it are unread or torn."""
         self.work = Work()
+        """The result of replaying all entries before ``_offset``."""
         self.refresh()
 
     def close(self) -> None:
@@ -128,7 +130,8 @@ class Journal:
         if os.fstat(self._descriptor).st_nlink == 0:  # rotated by another process
             os.close(self._descriptor)
             self._descriptor = self._open()
-            self._offset, self.work = 0, Work()
+            self._offset = 0
+            self.work = Work()
         content = os.pread(self._descriptor, _READ_BYTES_MAX, self._offset)
         entries, length = read_entries(content)
         _check_version(entries)
@@ -211,7 +214,8 @@ class Journal:
         except UnsafeFile as error:
             raise JournalDamaged(str(error)) from None
         try:
-            found, owner = os.fstat(descriptor), self._directory.stat()
+            found = os.fstat(descriptor)
+            owner = self._directory.stat()
             if found.st_uid not in {owner.st_uid, os.geteuid()}:
                 raise JournalDamaged(f"{self._path} is owned by another user")
             if os.geteuid() == 0:  # the controller may read it as another user

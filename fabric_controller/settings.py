@@ -71,7 +71,8 @@ class FabricSettings:
 def _fields(value: Any, names: set[str], where: str) -> dict[str, Any]:
     if not isinstance(value, dict):
         raise SettingsError(f"{where}: must be an object")
-    unknown, missing = sorted(set(value) - names), sorted(names - set(value))
+    unknown = sorted(set(value) - names)
+    missing = sorted(names - set(value))
     if unknown or missing:
         problems = {"unknown": unknown, "missing": missing}
         text = ", ".join(f"{problem} fields {fields}" for problem, fields in problems.items() if fields)

@@ -218,7 +218,8 @@ def fold(work: Work, entry: Entry, pool: Collection[int]) -> Work:
             case "result":
                 return _result(work, entry)
             case "halt":
-                reason, issuer = _text(entry["reason"]), Issuer(entry["by"])
+                reason = _text(entry["reason"])
+                issuer = Issuer(entry["by"])
                 return replace(work, halted=reason, halted_by=issuer) if work.goal else work
             case "continue":
                 # An operator has reviewed the halt, so reset the retry counts.
@@ -274,7 +275,8 @@ def _command(work: Work, entry: Entry, pool: Collection[int]) -> Work:
 
 
 def _result(work: Work, entry: Entry) -> Work:
-    counter, code = _integer(entry["counter"], COUNTER_MAX), _text(entry["code"])
+    counter = _integer(entry["counter"], COUNTER_MAX)
+    code = _text(entry["code"])
     attempts = tuple(
         replace(attempt, code=code) if attempt.counter == counter else attempt for attempt in work.attempts
     )

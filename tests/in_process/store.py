@@ -6,9 +6,9 @@ import threading
 from collections.abc import Iterator, Mapping, Sequence
 
 from hsm_pool.partition.store.etcd_client import (
-    EtcdError,
     Committed,
     Conflict,
+    EtcdError,
     KeyValue,
     MemberStatus,
     Revision,

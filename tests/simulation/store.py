@@ -15,10 +15,10 @@ from greenlet import getcurrent
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.etcd_client import (
     CALL_SECONDS,
-    EtcdError,
     Committed,
     Compacted,
     Conflict,
+    EtcdError,
     KeyValue,
     Revision,
 )

@@ -126,7 +126,8 @@ class Ceremonies:
         with self._lock:
             status = self._partition.status
             header = status.header
-            sealed, azure_file = record_pb2.SealedEpoch(), b""
+            sealed = record_pb2.SealedEpoch()
+            azure_file = b""
             if status.state is PartitionState.LOCKED and header is not None:
                 if file and file != header.security_domain_file:
                     raise InvalidField(
@@ -134,7 +135,8 @@ class Ceremonies:
                         "domain file that it already stores",
                         field="security_domain_file",
                     )
-                file, azure_file = header.security_domain_file, header.azure_security_domain_file
+                file = header.security_domain_file
+                azure_file = header.azure_security_domain_file
                 sealed = header.sealed_epoch
             elif status.state is not PartitionState.PROVISIONED or status.unconfirmed:
                 raise CeremonyState(
@@ -155,7 +157,8 @@ class Ceremonies:
         """
         with self._lock:
             header = epochs.active_header(self._partition)
-            file, azure_file = header.security_domain_file, header.azure_security_domain_file
+            file = header.security_domain_file
+            azure_file = header.azure_security_domain_file
             return self._open(Purpose.VERIFICATION, file, azure_file, header.sealed_epoch).snapshot()
 
     def rotate_shares(self, certificates_der: list[bytes], required: int) -> Ceremony:

@@ -34,7 +34,8 @@ def complete(
             keys = PoolKeys(partition.settings.pool_id, SecretBytes(result.pool_keys_secret))
             partition.lifecycle.adopt(keys, "quorum")
         case Purpose.ACTIVATION | Purpose.RECOVERY:
-            backup_key, digest = SecretBytes(result.backup_private_key), attempt.request_digest
+            backup_key = SecretBytes(result.backup_private_key)
+            digest = attempt.request_digest
             new = epochs.NewDomain(attempt.file, attempt.azure_file, backup_key, digest)
             epochs.begin(partition, new, requester.operation)
         case Purpose.SHARE_ROTATION:

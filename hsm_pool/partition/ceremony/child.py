@@ -69,9 +69,13 @@ class _Ceremony:
     def __init__(self, begin: ceremony_pb2.CeremonyRequest) -> None:
         self._open = begin.open
         self._new_domain: domain.NewDomain | None = None
+        """The security domain that this ceremony has created, if it creates one."""
         self._recovery: Recovery | None = None
+        """Collects the shares of the native file. A change of officers replaces it for the second phase."""
         self._azure_recovery: AzureRecovery | None = None
+        """Collects the shares of the file in Azure's format, if the ceremony has one."""
         self._exchange: transfer_key.ExchangeKey | None = None
+        """The key to which a restore blob is encrypted. None if the ceremony accepts no blob."""
         self.azure_file = b""
         self.without_proofs = False
         if begin.WhichOneof("command") == "create":
@@ -98,12 +102,11 @@ class _Ceremony:
             checked = officers.check_officers(self._new_officers, begin.open.new_required)
             self.new_thumbprints = [officer.thumbprint for officer in checked]
         if begin.WhichOneof("command") == "open":
-            self.file, self.azure_file = (
-                begin.open.security_domain_file,
-                begin.open.azure_security_domain_file,
-            )
+            self.file = begin.open.security_domain_file
+            self.azure_file = begin.open.azure_security_domain_file
             purpose, detail = self._signed_purpose()
-            attempt_id, exchange_key = begin.open.attempt_id, X25519PrivateKey.generate()
+            attempt_id = begin.open.attempt_id
+            exchange_key = X25519PrivateKey.generate()
             if self.file:
                 self._recovery = Recovery(self.file, attempt_id, exchange_key, purpose=purpose, detail=detail)
             if self.azure_file:
@@ -220,10 +223,12 @@ class _Ceremony:
 
         ``officer`` is the current officer whose share completed the quorum.
         """
-        certificates, required = self._new_officers, self._open.new_required
+        certificates = self._new_officers
+        required = self._open.new_required
         self.file, self._recovery = opened.next_phase(certificates, required)
         self.azure_file = azure_domain.make(opened.opened(), self.file, certificates, required)
-        self._new_officers, self._azure_recovery = [], None
+        self._new_officers = []
+        self._azure_recovery = None
         return ceremony_pb2.SubmitResult(
             required=self._recovery.needed,
             next_security_domain_file=self.file,
@@ -293,7 +298,8 @@ def main() -> int:
     hardening.harden_process()
     hardening.filter_system_calls(system_calls.CEREMONY_CHILD)
     measures = hardening.drop_all_access()
-    requests, responses = sys.stdin.buffer, sys.stdout.buffer
+    requests = sys.stdin.buffer
+    responses = sys.stdout.buffer
     request = read_frame(requests, ceremony_pb2.CeremonyRequest)
     if request is None:
         return 0

@@ -65,7 +65,8 @@ def begin(
         AlreadyActivated: Another activation came first.
         CommitUnknown: The store did not respond in time.
     """
-    pool_id, domain = partition.settings.pool_id, new.domain
+    pool_id = partition.settings.pool_id
+    domain = new.domain
     keys = PoolKeys.generate(pool_id, domain.generation, new.backup_key).with_backup_keys(
         new.earlier_backup_keys
     )
@@ -95,7 +96,8 @@ def rotate(
         CommitUnknown: The final commit timed out. The pool's status shows whether it took effect.
     """
     status = partition.status
-    serving, old = status.serving_or_unconfirmed(), status.header
+    serving = status.serving_or_unconfirmed()
+    old = status.header
     assert old is not None
     old_header_digest = old_header_digest or pool_header.digest(old)
     pool = serving.replica.snapshot.state.pool()

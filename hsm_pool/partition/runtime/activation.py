@@ -14,7 +14,7 @@ from hsm_pool.partition.core.state import Changes
 from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.lifecycle import Lifecycle
 from hsm_pool.partition.store import chain
-from hsm_pool.partition.store.etcd_client import EtcdError, Conflict, EtcdClient
+from hsm_pool.partition.store.etcd_client import Conflict, EtcdClient, EtcdError
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.record.v1.record_pb2 import PoolHeader
 

@@ -19,7 +19,7 @@ from hsm_pool.partition.core.commands import AdmitPartition, Command, CompleteAd
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.runtime.serving import Serving
 from hsm_pool.partition.store.committer import Mutation
-from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdClient, EtcdError
 
 
 def admit(

@@ -25,7 +25,7 @@ from hsm_pool.partition.runtime.status import (
     StoreUnreachable,
 )
 from hsm_pool.partition.store import chain
-from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdClient, EtcdError
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
 

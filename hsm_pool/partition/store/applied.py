@@ -85,8 +85,11 @@ class AppliedState:
         self.snapshot = Snapshot(genesis, State(), keys, chain.TableDigest(), self._no_sealed)
         """It is replaced as a whole, so readers need no lock."""
         self.revision = 0
+        """The last etcd revision that was applied, including those that only renewed a lease."""
         self._names: dict[bytes, RecordName] = {}
+        """The name of each decoded record, by its opaque id. A deletion names only the id."""
         self._recent: OrderedDict[int, bytes] = OrderedDict()
+        """The ids of the latest transactions by sequence, oldest first. They resolve an unknown commit."""
         self._last: tuple[Snapshot, Mapping[str, bytes | None], Decoded] | None = None
         """The arguments and result of the latest :meth:`decode`."""
 

@@ -87,7 +87,8 @@ class TableDigest:
     def after(self, changes: Iterable[tuple[bytes, bytes]]) -> TableDigest:
         """Return a copy with the (record id, digest) changes applied. An empty digest removes the id."""
         copy = TableDigest()
-        copy._buckets, copy._digests = self._buckets.copy(), self._digests.copy()
+        copy._buckets = self._buckets.copy()
+        copy._digests = self._digests.copy()
         copy._changed = self._changed.copy()
         copy.update(changes)
         return copy
@@ -181,7 +182,8 @@ def build_transaction(
         entry.changes.add(opaque_id=opaque_id, old_digest=old, new_digest=new)
     entry.table_digest = table.after(digests).root()
     body = zlib.compress(b"\n".join(audit))
-    kind, opaque_id = record_pb2.RECORD_TYPE_AUDIT, keys.opaque_id(_AUDIT)
+    kind = record_pb2.RECORD_TYPE_AUDIT
+    opaque_id = keys.opaque_id(_AUDIT)
     entry.sealed_audit = seal_record(keys, epoch, kind, opaque_id, sequence, head.digest, body)
     entry.mac = keys.mac(epoch, _LOG_LABEL, entry.SerializeToString(deterministic=True))
     log_value = entry.SerializeToString(deterministic=True)
@@ -228,7 +230,8 @@ def read_log_entry(keys: PoolKeys, value: bytes) -> record_pb2.LogEntry:
         entry = record_pb2.LogEntry.FromString(value)
     except Exception:  # noqa: BLE001
         raise Tampered("a log entry of the hash chain is not readable as protobuf") from None
-    mac, entry.mac = entry.mac, b""
+    mac = entry.mac
+    entry.mac = b""
     keys.check_mac(entry.epoch, _LOG_LABEL, entry.SerializeToString(deterministic=True), mac, "a log entry")
     entry.mac = mac
     return entry

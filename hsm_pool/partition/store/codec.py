@@ -221,17 +221,21 @@ def encode(record: Record) -> tuple[int, bytes]:  # noqa: C901 - one case per re
             message.baseline.CopyFrom(_encode_baseline(record))
             kind = BASELINE
         case AzurePolicyRecord():
-            message.azure_policy.revision, message.azure_policy.document = record.revision, record.document
+            message.azure_policy.revision = record.revision
+            message.azure_policy.document = record.document
             kind = AZURE_POLICY
         case WatchRecord():
-            watchers, seeded = dict(record.watchers), dict(record.seeded)
+            watchers = dict(record.watchers)
+            seeded = dict(record.seeded)
             message.watch.CopyFrom(
                 record_pb2.WatchRecord(vault=record.vault, watchers=watchers, seeded=seeded)
             )
             kind = WATCH
         case EventPage():
             page = message.event_page
-            page.after, page.discarded, page.slot = record.after, record.discarded, record.slot
+            page.after = record.after
+            page.discarded = record.discarded
+            page.slot = record.slot
             for event in record.events:
                 page.events.add(**event._asdict())
             kind = EVENT_PAGE
@@ -269,27 +273,45 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
         return decode_version(message.key_version)
     if which == "request" and record_type == REQUEST:
         request = message.request
-        return RequestRecord(request.request_key, request.request_digest, request.reply, request.answered_ms)
+        return RequestRecord(
+            request_key=request.request_key,
+            request_digest=request.request_digest,
+            reply=request.reply,
+            answered_ms=request.answered_ms,
+        )
     if which == "event_page" and record_type == EVENT_PAGE:
         page = message.event_page
-        return EventPage(page.after, tuple(map(_decode_event, page.events)), page.discarded, page.slot)
+        return EventPage(
+            after=page.after,
+            events=tuple(map(_decode_event, page.events)),
+            discarded=page.discarded,
+            slot=page.slot,
+        )
     if which == "azure_policy" and record_type == AZURE_POLICY:
         return AzurePolicyRecord(message.azure_policy.revision, message.azure_policy.document)
     if which == "watch" and record_type == WATCH:
-        return WatchRecord(message.watch.vault, dict(message.watch.watchers), dict(message.watch.seeded))
+        return WatchRecord(
+            vault=message.watch.vault,
+            watchers=dict(message.watch.watchers),
+            seeded=dict(message.watch.seeded),
+        )
     if which == "pool" and record_type == POOL:
         pool = message.pool
         return PoolRecord(
-            pool.recoverable_days,
-            frozenset(pool.drained),
-            pool.header_digest,
-            pool.epoch or 1,
-            pool.next_epoch,
-            frozenset(pool.holders),
+            recoverable_days=pool.recoverable_days,
+            drained=frozenset(pool.drained),
+            header_digest=pool.header_digest,
+            epoch=pool.epoch or 1,
+            next_epoch=pool.next_epoch,
+            holders=frozenset(pool.holders),
             housekeeper=pool.housekeeper,
             admissions={
                 entry.index: Admission(
-                    entry.number, entry.incarnation, entry.member_id, entry.ready, entry.made_up_ms
+                    number=entry.number,
+                    incarnation=entry.incarnation,
+                    member_id=entry.member_id,
+                    ready=entry.ready,
+                    refill_time_ms=entry.made_up_ms,
                 )
                 for entry in pool.admissions
             },
@@ -307,22 +329,22 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
     if which == "restore" and record_type == RESTORE:
         restore = message.restore
         return RestoreRecord(
-            restore.restore_id,
-            RestorePhase(restore.phase),
-            restore.manifest,
-            restore.parts,
-            frozenset(restore.staged_parts),
-            tuple(restore.principals),
+            restore_id=restore.restore_id,
+            phase=RestorePhase(restore.phase),
+            manifest=restore.manifest,
+            parts=restore.parts,
+            staged_parts=frozenset(restore.staged_parts),
+            principals=tuple(restore.principals),
         )
     if which == "checkpoint" and record_type == CHECKPOINT:
         noted = message.checkpoint
         return CheckpointRecord(
-            noted.partition_index,
-            noted.number,
-            noted.checkpoint,
-            noted.notes,
-            noted.first_record,
-            noted.first_checkpoint,
+            partition_index=noted.partition_index,
+            number=noted.number,
+            checkpoint=noted.checkpoint,
+            notes=noted.notes,
+            first_record=noted.first_record,
+            first_checkpoint=noted.first_checkpoint,
         )
     if which == "staged" and record_type == STAGED:
         return _decode_staged(message.staged)
@@ -339,12 +361,12 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
     if which == "external_key_manager" and record_type == EXTERNAL_KEY_MANAGER:
         manager = message.external_key_manager
         return ExternalKeyManagerRecord(
-            manager.host,
-            manager.path_prefix,
-            tuple(manager.server_ca_certificates),
-            manager.server_subject_common_name,
-            manager.authority_epoch,
-            manager.private_endpoint,
+            host=manager.host,
+            path_prefix=manager.path_prefix,
+            server_ca_certificates=tuple(manager.server_ca_certificates),
+            server_subject_common_name=manager.server_subject_common_name,
+            authority_epoch=manager.authority_epoch,
+            private_endpoint=manager.private_endpoint,
         )
     if which == "external_endpoints" and record_type == EXTERNAL_ENDPOINTS:
         return _decode_endpoints(message.external_endpoints)
@@ -355,7 +377,10 @@ def decode(record_type: int, body: bytes) -> Record:  # noqa: C901 - one case pe
     if which == "journal" and record_type == JOURNAL:
         journal = message.journal
         return JournalRecord(
-            journal.item, journal.era, decode_writes(journal.writes), decode_writes(journal.replaced)
+            item=journal.item,
+            era=journal.era,
+            writes=decode_writes(journal.writes),
+            replaced=decode_writes(journal.replaced),
         )
     if which == "region" and record_type == REGION:
         fields = {name: getattr(message.region, name) for name in RegionRecord.__slots__}
@@ -402,13 +427,13 @@ def decode_writes(messages: Iterable[record_pb2.Write]) -> tuple[Write, ...]:
 
 def _decode_event(message: record_pb2.EventRecord) -> Event:
     return Event(
-        _EVENT_TYPES.get(message.type) or EventType(message.type),
-        message.time_ms,
-        message.subject,
-        message.version_id,
-        message.not_before_ms,
-        message.expires_ms,
-        message.origin,
+        type=_EVENT_TYPES.get(message.type) or EventType(message.type),
+        time_ms=message.time_ms,
+        subject=message.subject,
+        version_id=message.version_id,
+        not_before_ms=message.not_before_ms,
+        expires_ms=message.expires_ms,
+        origin=message.origin,
     )
 
 
@@ -418,7 +443,8 @@ def _encode_endpoints(record: ExternalEndpointsRecord) -> record_pb2.ExternalEnd
         message.endpoints.add(name=endpoint.name, host=endpoint.host)
     for change in record.changes:
         added = message.changes.add(job_id=change.job_id, deletes=change.deletes, time_ms=change.time_ms)
-        added.endpoint.name, added.endpoint.host = change.endpoint.name, change.endpoint.host
+        added.endpoint.name = change.endpoint.name
+        added.endpoint.host = change.endpoint.host
     return message
 
 
@@ -427,10 +453,10 @@ def _decode_endpoints(message: record_pb2.ExternalEndpointsRecord) -> ExternalEn
         tuple(ExternalEndpoint(endpoint.name, endpoint.host) for endpoint in message.endpoints),
         tuple(
             ExternalEndpointChange(
-                change.job_id,
-                ExternalEndpoint(change.endpoint.name, change.endpoint.host),
-                change.deletes,
-                change.time_ms,
+                job_id=change.job_id,
+                endpoint=ExternalEndpoint(change.endpoint.name, change.endpoint.host),
+                deletes=change.deletes,
+                time_ms=change.time_ms,
             )
             for change in message.changes
         ),
@@ -444,7 +470,7 @@ def _encode_baseline(record: BaselineRecord) -> record_pb2.BaselineRecord:
 
 def _decode_baseline(message: record_pb2.BaselineRecord) -> BaselineRecord:
     copies = tuple(_decode_staged(copy).record for copy in message.records)
-    return BaselineRecord(tuple(message.part), copies, message.clock_offset_ms)
+    return BaselineRecord(part=tuple(message.part), records=copies, clock_offset_ms=message.clock_offset_ms)
 
 
 def _encode_staged(record: StagedRecord) -> record_pb2.StagedRecord:
@@ -510,17 +536,17 @@ def decode_principal(message: record_pb2.PrincipalRecord) -> PrincipalRecord:
         message.principal_id,
         tuple(
             RoleAssignment(
-                entry.name,
-                message.principal_id,
-                entry.role_definition_id.partition(_IF)[0],
-                entry.scope,
-                entry.description,
-                entry.principal_type,
-                entry.implicit if entry.HasField("implicit") else None,
-                entry.role_definition_id.partition(_IF)[2],
-                entry.effective_ms,
-                entry.delay_id,
-                entry.created_ms,
+                name=entry.name,
+                principal_id=message.principal_id,
+                role_definition_id=entry.role_definition_id.partition(_IF)[0],
+                scope=entry.scope,
+                description=entry.description,
+                principal_type=entry.principal_type,
+                implicit=entry.implicit if entry.HasField("implicit") else None,
+                condition=entry.role_definition_id.partition(_IF)[2],
+                effective_ms=entry.effective_ms,
+                delay_id=entry.delay_id,
+                created_ms=entry.created_ms,
             )
             for entry in message.assignments
         ),
@@ -542,16 +568,16 @@ def encode_role_definition(record: RoleDefinitionRecord) -> record_pb2.RoleDefin
 
 def decode_role_definition(message: record_pb2.RoleDefinitionRecord) -> RoleDefinitionRecord:
     return RoleDefinitionRecord(
-        message.role_definition_id,
-        message.role_name,
-        message.description,
-        tuple(message.data_actions),
-        tuple(message.not_data_actions),
-        AzurePermissions(*(tuple(getattr(message.azure, name)) for name in AzurePermissions.__slots__))
+        role_definition_id=message.role_definition_id,
+        role_name=message.role_name,
+        description=message.description,
+        data_actions=tuple(message.data_actions),
+        not_data_actions=tuple(message.not_data_actions),
+        azure=AzurePermissions(*(tuple(getattr(message.azure, name)) for name in AzurePermissions.__slots__))
         if message.HasField("azure")
         else None,
-        message.created_ms,
-        message.updated_ms,
+        created_ms=message.created_ms,
+        updated_ms=message.updated_ms,
     )
 
 
@@ -580,20 +606,22 @@ def encode_vault(record: VaultRecord) -> record_pb2.VaultRecord:
 
 def decode_vault(message: record_pb2.VaultRecord) -> VaultRecord:
     return VaultRecord(
-        message.name,
-        message.created_ms,
-        message.recoverable_days,
-        message.purge_protection,
-        message.role_based,
-        tuple(AccessPolicy(policy.principal_id, tuple(policy.permissions)) for policy in message.policies),
-        tuple(message.addresses) if message.restricted else None,
-        message.contacts,
-        dict(message.issuers),
-        message.resource,
-        message.deleted_time_ms,
-        message.scheduled_purge_time_ms,
-        message.purging,
-        _decode_sealed(message.authority) if message.HasField("authority") else None,
+        name=message.name,
+        created_ms=message.created_ms,
+        recoverable_days=message.recoverable_days,
+        purge_protection=message.purge_protection,
+        role_based=message.role_based,
+        policies=tuple(
+            AccessPolicy(policy.principal_id, tuple(policy.permissions)) for policy in message.policies
+        ),
+        addresses=tuple(message.addresses) if message.restricted else None,
+        contacts=message.contacts,
+        issuers=dict(message.issuers),
+        resource=message.resource,
+        deleted_time_ms=message.deleted_time_ms,
+        scheduled_purge_time_ms=message.scheduled_purge_time_ms,
+        purging=message.purging,
+        authority=_decode_sealed(message.authority) if message.HasField("authority") else None,
     )
 
 
@@ -618,15 +646,15 @@ def _encode_certificate(facts: CertificateRecord) -> record_pb2.CertificateRecor
 def _decode_certificate(message: record_pb2.CertificateRecord) -> CertificateRecord:
     pending = message.pending
     return CertificateRecord(
-        message.policy,
-        message.policy_created_ms,
-        message.policy_updated_ms,
-        PendingCertificate(
-            pending.request_id,
-            pending.version_id,
-            pending.status,
-            pending.cancellation_requested,
-            pending.error,
+        policy=message.policy,
+        policy_created_ms=message.policy_created_ms,
+        policy_updated_ms=message.policy_updated_ms,
+        pending=PendingCertificate(
+            request_id=pending.request_id,
+            version_id=pending.version_id,
+            status=pending.status,
+            cancellation_requested=pending.cancellation_requested,
+            error=pending.error,
         )
         if message.HasField("pending")
         else None,
@@ -660,24 +688,24 @@ def encode_object(record: ObjectRecord) -> record_pb2.KeyRecord:
 def decode_object(message: record_pb2.KeyRecord) -> ObjectRecord:
     policy = message.rotation_policy
     return ObjectRecord(
-        ObjectId.parse(message.key_id),
-        tuple(message.version_ids),
-        message.deleted_time_ms,
-        message.scheduled_purge_time_ms,
-        RotationPolicy(
-            policy.time_after_create,
-            policy.time_before_expiry,
-            policy.expiry_time,
-            policy.created_ms,
-            policy.updated_ms,
-            policy.notify_before_expiry,
-            policy.notify_first,
+        object_id=ObjectId.parse(message.key_id),
+        version_ids=tuple(message.version_ids),
+        deleted_time_ms=message.deleted_time_ms,
+        scheduled_purge_time_ms=message.scheduled_purge_time_ms,
+        rotation_policy=RotationPolicy(
+            time_after_create=policy.time_after_create,
+            time_before_expiry=policy.time_before_expiry,
+            expiry_time=policy.expiry_time,
+            created_ms=policy.created_ms,
+            updated_ms=policy.updated_ms,
+            notify_before_expiry=policy.notify_before_expiry,
+            notify_first=policy.notify_first,
         )
         if message.HasField("rotation_policy")
         else None,
-        _decode_certificate(message.certificate) if message.HasField("certificate") else None,
-        message.event_sequence,
-        _EVENT_TYPES.get(message.last_event, EventType.NONE),
+        certificate=_decode_certificate(message.certificate) if message.HasField("certificate") else None,
+        event_sequence=message.event_sequence,
+        last_event=_EVENT_TYPES.get(message.last_event, EventType.NONE),
     )
 
 
@@ -788,7 +816,7 @@ def _decode_payload(kind: ObjectKind, message: record_pb2.KeyVersionRecord) -> P
             )
         case ObjectKind.SECRET:
             properties = SecretProperties(content_type=message.content_type)
-            return SecretPayload(properties, origin, message.keep_order)
+            return SecretPayload(properties=properties, origin=origin, keep_order=message.keep_order)
         case ObjectKind.CERTIFICATE:
             return CertificatePayload(
                 key_type=_KEY_TYPES[message.key_type],
@@ -816,4 +844,4 @@ def _encode_sealed(sealed: SealedMaterial) -> record_pb2.SealedMaterial:
 
 
 def _decode_sealed(message: record_pb2.SealedMaterial) -> SealedMaterial:
-    return SealedMaterial(message.epoch, message.nonce, message.ciphertext)
+    return SealedMaterial(epoch=message.epoch, nonce=message.nonce, ciphertext=message.ciphertext)

@@ -49,7 +49,7 @@ from hsm_pool.partition.core.read_sets import ReadSet
 from hsm_pool.partition.core.state import Overlay
 from hsm_pool.partition.deadline import Deadline
 from hsm_pool.partition.store import chain, read_back
-from hsm_pool.partition.store.etcd_client import EtcdError, Conflict, EtcdClient, Rejected
+from hsm_pool.partition.store.etcd_client import Conflict, EtcdClient, EtcdError, Rejected
 from hsm_pool.partition.store.peers import Stopped
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.snapshot import Snapshot
@@ -124,7 +124,9 @@ class _Submission:
     violations: Sequence[Violation] = ()
 
     def finish(self, awaited: int, reply: bytes = b"", error: Exception | None = None) -> None:
-        self.awaited, self.reply, self.error = awaited, reply, error
+        self.awaited = awaited
+        self.reply = reply
+        self.error = error
         self.done.set()
 
     def propose(self) -> bool:
@@ -171,9 +173,11 @@ class Committer:
         self._on_violation = on_violation
         self._on_faulty_write = on_faulty_write
         self._queue: deque[_Submission] = deque()
+        """The mutations that no batch has taken yet, oldest first. Guarded by ``_arrived``."""
         self._arrived = threading.Condition()
         """Guards the queue. Notified when the queue reaches the length that the commit thread waits for."""
         self._wanted = 1
+        """The length of ``_queue`` at which a caller wakes the committer's thread."""
         self._expected = 1
         """The number of callers that were in the last committed batch or queued behind it."""
         self._expected_until = 0.0
@@ -317,7 +321,8 @@ class Committer:
 
     def _commit(self, batch: list[_Submission]) -> list[_Submission]:
         """Commit a batch as one etcd transaction, and return the writes to evaluate again in the next."""
-        replica, began = self._replica, time.monotonic()
+        replica = self._replica
+        began = time.monotonic()
         # Check the lease first. A lease that starts later does not show that this snapshot is current (G2).
         leased = replica.lease.remaining() > 0
         snapshot = replica.snapshot

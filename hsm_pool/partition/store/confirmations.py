@@ -31,8 +31,11 @@ class Confirmations:
         self._on_faulty_write = on_faulty_write
         self._lock = threading.Lock()
         self._counter = 0
+        """The number of this process's latest renewal. It never decreases."""
         self._disk_writable = True
+        """False from a failed save until the next successful one, so that the failure is logged once."""
         self.saved_sequence = 0
+        """The transaction that was last synced to the state file, or 0 before this process has saved one."""
 
     def next_renewal(self) -> record_pb2.Renewal | None:
         """Return a renewal that may be sent, or None if it is invalid or the local disk cannot be written."""

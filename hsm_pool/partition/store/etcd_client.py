@@ -144,6 +144,7 @@ class EtcdClient:
         self._endpoints = [self._open(address, credentials) for address in settings.endpoints]
         self._lock = threading.Lock()
         self._watched = self._endpoints[0]
+        """The endpoint of the latest watch."""
 
     @staticmethod
     def _open(address: str, credentials: grpc.ChannelCredentials) -> _Endpoint:
@@ -255,7 +256,8 @@ class EtcdClient:
         """
         endpoint = self._best()
         found: dict[str, bytes] = {}
-        start, limit = self._key(first), _PAGE_RECORDS
+        start = self._key(first)
+        limit = _PAGE_RECORDS
         range_end = self._key(end) if end else _after_prefix(self._key(""))
         while True:
             request = rpc_pb2.RangeRequest(key=start, range_end=range_end, limit=limit, revision=revision)
@@ -496,6 +498,7 @@ class _Revisions:
         self._prefix_length = prefix_length
         self._revision = 0
         self._changes: list[KeyValue] = []
+        """The changes of ``_revision`` that have arrived so far, and have not been yielded."""
 
     def take(self, response: rpc_pb2.WatchResponse) -> Iterator[Revision]:
         """Add a watch response to the buffer, and yield each etcd revision that is now complete."""

@@ -21,7 +21,7 @@ from hsm_pool.errors import AuditUnavailable
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain, loading
 from hsm_pool.partition.store.confirmations import Confirmations, as_puts
-from hsm_pool.partition.store.etcd_client import EtcdError, Committed, Compacted, Conflict, EtcdClient
+from hsm_pool.partition.store.etcd_client import Committed, Compacted, Conflict, EtcdClient, EtcdError
 from hsm_pool.partition.store.replica import Replica
 from hsm_pool.partition.store.sealing import MissingEpoch, RolledBack, Tampered
 from hsm_pool.partition.store.state_file import StateDirectory
@@ -59,6 +59,7 @@ class Follower:
     ) -> None:
         self._fetch_epoch = fetch_epoch
         self._lacks_epoch = False
+        """Whether the last load failed for a missing key-encryption key. No lease is renewed meanwhile."""
         self._store = store
         self._replica = replica
         self._state = state
@@ -67,6 +68,7 @@ class Follower:
         self._stopping = threading.Event()
         self._renew_now = replica.renewal_due
         self._watch_stop = threading.Event()
+        """Ends the current watch. Each watch has its own event."""
         self._revision_regressed = threading.Event()
         """Set when the store may have lost revisions that this partition has applied."""
         self._loaded = threading.Event()

@@ -103,6 +103,7 @@ class SealedRecords:
         self._keys = keys
         self._epochs = epochs
         self._bytes: Counter[str] = Counter()
+        """The stored size of the records in this set, by their kind."""
         entries: dict[bytes, _Entry] = {}
         requests: dict[bytes, _Entry] = {}
         for record_type, opaque_id, value in records:
@@ -143,7 +144,8 @@ class SealedRecords:
             return self
         removed = dict.fromkeys(entry.opaque_id for entry in found.values())
         rest = copy.copy(self)
-        rest._entries, rest._requests = self._entries.updated(removed), self._requests.updated(removed)
+        rest._entries = self._entries.updated(removed)
+        rest._requests = self._requests.updated(removed)
         rest._bytes = self._bytes.copy()
         for name, entry in found.items():
             rest._bytes[name[0]] -= entry.size

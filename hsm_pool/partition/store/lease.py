@@ -28,11 +28,13 @@ class Lease:
         self._clock = clock
         self._log = log
         self._fresh_until = 0.0
+        """The boot time at which the lease ends, counted from when a renewal was sent; 0 without a lease."""
         self._sent: dict[int, float] = {}
         """When each renewal was sent, by its counter."""
         self._seen: dict[int, bytes] = {}
         """The head that etcd's response or the watch, whichever came first, reported for each renewal."""
         self._drain_deferred = False
+        """While this is true, a committed drain sets ``leaving``, but the partition still serves."""
         self.drained = False
         """Whether this partition has stopped serving because it was drained."""
         self.leaving = False

@@ -86,7 +86,8 @@ def log_slots(
     oldest = min(known[0] if known else newest - RECENT_TRANSACTIONS, recorded, newest)
     if newest - oldest >= limits.LOG_RING_ENTRIES:
         return [(chain.LOG_PREFIX, chain.LOG_END)]
-    first, last = chain.log_key(max(0, oldest)), chain.log_key(newest)
+    first = chain.log_key(max(0, oldest))
+    last = chain.log_key(newest)
     if first <= last:
         return [(first, f"{last}\x00")]
     return [(first, chain.LOG_END), (chain.LOG_PREFIX, f"{last}\x00")]
@@ -104,7 +105,8 @@ def audit_records(
         Tampered: An entry does not match its digest in the hash chain.
     """
     oldest = max(recorded + 1, head.sequence - limits.LOG_RING_ENTRIES + 1)
-    expected_digest, found = head.digest, []
+    expected_digest = head.digest
+    found = []
     for sequence in range(head.sequence, oldest - 1, -1):
         value = values.get(chain.log_key(sequence), b"")
         if chain.value_digest(value) != expected_digest:
@@ -173,7 +175,8 @@ def _verify_chain(
             f"but this partition has already applied transaction {sequence}"
         )
     if head.sequence - sequence >= limits.LOG_RING_ENTRIES:
-        sequence, digest = head.sequence - limits.LOG_RING_ENTRIES + 1, b""
+        sequence = head.sequence - limits.LOG_RING_ENTRIES + 1
+        digest = b""
     recent: OrderedDict[int, bytes] = OrderedDict()
     position: Head | None = None
     if sequence == 0:

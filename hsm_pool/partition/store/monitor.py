@@ -16,6 +16,7 @@ class Monitor:
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._waiters: dict[threading.Condition, Callable[[], bool]] = {}
+        """The predicate of each waiting thread, by the condition that wakes only that thread."""
 
     def __enter__(self) -> None:
         self._lock.acquire()

@@ -53,7 +53,9 @@ class Peers:
         self._lease = lease
         self._tracker = FreshnessTracker(index)
         self._revisions: dict[int, int] = {}
+        """The etcd revision that each peer has reported as applied. Compaction must retain the later ones."""
         self._levels: dict[int, int] = {}
+        """The record level that each partition's newest known process has reported."""
 
     def serving(self) -> frozenset[int]:
         """Return the partitions that are known to hold a lease. A drain requires two others in this set."""

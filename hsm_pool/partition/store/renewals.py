@@ -92,7 +92,8 @@ class Renewals:
             renewal = record_pb2.Renewal.FromString(value)
         except Exception:  # noqa: BLE001 - the protobuf parser's own error
             raise Tampered("a lease renewal is not readable") from None
-        mac, renewal.mac = renewal.mac, b""
+        mac = renewal.mac
+        renewal.mac = b""
         content = renewal.SerializeToString(deterministic=True)
         self.applied.snapshot.keys.check_mac(renewal.epoch, _LABEL, content, mac, "a renewal")
         return renewal

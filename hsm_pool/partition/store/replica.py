@@ -95,6 +95,7 @@ class Replica:
         self._on_header = on_header
         self._on_loaded = on_loaded
         self._cache: dict[Hashable, ReadResult[Any]] = {}
+        """The results of reads that gave a cache key. An entry may be outdated, so ``read`` validates it."""
         self._monitor = Monitor()
         self._applied = AppliedState(keys, mutation_log, on_removed, retains_sealed=retains_sealed)
         self.decode = self._applied.decode

@@ -185,8 +185,11 @@ class PoolKeys:
         self, epoch: int, keks: dict[int, SecretMemory], backup_private_keys: dict[int, SecretMemory]
     ) -> PoolKeys:
         copy = object.__new__(PoolKeys)
-        copy._pool_id, copy._name_key = self._pool_id, self._name_key
-        copy._epoch, copy._keks, copy._backup_private_keys = epoch, keks, backup_private_keys
+        copy._pool_id = self._pool_id
+        copy._name_key = self._name_key
+        copy._epoch = epoch
+        copy._keks = keks
+        copy._backup_private_keys = backup_private_keys
         return copy
 
     @property

@@ -61,6 +61,7 @@ class StateDirectory:
         self.incarnation = self._next_incarnation()
         self._slots = os.open(directory / "head", os.O_RDWR | os.O_CREAT, 0o600)
         self._turn = 0
+        """The slot that is written next. The other holds the latest state, and survives a torn write."""
 
     def close(self) -> None:
         """Release the lock."""
@@ -105,7 +106,8 @@ class StateDirectory:
             try:
                 length, epoch = struct.unpack_from(_PREFIX, slot)
                 end = _PREFIX_BYTES + length
-                content, mac = slot[:end], slot[end : end + 32]
+                content = slot[:end]
+                mac = slot[end : end + 32]
                 keys.check_mac(epoch, _LABEL, content, mac, "the state file")
                 state = record_pb2.PartitionStateSecret.FromString(content[_PREFIX_BYTES:])
             except (Tampered, struct.error):

@@ -24,6 +24,7 @@ class UnreadableVersions:
         self._found: dict[tuple[ObjectId, str], SealedMaterial] = {}
         """Each version's material when it was found. A restore replaces it."""
         self._position: ObjectId | None = None
+        """Where the next search continues, or None to begin at the first object."""
 
     def add(self, object_id: ObjectId, version_id: str) -> None:
         state = self._applied.snapshot.state

@@ -35,7 +35,7 @@ from hsm_pool.partition.observability.traces import Tracing
 from hsm_pool.partition.runtime import peer_client
 from hsm_pool.partition.runtime.peer_client import PeerCosigning
 from hsm_pool.partition.store import etcd_client
-from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdClient, EtcdError
 from hsm_pool.partition.tokens.issuer_keys import IssuerKeys
 from mhsm.peer.v1 import peer_pb2
 

@@ -72,12 +72,19 @@ class FairQueue:
         self.service_seconds = _INITIAL_SERVICE_SECONDS
         """Moving average of how long a call runs."""
         self.refused = 0
+        """The number of calls that were ever rejected."""
         self.running = 0
+        """The calls that hold a slot. It equals the sum of ``_running_of``."""
         self.paused = 0
+        """The started calls that have released their slot while they wait."""
         self._running_of: dict[str, int] = {}
+        """The number of slots of each principal that holds any."""
         self._queue: list[Ticket] = []
+        """The waiting calls, in the order of their arrival."""
         self._virtual_time = 0.0
+        """The highest usage at which a call has started. A new or idle principal is raised to it."""
         self._used: dict[str, float] = {}
+        """The seconds of running time charged to each principal. The lowest goes first."""
 
     @property
     def waiting(self) -> int:
@@ -163,7 +170,9 @@ class FairQueue:
         self._run(ticket, now, charged=0.0)
 
     def _run(self, ticket: Ticket, now: float, charged: float) -> None:
-        ticket.state, ticket.began, ticket.charged = TicketState.RUNNING, now, charged
+        ticket.state = TicketState.RUNNING
+        ticket.began = now
+        ticket.charged = charged
         self._used[ticket.principal] = self._used.get(ticket.principal, self._virtual_time) + charged
         self.running += 1
         self._running_of[ticket.principal] = self._running_of.get(ticket.principal, 0) + 1

@@ -98,14 +98,23 @@ class FreshnessTracker:
     def __init__(self, own_index: int) -> None:
         self._own_index = own_index
         self._peers: dict[int, PeerRenewal] = {}
+        """The latest renewal of each peer. An entry is replaced, but never removed."""
         self._exited: dict[int, int] = {}
+        """The highest incarnation of each peer that is known to have exited. It never decreases."""
         self._reported: dict[int, int] = {}
+        """The incarnation that a peer's unverified renewal stated, until its next verified one."""
         self._queue: deque[_Pending] = deque()
+        """The applied transactions that are not stable yet, in the order of their sequence."""
         self._pending: dict[RecordName, int] = {}
+        """For each record that a transaction in ``_queue`` changed, the last such sequence."""
         self._hidden: dict[int, _Hold] = {}
+        """The hidden lease of each peer that has sent no new renewal since the last load."""
         self._reloaded_revision = 0
+        """The etcd revision of the last load."""
         self._reloaded_sequence = 0
+        """The sequence of the last load. Until it is stable, every record is pending."""
         self.stable_sequence = 0
+        """All transactions up to this one are stable. Only a load can lower it."""
 
     def peers(self) -> dict[int, PeerRenewal]:
         return dict(self._peers)
@@ -148,7 +157,8 @@ class FreshnessTracker:
         if index == self._own_index:
             return
         self._reported[index] = max(incarnation, self._reported.get(index, 0))
-        known, incarnation_min = self._peers.get(index), self._exited.get(index, 0) + 1
+        known = self._peers.get(index)
+        incarnation_min = self._exited.get(index, 0) + 1
         if known and known.incarnation >= incarnation_min:
             self._peers[index] = replace(known, surrendered=False, observed_at=now)
         else:

@@ -25,7 +25,9 @@ class IdleTracker:
     def __init__(self, now: float) -> None:
         self.used_at = now
         self.asleep = False
+        """Whether this partition has paused its lease renewals."""
         self.standby_until = 0.0
+        """Until when the lack of a lease is expected, because the partition sleeps or has just woken."""
         self._idle_until: dict[int, float] = {}
         """For each partition whose last renewal was idle, the time by which the next one must arrive."""
 

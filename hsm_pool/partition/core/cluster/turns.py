@@ -55,12 +55,17 @@ class Turns:
         self.losses = 0
         """How many transactions in a row this partition's current batch has lost."""
         self._claims: dict[int, _Claim] = {}
+        """The precedence of each partition that has repeatedly lost, until it commits or withdraws it."""
         self._last_written: dict[int, int] = {}
+        """The sequence of each partition's latest transaction."""
         self._contended_until = 0.0
+        """When taking turns ends, unless another partition commits again while this one is writing."""
         self._writers: set[int] = set()
         """The partitions that used their last turn."""
         self._last_writer = index
+        """The partition that committed the latest transaction. The next index has the next turn."""
         self._written_at = 0.0
+        """When that transaction was observed here."""
 
     def observe_transaction(self, writer: int, sequence: int, now: float) -> None:
         if self.is_writing and writer != self._index:

@@ -24,7 +24,7 @@ from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.runtime.jobs.periodic_job import PeriodicJob
 from hsm_pool.partition.store.committer import Committer
-from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient, MemberStatus
+from hsm_pool.partition.store.etcd_client import EtcdClient, EtcdError, MemberStatus
 from hsm_pool.partition.store.peers import Stopped
 from hsm_pool.partition.store.replica import Replica
 

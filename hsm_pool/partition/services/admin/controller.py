@@ -82,14 +82,17 @@ class Commands:
         self._index = partition.settings.index
         self._command = threading.Lock()
         self._ending = False
+        """Whether the process has been told to exit. It then accepts no further command."""
         self._rejected_until = 0.0
+        """Until this monotonic time, the status reports a rejected image instead of an earlier fault."""
 
     def state(self) -> PartitionState:
         """Return the partition's current state, which is sent in the response to every controller command."""
         return self._partition.state
 
     def view(self) -> ControllerView:
-        partition, serving = self._partition, self._partition.holding_keys()
+        partition = self._partition
+        serving = self._partition.holding_keys()
         failure = partition.firmware.failure
         status = partition.status
         if time.monotonic() >= self._rejected_until:

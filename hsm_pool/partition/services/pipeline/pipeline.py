@@ -228,11 +228,15 @@ class RequestPipeline:
             raise request.firewall_denial
         rule = authorize(request.caller, request.method)
         call = Call(request.caller, rule, record, request.deadline)
-        call.vault, call.management = request.vault, request.management
+        call.vault = request.vault
+        call.management = request.management
         return call
 
     def _run_queued(self, call: Call, handler: Callable[[Call], R], body: UnreadBody | None) -> R:
-        principal, rule, deadline, queues = call.identity.uri, call.rule, call.deadline, self._queues
+        principal = call.identity.uri
+        rule = call.rule
+        deadline = call.deadline
+        queues = self._queues
         queue_deadline = _queue_deadline(deadline)
         if body is not None:
             body.check_capacity()
@@ -260,7 +264,8 @@ class RequestPipeline:
         checks the roles. In that case this method checks them, so that an unauthorized caller gets a
         permission error instead of the validation error.
         """
-        principal, rule = call.identity.uri, call.rule
+        principal = call.identity.uri
+        rule = call.rule
         queues.begin_inline(principal, rule.load)
         began = boot_time()
         try:

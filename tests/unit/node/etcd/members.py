@@ -12,7 +12,7 @@ from hsm_pool.common import settings
 from hsm_pool.common.settings import NodeSettings, PartitionSettings
 from hsm_pool.node.etcd import store_member
 from hsm_pool.node.provisioning.layout import NewPool, provision
-from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdClient, EtcdError
 from tests.support.running_pool import until
 
 SECONDS_MAX = 90.0

@@ -26,7 +26,7 @@ from hsm_pool.partition.runtime.partition import Partition
 from hsm_pool.partition.runtime.status import PartitionState
 from hsm_pool.partition.store import chain
 from hsm_pool.partition.store.chain import Head, TableDigest
-from hsm_pool.partition.store.etcd_client import EtcdError, Committed
+from hsm_pool.partition.store.etcd_client import Committed, EtcdError
 from hsm_pool.partition.store.sealing import PoolKeys
 from mhsm.peer.v1 import peer_pb2
 from mhsm.record.v1 import record_pb2

@@ -12,7 +12,7 @@ from hsm_pool import limits
 from hsm_pool.common import inner_channels
 from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.store import etcd_client
-from hsm_pool.partition.store.etcd_client import EtcdError, Committed, EtcdClient, Rejected
+from hsm_pool.partition.store.etcd_client import Committed, EtcdClient, EtcdError, Rejected
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 from tests.unit.partition.store.etcd_member import running_etcd
 

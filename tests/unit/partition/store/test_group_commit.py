@@ -25,9 +25,9 @@ from hsm_pool.partition.store import chain, committer, loading, record_levels
 from hsm_pool.partition.store.committer import Mutation
 from hsm_pool.partition.store.confirmations import Confirmations
 from hsm_pool.partition.store.etcd_client import (
-    EtcdError,
     Committed,
     Conflict,
+    EtcdError,
     KeyValue,
     Rejected,
     Revision,

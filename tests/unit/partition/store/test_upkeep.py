@@ -24,7 +24,7 @@ from hsm_pool.partition.core.cluster.store_space import StoreRoom
 from hsm_pool.partition.runtime.jobs import store_maintenance
 from hsm_pool.partition.runtime.jobs.store_maintenance import StoreMaintenance
 from hsm_pool.partition.store import etcd_client
-from hsm_pool.partition.store.etcd_client import EtcdError, EtcdClient
+from hsm_pool.partition.store.etcd_client import EtcdClient, EtcdError
 from mhsm.etcd.v3 import rpc_pb2, rpc_pb2_grpc
 
 SECONDS_MAX = 20.0
