@@ -50,6 +50,7 @@ class Destinations:
         self._hosts: dict[str, str] = {}
         self.pool_ports: frozenset[int] = frozenset()
         """The pools' client ports on the machine's loopback. Any thread may replace the set."""
+        self._used_pool_ports: set[int] = set()
 
     def ports(self) -> set[int]:
         """Return the ports to listen on for Azure's hosts and for the allowed hosts."""
@@ -117,6 +118,7 @@ class Destinations:
                 raise routes.Rejected("the storage account was deleted")
         if host == "localhost":
             if port in self.pool_ports:
+                self._used_pool_ports.add(port)
                 return [(LOOPBACK, port)]
             if any(routes.is_allowed(name, port, self._allowed) for name in _LOOPBACK_NAMES):
                 # The resolver inside may prefer the address family that the server outside does not use.
@@ -124,6 +126,8 @@ class Destinations:
                     (loopback, port)
                     for loopback in sorted(_LOOPBACKS, key=lambda loopback: loopback != address)
                 ]
+            if port in self._used_pool_ports:
+                raise routes.Rejected("the pool is not running")
         elif routes.is_allowed(host, port, self._allowed):
             return [(host, port)]
         raise routes.Rejected(f"the port is not allowed; to allow it, add --allow-host {host}:{port}")

@@ -12,7 +12,9 @@ from hsm_pool.tools.sweep.requests import Request, Run
 _ATTEMPTS_MIN: Final = 5
 """Fewer attempts may be immediate: Azure's SDKs and failover clients begin with such retries."""
 _PAUSE_SECONDS_MIN: Final = 0.05
-_SLOW_SECONDS: Final = 1.0
+_CLIENT_WORK: Final = 2
+"""The time that a client may need for an attempt, as a multiple of the pool's."""
+_DELAYED_SECONDS: Final = 1.0
 _LINES_MAX: Final = 5
 _LINE_LENGTH_MAX: Final = 200
 _TIMES: Final = re.compile(
@@ -29,14 +31,14 @@ def about_attempts(clean: CleanRuns, run: Run, fixed_names: Container[str]) -> I
     pattern = attempts[0].pattern(fixed_names)
     # This many threads may have sent the request at once.
     callers = max(1, sum(sent.pattern(fixed_names) == pattern for sent in clean.first.requests))
-    if len(attempts) >= _ATTEMPTS_MIN * callers and _mean_pause(attempts, callers) < _PAUSE_SECONDS_MIN:
+    if len(attempts) >= _ATTEMPTS_MIN * callers and not _has_pauses(attempts, callers):
         yield f"it retried without a pause ({len(attempts):,} attempts)"
     if run.outage_ended and run.exit_code == 0:
         yield (
             f"it outlasted the outage ({len(attempts):,} attempts in {_span(attempts):.0f} s), "
             "so its handling of a lasting error never ran"
         )
-    if attempts[0].has_no_deadline and attempts[0].seconds > _SLOW_SECONDS:
+    if attempts[0].has_no_deadline and attempts[0].seconds > _DELAYED_SECONDS:
         yield "the call has no deadline, so a stalled request would block it forever"
 
 
@@ -44,9 +46,11 @@ def _span(attempts: Sequence[Request]) -> float:
     return max(attempt.began + attempt.seconds for attempt in attempts) - attempts[0].began
 
 
-def _mean_pause(attempts: Sequence[Request], callers: int) -> float:
-    paused = _span(attempts) * callers - sum(attempt.seconds for attempt in attempts)
-    return paused / (len(attempts) - callers)
+def _has_pauses(attempts: Sequence[Request], callers: int) -> bool:
+    served_seconds = sum(attempt.seconds for attempt in attempts)
+    mean_gap = (_span(attempts) * callers - served_seconds) / (len(attempts) - callers)
+    # A gap includes the client's own work, which a busy machine slows down as it does the pool's.
+    return mean_gap >= _PAUSE_SECONDS_MIN + _CLIENT_WORK * served_seconds / len(attempts)
 
 
 def output_difference(clean: CleanRuns, run: Run) -> tuple[str, ...]:
