@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from typing import Final
 
@@ -57,19 +58,24 @@ def output_difference(clean: CleanRuns, run: Run) -> tuple[str, ...]:
     """Compare the lines of standard output in any order. The result is empty unless a line is missing."""
     if run.exit_code != 0:
         return ()
-    first = _lines(clean.first)
-    second = _lines(clean.second)
-    actual = _lines(run)
-    missing = [line for key, line in first.items() if key in second and key not in actual]
+    first = _count_lines(clean.first)
+    second = _count_lines(clean.second)
+    actual = _count_lines(run)
+    missing = (first & second) - actual
     if not missing:
         return ()
-    added = [line for key, line in actual.items() if key not in first and key not in second]
-    return (*_marked("-", missing), *_marked("+", added))
+    added = actual - (first | second)
+    return (*_marked("-", _select(clean.first, missing)), *_marked("+", _select(run, added)))
 
 
-def _lines(run: Run) -> dict[str, str]:
-    """Return the lines that are not blank, by their text without times."""
-    return {_TIMES.sub("", line): line for line in run.stdout.splitlines() if line.strip()}
+def _count_lines(run: Run) -> Counter[str]:
+    """Count the lines that are not blank, by their text without times."""
+    return Counter(_TIMES.sub("", line) for line in run.stdout.splitlines() if line.strip())
+
+
+def _select(run: Run, wanted: Counter[str]) -> list[str]:
+    originals = {_TIMES.sub("", line): line for line in run.stdout.splitlines()}
+    return [originals[text] for text in wanted.elements()]
 
 
 def _marked(mark: str, lines: Sequence[str]) -> Iterator[str]:

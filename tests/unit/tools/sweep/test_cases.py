@@ -142,6 +142,7 @@ def test_a_failed_run_may_delete_only_a_role_assignment_that_it_created(operatio
     [
         ("db\nid 1", "id 2\ndb", "localhost\nid 1", ("- db", "+ localhost")),
         ("a\nb", "a\nb", "a", ("- b",)),
+        ("1\n1", "1\n1", "1\n0", ("- 1", "+ 0")),
         ("a\nb", "a\nb", "retrying\nb\r\na", ()),
         ("09:15:01 ok in 0.5s", "09:15:01 ok in 0.5s", "09:15:07 ok in 12.25s", ()),
         ("09:15:01 db", "09:15:02 db", "09:15:07 none", ("- 09:15:01 db", "+ 09:15:07 none")),
