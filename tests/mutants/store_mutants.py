@@ -62,8 +62,8 @@ MUTANTS: tuple[Mutant, ...] = (
         "a purged key version can still be loaded lazily",
         "G2",
         "hsm_pool/partition/store/lazy_records.py",
-        "self._entries.updated(removed), ",
-        "self._entries, ",
+        "rest._entries = self._entries.updated(removed)",
+        "rest._entries = self._entries",
         (f"{_UNOPENED}::test_a_changed_version_is_the_new_one_and_a_purged_one_is_gone",),
     ),
     Mutant(

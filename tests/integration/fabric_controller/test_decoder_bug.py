@@ -11,8 +11,8 @@ from tests.support.running_pool import mhsm
 pytestmark = [pytest.mark.pool, pytest.mark.slow, pytest.mark.full, pytest.mark.timeout(600)]
 
 SCOPE = "/keys/payroll"
-LINE = "                entry.scope,"
-BUG = f'entry.scope if entry.scope != "{SCOPE}" else int(entry.scope),'
+LINE = "                scope=entry.scope,"
+BUG = f'scope=entry.scope if entry.scope != "{SCOPE}" else int(entry.scope),'
 
 
 @pytest.mark.parametrize("serving", [1, 0])
