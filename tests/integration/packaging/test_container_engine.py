@@ -171,7 +171,7 @@ def test_the_compose_example_runs_and_keeps_its_data(engine: Engine) -> None:
 
 
 _LOAD = """
-import os, pathlib, uuid
+import os, pathlib, time, uuid
 from hsm_pool.client.pool import Pool
 
 directory = os.environ["MHSM_DATA_DIR"]
@@ -182,6 +182,7 @@ with Pool.connect(directory, timeout_seconds=60) as pool, open("created", "w", 1
         print(names[-1], file=created)
         for name in names[-20:]:
             pool.sign(name, "ES256", bytes(32))
+        time.sleep(0.2)  # stays below the pool's limit of keys
 for index in range(3):
     with Pool.connect(directory, partition=index, timeout_seconds=60) as pool:
         for name in names:
