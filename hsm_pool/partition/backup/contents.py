@@ -9,8 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from typing import Final, TypeVar
+
+import structlog
 
 from hsm_pool import limits
+from hsm_pool.common import logs
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import BackupRefused, VersionUnreadable, WriteNotVerified
 from hsm_pool.partition.core.cluster.restore import BATCH_BYTES, BATCH_RECORDS
@@ -29,6 +33,16 @@ from hsm_pool.partition.core.objects import unreadable
 from hsm_pool.partition.store import codec, lmk_record, vault_authority
 from hsm_pool.partition.store.sealing import PoolKeys, open_version, seal_material
 from mhsm.record.v1 import record_pb2
+
+R = TypeVar("R")
+M = TypeVar("M")
+
+_log = structlog.get_logger()
+
+_MALFORMED: Final = (
+    "a part of the backup is not readable: its decrypted contents are malformed; the firmware that wrote it "
+    "may be faulty, or newer than this pool's"
+)
 
 PART_BYTES = 512 * 1024
 """The target size of one part (file) of a backup.
@@ -130,26 +144,19 @@ def serialize_part(
     Raises:
         VersionUnreadable: A version is unreadable, and ``on_unreadable`` is None.
         Tampered: A vault's or the Payment HSM's secret cannot be decrypted.
+        WriteNotVerified: A restore would read other values than ``part`` contains.
     """
     message = record_pb2.BackupPart()
     for stored in part:
         if isinstance(stored, StoredAccess):
-            match stored.record:
-                case PrincipalRecord():
-                    message.principals.append(codec.encode_principal(stored.record))
-                case RoleDefinitionRecord():
-                    message.role_definitions.append(codec.encode_role_definition(stored.record))
-                case PaymentRecord():
-                    message.payment_lmks = lmk_record.open_lmks(keys, stored.record).reveal()
-                case VaultRecord():
-                    message.vaults.append(codec.encode_vault(replace(stored.record, authority=None)))
-                    message.vault_authorities.append(vault_authority.secret_of(keys, stored.record).reveal())
+            _add_access_record(keys, message, stored.record)
             continue
-        entry = message.keys.add(key=codec.encode_object(stored.record), split=stored.split)
+        key = _encode_verified(stored.record, codec.encode_object, codec.decode_object)
+        entry = message.keys.add(key=key, split=stored.split)
         for version in stored.versions:
             try:
                 entry.materials.append(open_version(keys, version).reveal())
-                encoded = codec.encode_version(version)
+                encoded = _encode_verified(version, codec.encode_version, codec.decode_version)
             except VersionUnreadable:
                 if on_unreadable is None:
                     raise
@@ -159,6 +166,36 @@ def serialize_part(
             encoded.ClearField("sealed_material")
             entry.versions.append(encoded)
     return SecretBytes(message.SerializeToString(deterministic=True))
+
+
+def _add_access_record(
+    keys: PoolKeys, message: record_pb2.BackupPart, record: AccessRecord | PaymentRecord
+) -> None:
+    match record:
+        case PrincipalRecord():
+            message.principals.append(
+                _encode_verified(record, codec.encode_principal, codec.decode_principal)
+            )
+        case RoleDefinitionRecord():
+            role = _encode_verified(record, codec.encode_role_definition, codec.decode_role_definition)
+            message.role_definitions.append(role)
+        case PaymentRecord():
+            message.payment_lmks = lmk_record.open_lmks(keys, record).reveal()
+        case VaultRecord():
+            vault = replace(record, authority=None)
+            message.vaults.append(_encode_verified(vault, codec.encode_vault, codec.decode_vault))
+            message.vault_authorities.append(vault_authority.secret_of(keys, record).reveal())
+
+
+def _encode_verified(record: R, encode: Callable[[R], M], decode: Callable[[M], R]) -> M:
+    """Encode a record and read it back. Otherwise a faulty encoder would go unnoticed until a restore."""
+    try:
+        encoded = encode(record)
+        if decode(encoded) == record:
+            return encoded
+    except Exception as error:  # noqa: BLE001 - faulty code can raise anything
+        _log.error("a record cannot be encoded or decoded for a backup", **logs.error_fields(error))
+    raise WriteNotVerified.of("a backup")
 
 
 def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
@@ -184,9 +221,7 @@ def parse_part(keys: PoolKeys, plaintext: SecretBytes) -> list[Stored]:
     except (BackupRefused, WriteNotVerified):
         raise
     except Exception:  # noqa: BLE001 - a protobuf error or an unknown enum value
-        raise BackupRefused(
-            "a part of the backup is not readable: its decrypted contents are malformed"
-        ) from None
+        raise BackupRefused(_MALFORMED) from None
 
 
 def move_to_vault(keys: PoolKeys, stored: StoredObject, vault: str) -> StoredObject:
@@ -227,5 +262,5 @@ def _restore_object(keys: PoolKeys, entry: record_pb2.BackupKey) -> StoredObject
     if entry.split:
         expected = tuple(version_id for version_id in expected if version_id in stated)
     if not versions or stated != expected or {version.object_id for version in versions} != {key.object_id}:
-        raise BackupRefused("a part of the backup is not readable: its decrypted contents are malformed")
+        raise BackupRefused(_MALFORMED)
     return StoredObject(key, tuple(versions), entry.split)

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
-from hsm_pool.errors import BackupRefused, LimitExceeded
+from hsm_pool.errors import BackupRefused, LimitExceeded, WriteNotVerified
 from hsm_pool.partition.backup import bundle, contents
 from hsm_pool.partition.backup.bundle import Domain, Sealer, Snapshot
 from hsm_pool.partition.core.cluster.restore import BATCH_RECORDS
@@ -29,6 +29,7 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.objects import pool_limits
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.services.admin.backups import all_objects
+from hsm_pool.partition.store import codec
 from hsm_pool.partition.store.sealing import PoolKeys, open_material, seal_material
 from mhsm.record.v1 import record_pb2
 from security_domain.encoding import canonical, encode
@@ -191,6 +192,37 @@ def test_material_moves_from_pool_to_pool() -> None:
     for junk in (b"\xff" * 9, contents.serialize_part(here, keys).reveal()[:-3]):
         with pytest.raises(BackupRefused):
             contents.parse_part(there, SecretBytes(junk))
+
+
+@pytest.mark.parametrize(
+    ("encoder", "field"),
+    [
+        ("encode_object", "key_id"),
+        ("encode_version", "version_id"),
+        ("encode_principal", "principal_id"),
+        ("encode_role_definition", "role_name"),
+        ("encode_vault", "name"),
+    ],
+)
+def test_a_faulty_encoder_writes_no_backup(encoder, field, monkeypatch):
+    keys = PoolKeys.generate("a" * 32, 1, KEY)
+    access = [
+        codec.decode_principal(record_pb2.PrincipalRecord(principal_id="alice")),
+        codec.decode_role_definition(record_pb2.RoleDefinitionRecord(role_name="signer")),
+        codec.decode_vault(record_pb2.VaultRecord(name="contoso")),
+    ]
+    part = [stored(keys, "key", 2, b"m" * 32), *map(contents.StoredAccess, access)]
+    assert len(contents.parse_part(keys, contents.serialize_part(keys, part))) == len(part)
+    correct = getattr(codec, encoder)
+
+    def truncating(record):
+        message = correct(record)
+        setattr(message, field, getattr(message, field)[:-1])
+        return message
+
+    monkeypatch.setattr(codec, encoder, truncating)
+    with pytest.raises(WriteNotVerified, match="a backup did not read back"):
+        contents.serialize_part(keys, part)
 
 
 @pytest.mark.parametrize("change", ["order", "fewer", "more", "other key", "none", "materials", "nothing"])
