@@ -68,6 +68,7 @@ nav:
           - guides/azure/diagnostic-logs.md
           - guides/azure/azure-policy.md
           - guides/azure/customer-managed-keys.md
+          - guides/azure/blobs.md
       - Languages:
           - guides/languages/java.md
           - guides/languages/dotnet.md
@@ -98,6 +99,7 @@ nav:
           - guides/keys/tokens.md
       - Operating a pool:
           - guides/operating/pools.md
+          - guides/operating/etcd.md
           - guides/operating/service.md
           - guides/operating/container.md
           - guides/operating/console.md

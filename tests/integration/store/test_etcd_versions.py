@@ -75,7 +75,7 @@ def test_the_documented_upgrade_to_3_7(make_pool):
     pool = StoredPool(make_pool, "3.4")
     assert "first run the pool with etcd 3.6" in pool.open("3.7")
     recipe = re.search(
-        r"```python\n(.*?)```", (ROOT / "docs/guides/operating/pools.md").read_text(), re.DOTALL
+        r"```python\n(.*?)```", (ROOT / "docs/guides/operating/etcd.md").read_text(), re.DOTALL
     )[1]
     mhsm("up", "--data-dir", str(pool.directory))
     exec(recipe.replace("DATA_DIRECTORY", str(pool.directory)), {})  # noqa: S102
