@@ -220,6 +220,16 @@ def history(settings: FabricSettings, *, as_json: bool) -> None:
             echo(f"{at}  {entry['kind']:<10}  {rest}".rstrip())
 
 
+def _discard_unwritable_output() -> None:
+    """Keep Python from retrying a failed write at exit, which would change the exit code to 120."""
+    try:
+        if sys.stdout:
+            sys.stdout.flush()
+    except OSError:
+        with contextlib.suppress(OSError):
+            sys.stdout.close()
+
+
 def main() -> None:
     # Otherwise gRPC's C core prints peer-supplied text (certificates, addresses) to standard error.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
@@ -245,8 +255,8 @@ def main() -> None:
         fail("the journal is locked by a process that is hung", HUNG, EXIT_UNREACHABLE)
     except JournalDamaged as error:  # while the command ran
         fail(str(error), error.hint)
-    except OSError as error:  # writing to standard output failed
-        if sys.stdout:
-            with contextlib.suppress(OSError):
-                sys.stdout.close()  # otherwise Python retries the write at exit, and exits with 120
+    except OSError as error:
+        if error.filename:
+            fail(f"{error.filename}: {error.strerror}", "check that file and its directory")
+        _discard_unwritable_output()
         fail(error.strerror or str(error), "check the destination of standard output")
