@@ -274,8 +274,8 @@ PAGES = {
         "| `--max-repeats` |": [limits.SWEEP_REPEATS_DEFAULT],
         "| `--timeout` |": [limits.CHAOS_PROGRAM_SECONDS],
         "requests of one run": [limits.SWEEP_REQUESTS_MAX],
-        "output of one run": [limits.SWEEP_OUTPUT_BYTES_MAX >> 20],
-        "A program that outlasts it": [limits.SWEEP_OUTAGE_ATTEMPTS_MAX],
+        "output of one run": [limits.SWEEP_OUTPUT_BYTES_MAX],
+        "The outage ends after": [limits.SWEEP_OUTAGE_ATTEMPTS_MAX],
     },
     "guides/testing/service-tests.md": {"one probe": [limits.PROBE_SECONDS_DEFAULT]},
 }

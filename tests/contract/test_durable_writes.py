@@ -29,6 +29,7 @@ NOT_LASTING = {
         "tools/chaos/own_disk.py",
         "tools/demo/",
         "tools/external_key_manager/server.py",
+        "tools/program_runner.py",
         "tools/reuse/",
     ),
 }

@@ -17,7 +17,7 @@ SCRIPTS = ROOT / "scripts"
 RELEASED = """
     azure-suites benchmark check check-container check-pkcs11 console-screenshots demo fetch-newest-etcd fuzz
     generate-cli-reference generate-client generate-compatibility-page generate-payment-reference
-    generate-policy-reference
+    generate-chaos-faults generate-policy-reference
     generate-proto prove-blind rehearse-recovery run-examples sample-text security-domain-download
     security-domain-upload setup test try-az try-payment-clients try-pkcs11
 """

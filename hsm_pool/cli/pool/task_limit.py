@@ -30,13 +30,13 @@ def _limited_cgroups() -> dict[Path, int]:
             own = Path(name.lstrip("/"))
             for cgroup in (_CGROUPS / controllers / path for path in (own, *own.parents)):
                 with suppress(OSError, ValueError):  # the file is missing, or contains "max"
-                    limits[cgroup] = int((cgroup / "pids.max").read_text())
+                    limits[cgroup] = int((cgroup / "pids.max").read_text(encoding="ascii"))
     return limits
 
 
 def _denials(cgroup: Path) -> str:
     with suppress(OSError):
-        return (cgroup / "pids.events").read_text()
+        return (cgroup / "pids.events").read_text(encoding="ascii")
     return ""
 
 

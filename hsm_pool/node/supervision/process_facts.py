@@ -39,6 +39,8 @@ _GENERATIONS = 3
 _EXIT_SECONDS = 0.25
 _STOP_SECONDS = 10.0
 _STOP_POLL_SECONDS = 0.05
+_LOCK_HOLDER = re.compile(r": FLOCK +ADVISORY +WRITE +(\d+) +\w+:\w+:(\d+) ")
+"""Matches the process id and the inode in a line of /proc/locks."""
 
 
 def supervisor_process_id(directory: Path) -> int | None:
@@ -87,8 +89,8 @@ def _holds_lock(process_id: int, lock: Path) -> bool:
         try:
             return any(_is_open_for_writing(link, lock) for link in Path(f"/proc/{process_id}/fd").iterdir())
         except PermissionError:  # another user's process; root in a container may signal it all the same
-            holder = rf"FLOCK +ADVISORY +WRITE +{process_id} +\w+:\w+:{lock.stat().st_ino} "
-            return bool(re.search(holder, Path("/proc/locks").read_text()))
+            holders = _LOCK_HOLDER.findall(Path("/proc/locks").read_text())
+            return (str(process_id), str(lock.stat().st_ino)) in holders
     except OSError:
         return False
 

@@ -48,6 +48,7 @@ def test_the_ceremony_status_fails_if_two_partitions_do_not_respond(
 
 def test_down_fails_if_the_supervisor_does_not_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as supervisor:
+        monkeypatch.setattr(pool_commands, "local_supervisor", lambda _: supervisor.pid)
         monkeypatch.setattr(pool_commands, "supervisor_process_id", lambda _: supervisor.pid)
         monkeypatch.setattr(pool_commands, "_DOWN_SECONDS", 0.0)
         ended = CliRunner().invoke(mhsm, ["down", "--data-dir", str(tmp_path)])
