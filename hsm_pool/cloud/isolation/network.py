@@ -110,13 +110,12 @@ def _ca_files(directory: Path) -> list[Path]:
 def _pool_ports(directory: Path) -> set[int]:
     """Return the client ports of the first pool, and of the pools that Resource Manager created."""
     ports: set[int] = set()
-    for pool in (
-        directory,
-        *hosted_directory(directory, "").glob("*/"),
-        *directory.glob(f"{region_files.DIRECTORY}/*/"),
-    ):
+    extensions = list(directory.glob(f"{region_files.DIRECTORY}/*/"))
+    for pool in (directory, *hosted_directory(directory, "").glob("*/"), *extensions):
         with suppress(NoConnection):
             ports |= _client_ports(load_connection(pool))
+    if not extensions:
+        return ports
     # An extension's connection file has no REST URL, and mhsm run reads the findings from each region's.
     with suppress(OSError):
         for hsm in routes.read(directory / routes.FILE).hsms.values():
