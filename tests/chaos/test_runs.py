@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from hsm_pool.tools.chaos import Plan, Verdict, hosts, own_disk, run
+from hsm_pool.tools.chaos import Plan, Verdict, hosts, injector, own_disk, run
 from tests.chaos import totals
 from tests.selection import default_cases
 
@@ -61,7 +61,6 @@ PLANS = {
         every_seconds=1,
         seed=2,
     ),
-    # A stale read needs a pause that outlasts a lease and a client's timeout. This seed begins with four.
     "long-pauses": Plan(
         ("changes",), ("pause-partition", "pause-node"), seconds=25, every_seconds=1, seed=3016
     ),
@@ -128,9 +127,12 @@ HOSTS = Plan(
 @pytest.mark.longer_with_soak
 @pytest.mark.parametrize("name", default_cases(PLANS, "short", others=pytest.mark.soak))
 def test_the_pool_keeps_its_promises(
-    name: str, soak: bool, seed: int, tmp_path: Path, record_property
+    name: str, soak: bool, seed: int, tmp_path: Path, record_property, monkeypatch
 ) -> None:
     plan = PLANS[name]
+    if name == "long-pauses":
+        # A stale read needs a pause that outlasts a lease and a client's timeout.
+        monkeypatch.setattr(injector, "_DURATION_SECONDS", (4.5, 5.0))
     if name == "power" and (lacking := own_disk.why_unavailable() or own_disk.missing_programs("strace")):
         pytest.skip(lacking)
     if soak:
