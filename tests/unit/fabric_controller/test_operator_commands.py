@@ -9,12 +9,13 @@ from collections.abc import Iterator
 from contextlib import closing, nullcontext
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner, Result
 
 from fabric_controller import goal_commands, operator_commands
-from fabric_controller.cli import cli
+from fabric_controller.cli import cli, main
 from fabric_controller.journal import Journal
 from fabric_controller.observe import PartitionView, PoolSnapshot, State, Status
 from fabric_controller.settings import load
@@ -173,3 +174,14 @@ def test_resume_waits_for_a_restarting_partition(journal: Journal, monkeypatch: 
     monkeypatch.setattr(operator_commands, "open_client", nullcontext)
     monkeypatch.setattr(operator_commands, "poll_or_exit", lambda *_: next(snapshots))
     assert run("resume", "1", "--dry-run").stdout == "partition 1 is DRAINED and would be resumed\n"
+
+
+def test_a_file_error_names_the_file_and_leaves_standard_output_open(monkeypatch, capsys):
+    monkeypatch.setenv("GRPC_VERBOSITY", "NONE")
+    monkeypatch.setattr(cli, "main", Mock(side_effect=PermissionError(13, "Permission denied", "journal")))
+    with pytest.raises(SystemExit, match="1"):
+        main()
+    print("open")
+    printed = capsys.readouterr()
+    assert printed.out == "open\n"
+    assert "journal: Permission denied" in printed.err
