@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import gc
 import itertools
 import os
@@ -18,6 +19,7 @@ import structlog
 
 from hsm_pool.client import calls, channels, hedging
 from hsm_pool.common import logs
+from hsm_pool.node.provisioning import pki
 from tests.selection import is_full, is_last_of_group, is_soak
 from tests.support.running_pool import (
     CHANNEL_OPTIONS,
@@ -111,6 +113,14 @@ def soak(request: pytest.FixtureRequest) -> bool:
 def seed(request: pytest.FixtureRequest) -> int:
     """This test's seed, derived from the run's seed and the test's ID."""
     return random.Random(f"{request.config.getoption('--seed')}/{request.node.nodeid}").randrange(2**32)
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _one_release_key() -> Iterator[None]:
+    """Share one RSA key among the pools that this process provisions. Real pools generate their own."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(pki, "_generate_release_key", functools.cache(pki._generate_release_key))
+        yield
 
 
 @pytest.fixture(scope="session")

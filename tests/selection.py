@@ -215,7 +215,9 @@ def group_of(item: pytest.Item) -> str:
             return f"{group} with {item.callspec.params[parameter]}"
         return item.nodeid
     shared = item.get_closest_marker("shared_pool")
-    if shared and (shared.kwargs.get("with_full", True) or not is_full(item.config)):
+    if shared and item.config.getoption("--basic"):
+        group = "shared pool"  # starting a pool takes longer than these few tests
+    elif shared and (shared.kwargs.get("with_full", True) or not is_full(item.config)):
         group = f"shared pool {shared.args[0]}"
     if _pools_of(item) > 1:
         return f"{group} with two pools"

@@ -157,7 +157,7 @@ class Authority:
         Return PEM data that contains the certificate, its private key and the CA's certificate.
         """
         names = list(map(x509.DNSName, hosts))
-        key = rsa.generate_private_key(65_537, 2048)
+        key = _generate_release_key()
         # Microsoft's clients verify it as a TLS server certificate.
         issued = self._issue(hosts[0], names, [ExtendedKeyUsageOID.SERVER_AUTH], validity, key)
         return b"".join([*issued, self.certificate_pem])
@@ -185,6 +185,10 @@ class Authority:
             .sign(self._key, hashes.SHA256())
         )
         return certificate.public_bytes(serialization.Encoding.PEM), private_key_pem(key)
+
+
+def _generate_release_key() -> rsa.RSAPrivateKey:
+    return rsa.generate_private_key(65_537, 2048)
 
 
 def _name(common_name: str) -> x509.Name:
