@@ -147,9 +147,15 @@ def _fail_if_not_installed(report: Any, config: pytest.Config) -> Any:
     return report
 
 
+def _is_later_case(item: pytest.Item) -> bool:
+    return hasattr(item, "callspec") and any(item.callspec.indices.values())
+
+
 def _in_tier(item: pytest.Item) -> bool:
     config = item.config
     markers = {marker.name for marker in item.iter_markers()}
+    if "exhaustive" in markers and _is_later_case(item):
+        markers.add("slow")
     is_basic = _is_basic(markers) and not _has_no_basic_tests(item.path)
     if "shared_vectors" in getattr(item, "fixturenames", ()) and not config.getoption("--vectors"):
         return False

@@ -18,6 +18,8 @@ from hsm_pool.cli.pool import apply_command
 from tests.in_process.pool import InProcessPool
 from tests.support import running_pool
 
+pytestmark = pytest.mark.slow
+
 SHORTENED = "vaults:\n  warned:\n    secrets:\n      a: hunter2 #rest\n"
 WARNING = "line 4 (vaults.warned.secrets.a): the text from # on is read as a comment"
 

@@ -84,6 +84,7 @@ def test_a_character_that_the_output_encoding_lacks_is_escaped() -> None:
     assert output_of("cp936", "-c", program) == "caf\u00e9 \u9375 \\U0001f511\n".encode("cp936")
 
 
+@pytest.mark.slow
 def test_a_secret_value_is_exact_whatever_the_output_encoding(api_pool: InProcessPool) -> None:
     directory = ("--data-dir", str(api_pool.directory))
     with api_pool.client("administrator") as administrator, api_pool.client() as client:

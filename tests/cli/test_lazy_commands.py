@@ -10,6 +10,7 @@ import pytest
 HEAVY = {"grpc", "cryptography", "rich", "google.protobuf", "structlog", "fsspec", "tuf", "yaml", "joserfc"}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("arguments", "imported"),
     [

@@ -12,6 +12,8 @@ import pytest
 from hsm_pool.cli.main import mhsm
 from tests.support.running_pool import ROOT
 
+pytestmark = pytest.mark.slow
+
 _PROGRAM = """
 import json, sys
 import click

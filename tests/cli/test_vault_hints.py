@@ -21,6 +21,8 @@ from tests.support.running_pool import TestOfficer
 from tests.support.running_pool import mhsm as mhsm_process
 from tests.support.vault_client import VaultClient
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def pool(make_api_pool: Callable[..., InProcessPool], officers: list[TestOfficer]) -> InProcessPool:

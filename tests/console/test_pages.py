@@ -38,7 +38,7 @@ from tests.support.rest_client import RestClient, token_of
 from tests.support.running_pool import SECONDS_MIN, until
 from tests.support.vault_client import VaultClient, body_of
 
-pytestmark = pytest.mark.usefixtures("no_hedging")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
 
 MARKUP = "<img src=x onerror=alert(1)>"
 OVERRIDE = "a\u202egnp.exe"

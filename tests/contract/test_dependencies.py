@@ -58,6 +58,7 @@ def declared_modules():
     }
 
 
+@pytest.mark.slow
 def test_every_import_is_declared():
     declared = declared_modules()
     undeclared = {

@@ -41,6 +41,7 @@ def test_every_page_of_the_manual_is_listed(listing: str) -> None:
     assert pages - set(re.findall(r"[\w/-]+\.md", (ROOT / listing).read_text())) == set()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_links_point_to_existing_files_and_headings(page: Path) -> None:
     broken = []

@@ -13,6 +13,8 @@ from fabric_controller.cli import cli as mhsm_fabric
 from hsm_pool.cli.main import mhsm
 from tests.support.running_pool import ROOT
 
+pytestmark = pytest.mark.exhaustive
+
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 _COMMAND = re.compile(r"^(?:\.venv/bin/)?(mhsm|mhsm-fabric) (.*)", re.DOTALL)
 _FENCED = re.compile(r"^\s*```sh\n(.*?)^\s*```", re.DOTALL | re.MULTILINE)

@@ -202,6 +202,22 @@ def test_the_two_halves_of_the_gate_are_disjoint_and_complete(run):
     assert len(gate) == 19
 
 
+def test_the_first_half_runs_only_the_first_case_of_an_exhaustive_table(run):
+    module = """
+        pytestmark = pytest.mark.exhaustive
+        @pytest.mark.parametrize("b", "xy")
+        @pytest.mark.parametrize("a", "12")
+        def test_table(a, b): pass
+        def test_plain(): pass
+    """
+    basic, rest = (
+        re.findall(r"::test_(\S+)", run({"test_x.py": module}, "--collect-only", tier))
+        for tier in ("--basic", "--rest")
+    )
+    assert basic == ["table[1-x]", "plain"]
+    assert rest == ["table[1-y]", "table[2-x]", "table[2-y]"]
+
+
 def test_the_basic_tests_need_nothing_that_is_not_installed(run):
     modules = {
         "test_marked.py": "import missing\npytestmark = pytest.mark.needs('missing')",

@@ -23,6 +23,7 @@ _UNWANTED = {
 }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("module", _UNWANTED)
 def test_a_process_does_not_import_what_it_does_not_need(module: str) -> None:
     program = f"import sys, {module}; print(*sys.modules)"

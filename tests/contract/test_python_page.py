@@ -7,6 +7,8 @@ import inspect
 import re
 from collections import defaultdict
 
+import pytest
+
 from hsm_pool import errors, limits
 from hsm_pool.client.calls import ATTEMPT_SECONDS, CALL_SECONDS
 from hsm_pool.client.errors import ClientError
@@ -58,6 +60,7 @@ def retry_advice(kind: type[errors.MHSMError]) -> str:
     return "new request" if kind.code == "ABORTED" else "no"
 
 
+@pytest.mark.slow
 def test_the_documented_error_table_matches_the_code() -> None:
     """Reason, status code, retry advice, class, family, metadata, and the class's own sentence."""
     given = metadata()

@@ -21,6 +21,8 @@ from tests.blindness.proof import NothingProved, Proof, Result
 from tests.blindness.scans import Scanned
 from tests.support.running_pool import ROOT
 
+pytestmark = pytest.mark.exhaustive
+
 SCRIPTS = ROOT / "scripts"
 
 

@@ -16,6 +16,7 @@ def test_no_expression_takes_super_linear_time() -> None:
     assert {location: text for location, text in slow.items() if text} == {}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("pattern", "scans"),
     [

@@ -425,6 +425,7 @@ def as_reference(record: ObjectVersion) -> Version:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.longer_with_soak
 def test_the_core_decides_as_the_reference(soak: bool, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """G2, G8: 100 scenarios of up to 50 commands (1,000 with --soak), with limits low enough to reach."""

@@ -50,6 +50,7 @@ def test_every_command_has_a_handler_and_succeeds_with_the_described_response(hs
         hsm.ask(request, "02" if request[:2] in ("DA", "DE", "EA", "EE") else "00")
 
 
+@pytest.mark.slow
 def test_mutated_requests_get_a_response_that_the_table_describes(hsm, seed, full):
     chance = random.Random(seed)
     requests = [request for request in valid_requests(hsm) if not request.startswith("EI")]

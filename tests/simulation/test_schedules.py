@@ -27,6 +27,7 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.longer_with_soak
 def test_no_schedule_breaks_a_guarantee(request: pytest.FixtureRequest, seed: int, soak: bool) -> None:
     """G1, G2, G7: linearizable, no acknowledged write lost, one chain, no response without a lease.

@@ -14,6 +14,7 @@ NEWEST = max(release.pool_format for release in RELEASES)
 OPEN_A_DIRECTORY = ("up", "up --attended", "up --purge-protection", "client create reports")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("json_option", ["", " --json"])
 def test_a_pool_in_a_newer_format_is_rejected_with_its_format_number(
     tmp_path: Path, json_option: str

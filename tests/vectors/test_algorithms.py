@@ -23,6 +23,8 @@ from tests.vectors.checks import check, receiving_operations
 from tests.vectors.known_answers import known_answers, rsa_keys, unsupported_private_keys
 from tests.vectors.seeded_cases import seeded_cases
 
+pytestmark = pytest.mark.exhaustive
+
 WITHOUT_NIST_OR_RFC_ANSWERS = {
     "RSA-OAEP": "RSA Laboratories' PKCS #1 v2.1 vectors",
     "RSA1_5": "RSA Laboratories' PKCS #1 v1.5 vectors",

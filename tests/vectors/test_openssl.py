@@ -39,6 +39,7 @@ def material(algorithm: Algorithm, seed: int, tmp_path: Path) -> SecretBytes:
     return SecretBytes(key)
 
 
+@pytest.mark.exhaustive
 @algorithms_of(Scheme.RSA_PSS, Scheme.ECDSA)
 def test_signatures(algorithm: Algorithm, material: SecretBytes, tmp_path: Path) -> None:
     assert algorithm.hash

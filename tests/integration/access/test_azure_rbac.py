@@ -39,6 +39,8 @@ from tests.support.role_tables import GUIDS
 from tests.support.running_pool import mhsm
 from tests.support.vault_client import body_of
 
+pytestmark = pytest.mark.slow
+
 DENIED = (403, "AuthorizationFailed")
 PROVIDER = f"{SUBSCRIPTION}/providers/Microsoft.KeyVault"
 SECRET_ACTIONS = "Microsoft.KeyVault/vaults/secrets"

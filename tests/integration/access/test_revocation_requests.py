@@ -10,6 +10,8 @@ from tests.support.azure_rbac import ASSIGNMENTS, SECRETS_USER, TENANT, Principa
 from tests.support.role_tables import GUIDS
 from tests.support.vault_client import body_of
 
+pytestmark = pytest.mark.slow
+
 CRYPTO_USER = GUIDS["Crypto User"]
 
 

@@ -10,6 +10,8 @@ from hsm_pool.identity.backup_work import BackupWork
 from hsm_pool.partition.api.rest.errors import code_of
 from tests.support.rest_client import RestClient
 
+pytestmark = pytest.mark.slow
+
 RULE = "backup-sas-format"
 ACCOUNT = "https://127.0.0.1:1/account"
 TRANSFERS = ["/backup", "/restore", "/keys/signer/restore"]

@@ -17,6 +17,8 @@ from tests.support.azure_rbac import ASSIGNMENTS, READER, Principal, new_group, 
 from tests.support.running_pool import until
 from tests.support.vault_client import body_of
 
+pytestmark = pytest.mark.slow
+
 HSM = "/subscriptions/s/resourceGroups/Bank/providers/Microsoft.KeyVault/managedHSMs/Ledger"
 
 

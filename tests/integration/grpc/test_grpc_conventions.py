@@ -20,6 +20,8 @@ from tests.selection import default_cases
 from tests.support.rest_client import RestClient
 from tests.support.stock_client import METHODS, Rejected, StockClient, request_of
 
+pytestmark = pytest.mark.exhaustive
+
 
 def b64(value: bytes) -> str:
     return base64.b64encode(value).decode()
@@ -357,6 +359,7 @@ def test_the_largest_batch_that_encrypts_also_decrypts(call, method, algorithm, 
             call.send(name, too_large)
 
 
+@pytest.mark.slow
 def test_the_largest_batches_that_sign_and_wrap_can_be_reversed(call):
     """The post-quantum algorithms have by far the largest signatures and wrapped keys."""
     count = limits.BATCH_ITEMS_MAX

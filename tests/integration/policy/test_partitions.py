@@ -36,6 +36,8 @@ from tests.support.policy_rules import (
 )
 from tests.support.vault_client import body_of
 
+pytestmark = pytest.mark.slow
+
 EC = {"key_type": "EC", "curve": "P-256"}
 SECRET = "vaults/kv1/secrets/db"
 REVISIONS = itertools.count(1)

@@ -13,7 +13,7 @@ from tests.support.vault_site import PLACED, Site
 from tests.unit.cloud.deployments import DEPLOYMENTS, SECRET, join_deployments, request, resource, template
 from tests.unit.cloud.resource_manager import S
 
-pytestmark = pytest.mark.usefixtures("no_hedging")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
 
 RULE, CODE = "container-app-secret", "InvalidParameterValueInContainerTemplate"
 SECRETS_USER = f"{S}/providers/Microsoft.Authorization/roleDefinitions/4633458b-17de-408a-b874-0445c86b69e6"

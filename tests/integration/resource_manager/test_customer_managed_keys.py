@@ -13,7 +13,7 @@ from hsm_pool.node.supervision.firewall_files import FirewallFiles
 from hsm_pool.partition.core.access.roles import CRYPTO_USER
 from tests.support.vault_site import PLACED, WITH_IDENTITY, Site
 
-pytestmark = pytest.mark.usefixtures("no_hedging")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
 
 NOT_FOUND = "KeyVaultEncryptionKeyNotFound"
 MINUTE, HOUR, DAY = 60, 3_600, 86_400

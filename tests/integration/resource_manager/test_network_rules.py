@@ -25,6 +25,8 @@ from tests.support.rest_client import RestClient
 from tests.support.running_pool import until
 from tests.unit.cloud.resource_manager import GROUP, HSMS, S
 
+pytestmark = pytest.mark.slow
+
 MANUAL = "manualPrivateLinkServiceConnections"
 FIRST = f"{S}/resourceGroups/mhsm/providers/Microsoft.KeyVault/managedHSMs/first"
 OFFICE = {"mhsm_public_address": "203.0.113.7"}

@@ -16,6 +16,8 @@ from tests.support.endpoint_site import (
 )
 from tests.support.rest_client import RestClient
 
+pytestmark = pytest.mark.slow
+
 SECRETS_USER = "4633458b-17de-408a-b874-0445c86b69e6"
 
 

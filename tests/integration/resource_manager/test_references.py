@@ -70,6 +70,7 @@ def create_resources(site):
     return ids
 
 
+@pytest.mark.slow
 def test_a_reference_equals_the_response_to_a_get(make_api_pool, officers, tmp_path):
     pool = make_api_pool(testing=True)
     pool.activate(officers, 2)

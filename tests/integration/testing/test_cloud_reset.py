@@ -21,7 +21,7 @@ from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import RestClient, token_of
 from tests.support.running_pool import TestOfficer
 
-pytestmark = pytest.mark.usefixtures("no_hedging")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
 
 OWNER = Caller(str(uuid.uuid4()), is_owner=True)
 

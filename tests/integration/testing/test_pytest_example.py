@@ -73,6 +73,7 @@ def test_the_example_passes_from_a_wheel_in_random_order_with_xdist_and_strict_r
     assert output.splitlines()[-1].startswith(f"{len(tests)} passed")
 
 
+@pytest.mark.slow
 def test_a_run_without_the_fixtures_imports_no_client(tmp_path: Path) -> None:
     (tmp_path / "test_other.py").write_text(
         "import sys\n"

@@ -29,7 +29,7 @@ from tests.support.rest_client import RestClient
 from tests.support.role_tables import GUIDS
 from tests.support.running_pool import RunningPool, TestOfficer, mhsm, until
 
-pytestmark = pytest.mark.usefixtures("no_hedging")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
 
 EC: dict[str, Any] = {"key_type": "EC", "curve": "P-256"}
 SEED = {

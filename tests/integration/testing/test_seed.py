@@ -15,6 +15,8 @@ from mhsm.audit.v1 import audit_pb2
 from tests.in_process.pool import InProcessPool
 from tests.integration.testing.seeding import changed, write_files
 
+pytestmark = pytest.mark.exhaustive
+
 ONLY_APP = (
     "(!(ActionMatches{'Microsoft.KeyVault/vaults/secrets/getSecret/action'})) OR "
     "(@Resource[Microsoft.KeyVault/vaults/secrets:name] StringStartsWith 'app-')"
@@ -52,6 +54,7 @@ role_assignments:
 """
 
 
+@pytest.mark.slow
 def test_a_seed_creates_everything_once_and_follows_its_files(
     api_pool: InProcessPool, tmp_path: Path
 ) -> None:

@@ -15,6 +15,8 @@ from hsm_pool.partition.api.grpc import convert
 from tests.in_process.regions import InProcessRegions
 from tests.integration.testing.seeding import changed, write_files
 
+pytestmark = pytest.mark.slow
+
 VERSION = "0123456789abcdef" * 2
 SUFFIX = f"/versions/{VERSION}"
 POLICY = {"key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=a"}, "issuer": {"name": "Self"}}

@@ -51,7 +51,7 @@ from tests.support.running_pool import TestOfficer
 if TYPE_CHECKING:
     from azure.keyvault.keys import KeyClient
 
-pytestmark = pytest.mark.usefixtures("no_hedging")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
 
 DAY = 86_400
 EC: dict[str, Any] = {"key_type": "EC", "curve": "P-256"}

@@ -25,6 +25,8 @@ from tests.support.running_pool import mhsm
 from tests.unit.partition.pki.external_ca import sign_csr
 from tests.unit.partition.pki.sample_keys import NOW_MS, key
 
+pytestmark = pytest.mark.slow
+
 NOW = NOW_MS // 1000
 DAY = 24 * 3600
 BASE = {

@@ -34,6 +34,7 @@ def compiles():
     return bool(progress)
 
 
+@pytest.mark.slow
 def test_missing_and_stale_bytecode_is_compiled_once(module):
     assert [compiles(), compiles()] == [True, False]
     assert list(module.parent.glob("__pycache__/late.*.pyc"))

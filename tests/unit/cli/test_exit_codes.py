@@ -64,6 +64,7 @@ def test_every_error_has_its_exit_code(reason: str) -> None:
     assert runner.failure_of(create_error(BY_REASON[reason])).exit_code == EXIT_CODES.get(reason, 1)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("reason", ["KEY_EXISTS", "POOL_LOCKED", "NOT_FRESH", "COMMIT_UNKNOWN", "INTERNAL"])
 def test_a_rejected_command_exits_with_its_code_and_prints_no_result(servers: Servers, reason: str) -> None:
     servers.script(refuse(BY_REASON[reason]))
@@ -74,6 +75,7 @@ def test_a_rejected_command_exits_with_its_code_and_prints_no_result(servers: Se
     assert ended.stderr.startswith("mhsm: ")
 
 
+@pytest.mark.slow
 def test_an_unknown_outcome_prints_the_request_id_for_a_retry(servers: Servers) -> None:
     """G1: the caller can only retry with a request ID that was printed."""
     servers.script(fail_with(grpc.StatusCode.UNAVAILABLE))

@@ -90,6 +90,7 @@ def expired(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FirmwareSource:
     return FirmwareSource(path, tmp_path / "cache", repository.root())
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("command", ["release", "publish --image 1.zip", "renew"])
 def test_a_development_repository_is_renewed_when_it_is_used(expired: FirmwareSource, command: str) -> None:
     if "--image" in command:

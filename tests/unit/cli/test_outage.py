@@ -15,6 +15,8 @@ from hsm_pool.client.pool import Pool
 from hsm_pool.partition.store.lazy_records import unreadable_record
 from mhsm.pool.v1 import pool_pb2
 
+pytestmark = pytest.mark.exhaustive
+
 
 def reporting(state: str, **fields) -> pool_pb2.GetPartitionStatusResponse:
     return pool_pb2.GetPartitionStatusResponse(state=f"PARTITION_STATE_{state}", **fields)

@@ -22,6 +22,8 @@ from hsm_pool.tools import chaos
 from tests.support.running_pool import until
 from tests.unit.tools.ceremony_runner.helpers import make_administrator
 
+pytestmark = pytest.mark.exhaustive
+
 _WAITS = "import signal; print('ready', flush=True); signal.pause()"
 
 

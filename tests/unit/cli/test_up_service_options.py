@@ -55,6 +55,7 @@ def test_invalid_options_change_nothing(directory: Path) -> None:
     assert settings.load(directory) == settings.CloudSettings()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("encoding", ["ascii", "utf-8-sig", "utf-16"])
 def test_a_secret_file_is_read_as_editors_save_it(directory: Path, encoding: str) -> None:
     file = directory.parent / "secret"

@@ -27,6 +27,7 @@ READS = (
 )
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "script",
     [

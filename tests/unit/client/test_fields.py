@@ -105,6 +105,7 @@ WRONG: dict[str, tuple[str, Callable[[Any], Any]]] = {
 }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("case", WRONG)
 @pytest.mark.parametrize("kind", ["sync", "asyncio"])
 def test_invalid_arguments_raise_an_error_that_names_the_field(

@@ -70,6 +70,7 @@ def test_an_invalid_jwk_is_rejected_without_quoting_it(junk: Any) -> None:
     assert refused.value.__cause__ is None
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", ["n", "d", "p"])
 def test_oversized_rsa_numbers_are_rejected_before_any_computation(name: str) -> None:
     """G8: recovering the primes of a modulus eight times the size took more than a minute."""

@@ -27,7 +27,7 @@ from mhsm.crypto.v1 import crypto_pb2
 from tests.support.running_pool import CHANNEL_OPTIONS, until
 from tests.unit.client.protocol_server import Partition, Servers, create_error
 
-pytestmark = pytest.mark.usefixtures("long_timeouts")
+pytestmark = [pytest.mark.exhaustive, pytest.mark.usefixtures("long_timeouts")]
 
 Open = Callable[..., Callable[..., Any]]
 SIGN = ("keys/a", "ES256", b"digest")

@@ -56,6 +56,7 @@ def run(tmp_path, monkeypatch):
     return lambda scenario: uvloop.run(main(scenario))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("kind", ["rest", "grpc"])
 def test_only_a_silent_partition_loses_its_tunnels_and_it_is_used_again_later(run, kind):
     async def scenario(partitions, connect):
@@ -74,6 +75,7 @@ def test_only_a_silent_partition_loses_its_tunnels_and_it_is_used_again_later(ru
     run(scenario)
 
 
+@pytest.mark.slow
 def test_a_partition_that_is_too_busy_for_probes_keeps_all_tunnels_while_it_responds_on_one(run):
     async def scenario(partitions, connect):
         partitions[1].status = partitions[2].status = 503

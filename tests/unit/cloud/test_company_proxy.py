@@ -18,6 +18,8 @@ from hsm_pool.cloud.environment import Environment
 from hsm_pool.cloud.gateway import Gateway
 from tests.support.company_proxy import INTERNAL_HOST, OUTSIDE_HOST, company_network, without_network_settings
 
+pytestmark = pytest.mark.exhaustive
+
 GATEWAY = "http://127.0.0.1:1"
 
 

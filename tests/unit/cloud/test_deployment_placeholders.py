@@ -28,6 +28,8 @@ from tests.unit.cloud.deployments import (
 )
 from tests.unit.cloud.resource_manager import ADMIN, GROUP, TENANT, S
 
+pytestmark = pytest.mark.exhaustive
+
 BOATS = "Contoso.Ferries/boats"
 BOAT_ID = f"{GROUP}/providers/{BOATS}/b"
 BOAT = f"reference('{BOAT_ID}', '1')"

@@ -25,6 +25,8 @@ from tests.unit.cloud.deployments import (
 )
 from tests.unit.cloud.resource_manager import ADMIN, GROUP, TENANT, S
 
+pytestmark = pytest.mark.exhaustive
+
 SITE = "Microsoft.Web/sites"
 DEFINITIONS = {
     "account": {

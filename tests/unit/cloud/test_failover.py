@@ -105,6 +105,7 @@ def test_a_caller_reaches_its_own_region_but_vaults_stay_in_the_primary(run):
     run(scenario)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("own", [PRIMARY, EXTENSION])
 @pytest.mark.parametrize("fault", ["unready", "silent", "withdrawn"])
 def test_open_connections_leave_a_failed_region_and_new_ones_fail_back(run, own, fault):

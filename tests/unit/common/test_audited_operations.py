@@ -5,6 +5,8 @@ import typing
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from hsm_pool import partition
 from hsm_pool.common.audit_record import AuditRecord
 from hsm_pool.common.audited_operations import DECLARATIONS, TRAITS, Effect
@@ -43,6 +45,7 @@ def own_operations():
         yield from (f"{kind.noun.title()}{event}EventGridNotification" for event in ("Expired", "NearExpiry"))
 
 
+@pytest.mark.slow
 def test_every_operation_is_declared_exactly_once():
     audited = {rule.audit_name for rule in OPERATIONS.values()} | set(own_operations())
     declared = Counter(name for _, names in DECLARATIONS for name in names.split())

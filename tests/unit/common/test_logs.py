@@ -121,6 +121,7 @@ def test_harmless_fields_are_written_as_they_are() -> None:
     assert written["level"] == "warning"
 
 
+@pytest.mark.slow
 def test_long_strings_and_lists_are_truncated() -> None:
     assert len(line(reason="x" * 100_000, items=["y" * 100_000] * 1_000)) < 200_000
 

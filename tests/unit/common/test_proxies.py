@@ -166,6 +166,7 @@ def by_token_request(data_directory: Path, endpoint: str) -> None:
         tokens.development_attestation(connection(data_directory, endpoint), {}, [])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("call", "begins"),
     [

@@ -15,6 +15,8 @@ from hsm_pool.common import settings
 from hsm_pool.common.settings import FirmwareSettings, NodeSettings, PartitionSettings, StoreMemberSettings
 from tests.unit.node.provisioning.sample_settings import IDENTITY, PARTITION
 
+pytestmark = pytest.mark.exhaustive
+
 FieldPath = tuple[str | int, ...]
 NODE = NodeSettings(
     pool_id="0" * 32,

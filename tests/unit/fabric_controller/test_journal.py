@@ -247,6 +247,7 @@ def _append_many(directory: Path, first: int) -> None:
             journal.append(command(work.counter + 1, partition=first))
 
 
+@pytest.mark.slow
 def test_two_processes_never_use_a_counter_twice(tmp_path: Path) -> None:
     context = multiprocessing.get_context("spawn")
     processes = [context.Process(target=_append_many, args=(tmp_path, first)) for first in range(2)]

@@ -185,6 +185,7 @@ FAULTS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(FAULTS)
 def test_g5_no_plan_takes_a_second_partition_out(faults: list[tuple[object, ...]]) -> None:

@@ -84,6 +84,7 @@ def not_http(handler: BaseHTTPRequestHandler) -> None:
     handler.wfile.write(b"\x1b[2J\r\n")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("path", "response", "expected"),
     [

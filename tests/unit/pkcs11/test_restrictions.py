@@ -169,6 +169,7 @@ REJECTED = [
 ]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("row", "way"),
     [pytest.param(row, way, id=f"{row.kind.name}-{way}") for row in ENFORCED for way in row.ways],

@@ -263,6 +263,7 @@ def untouched(ten_officers: list[TestOfficer]) -> bytes:
     return create_document(ten_officers[:3], 2)
 
 
+@pytest.mark.slow
 @given(data=st.data())
 @settings(max_examples=100, deadline=None)
 def test_modified_bytes_raise_only_typed_errors(
@@ -285,6 +286,7 @@ JSON_VALUES = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(data=st.data())
 @settings(max_examples=60, deadline=None)
 def test_modified_values_raise_only_typed_errors(

@@ -67,6 +67,7 @@ def share_for(recovery: AzureRecovery, file: bytes, officer: TestOfficer, *agree
     )
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("required", "total"), [(2, 3), (3, 3), (3, 4), (2, 10), (10, 10)])
 def test_every_quorum_opens_and_one_fewer_does_not(
     ten_officers: list[TestOfficer], required: int, total: int
@@ -228,6 +229,7 @@ def test_a_document_whose_share_was_replaced_is_noticed_by_its_officer(
     )
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(data=st.data())
 def test_no_modified_byte_is_accepted(

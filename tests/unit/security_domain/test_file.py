@@ -172,6 +172,7 @@ def test_a_plausible_header_of_another_domain_does_not_open(
         submit_all(changed, ten_officers[:3])
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(data=st.data())
 def test_no_modified_byte_opens(ten_officers: list[TestOfficer], file: bytes, data: st.DataObject) -> None:

@@ -37,6 +37,8 @@ from tests.unit.security_domain.helpers import (
     submit_all,
 )
 
+pytestmark = pytest.mark.exhaustive
+
 
 @pytest.mark.parametrize(("required", "total"), [(t, n) for n in range(3, 6) for t in range(2, n + 1)])
 def test_every_quorum_opens_and_no_smaller_set_does(

@@ -14,7 +14,7 @@ from hsm_pool import seed
 from hsm_pool.seed.mistakes import WARNINGS_MAX
 from tests.support.seed_files import CANARY, in_vault, load, values
 
-pytestmark = pytest.mark.filterwarnings("error::hsm_pool.seed.SeedWarning")
+pytestmark = [pytest.mark.exhaustive, pytest.mark.filterwarnings("error::hsm_pool.seed.SeedWarning")]
 
 
 def secrets(text: str) -> str:

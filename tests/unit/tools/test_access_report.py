@@ -221,6 +221,7 @@ def test_a_period_is_read_in_order_without_scanning_the_older_records(stored):
     assert (examined < 5000, stored.gaps) == (True, [])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("number", "gap"), [(0, "has no records before"), (1, "records are missing")])
 def test_a_removed_file_is_a_gap_only_in_its_period(stored, number, gap):
     files.list_files(stored.directory / "1", files.RECORDS)[number].unlink()

@@ -17,7 +17,7 @@ from tests.support.rest_client import RestClient, token_of
 from tests.support.running_pool import mhsm
 from tests.support.vault_client import VaultClient
 
-pytestmark = pytest.mark.usefixtures("no_hedging")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
 SEED = {
     "keys": {"signer": "EC"},
     "vaults": {

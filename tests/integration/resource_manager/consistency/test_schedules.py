@@ -22,6 +22,8 @@ from tests.integration.resource_manager.consistency.harness import (
 from tests.support.azure_rbac import DEFINITIONS, SUBSCRIPTION
 from tests.unit.cloud.deployments import WAIT_SECONDS
 
+pytestmark = pytest.mark.slow
+
 GROUP = f"{SUBSCRIPTION}/resourceGroups/shop"
 IDENTITY = f"{GROUP}/providers/{IDENTITY_TYPE}/worker"
 KV = f"{GROUP}/providers/{VAULT_TYPE}/orders"

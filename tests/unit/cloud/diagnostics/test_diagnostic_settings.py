@@ -17,6 +17,7 @@ WORKSPACES = f"{GROUP}/providers/Microsoft.OperationalInsights/workspaces"
 EVENTS = {"category": "AuditEvent", "enabled": True}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("properties", "delivers", "rules"),
     [

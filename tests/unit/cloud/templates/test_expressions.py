@@ -197,6 +197,7 @@ def _repeat(start: str, step: str) -> str:
     return f"reduce(range(0, 999), {start}, lambda('v', 'n', {step}))".replace("@", "lambdaVariables('v')")
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("expression", "message"),
     [

@@ -40,6 +40,7 @@ def agrees(result, real):
     return result == real
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("name", sorted(name for name in FUNCTIONS if FUNCTIONS[name].parameters))
 def test_a_known_result_does_not_depend_on_the_real_value(name, seed, full):
     chance, function = random.Random(seed), FUNCTIONS[name]

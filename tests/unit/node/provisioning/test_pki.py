@@ -234,6 +234,7 @@ def _handshake(directory: Path, server: Path, client: Path) -> bool:
     raise AssertionError("the handshake does not end")
 
 
+@pytest.mark.slow
 def test_an_identity_of_one_plane_fails_in_the_handshake_of_every_other(directory: Path) -> None:
     """G5: tried with the files that the processes load, each plane against each."""
     server, client = directory / "nodes" / "0" / "pki", directory / "nodes" / "1" / "pki"

@@ -54,6 +54,7 @@ def partitions(directory: Path) -> list[PartitionSettings]:
     return [settings.load(PartitionSettings, directory / f"nodes/{i}/partition.json") for i in range(3)]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("pool", "choice"),
     [

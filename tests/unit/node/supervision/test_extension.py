@@ -30,6 +30,8 @@ from tests.support.extended_pool import store_extension
 from tests.unit.partition.core.regions import pair
 from tests.unit.partition.core.regions.schedules import Link, Workload
 
+pytestmark = pytest.mark.exhaustive
+
 WANTED = state.Extension("uksouth", "first-addition")
 PLAIN = NewPool(attended=False, recoverable_days=7, etcd_binary="/etcd")
 
@@ -233,6 +235,7 @@ def test_a_removal_waits_for_the_changes(site: Site) -> None:
     assert list(site.files.extension.parent.iterdir()) == [site.files.loss_file]
 
 
+@pytest.mark.slow
 def test_a_removal_reports_what_a_broken_extension_could_not_deliver(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -259,6 +262,7 @@ def test_a_locked_extension_is_kept_until_it_is_lost(site: Site, monkeypatch: py
     assert site.is_removed()
 
 
+@pytest.mark.slow
 def test_a_removal_loses_nothing_while_both_disks_are_intact(site: Site, monkeypatch, seed, request) -> None:
     """Guarantee G1 across regions, with any controls, a slow link, restarts and a rolled-back primary."""
     files = site.files

@@ -19,6 +19,8 @@ from hsm_pool.node.provisioning import ports
 from hsm_pool.node.provisioning.layout import NewPool, provision
 from hsm_pool.node.supervision import local_cloud
 
+pytestmark = pytest.mark.exhaustive
+
 
 @pytest.fixture
 def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:

@@ -61,6 +61,7 @@ def test_up_fails_on_a_taken_port_and_its_remedy_works(directory: Path, reuse_po
         assert ports.rest_port(directory) == other
 
 
+@pytest.mark.slow
 def test_a_supervisor_started_by_a_service_manager_fails_too(directory: Path) -> None:
     port = ports.rest_port(directory)
     command = [sys.executable, "-m", "hsm_pool.node.supervisor", "--data-dir", str(directory)]
@@ -78,6 +79,7 @@ def test_an_unusable_port_is_not_stored(directory: Path) -> None:
     assert ports.rest_port(directory) == before
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("content", ["", "http", "70000", "-1", pytest.param("1" * 100, id="long")])
 def test_a_damaged_port_file_is_reported_and_can_be_replaced(directory: Path, content: str) -> None:
     port = ports.rest_port(directory)

@@ -197,6 +197,7 @@ def test_file_replaced_by_arbitrary_bytes_is_a_finding(
         assert findings(result)
 
 
+@pytest.mark.slow
 @hypothesis.given(data=st.data())
 @hypothesis.settings(max_examples=60)
 def test_any_value_in_any_line_gives_a_report(export: Path, data: st.DataObject) -> None:

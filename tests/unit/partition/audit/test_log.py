@@ -193,6 +193,7 @@ while True:
 """
 
 
+@pytest.mark.slow
 def test_kill_9_loses_no_record_that_was_appended(tmp_path: Path, seed: int) -> None:
     """The writer is killed repeatedly at arbitrary points while it appends to the same log."""
     for round_number in range(5):
@@ -289,6 +290,7 @@ except AuditUnavailable as error:
 """
 
 
+@pytest.mark.slow
 def test_log_is_synced_when_it_becomes_writable_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -118,6 +118,7 @@ def test_inclusion_proof_rejects_the_old_checkpoint_option(
     assert run(file, logs.directory, "--old-checkpoint", str(kept)).exit_code == 2
 
 
+@pytest.mark.slow
 def test_no_byte_of_a_proof_can_be_changed(
     logs: ThreeLogs, inclusion: Proof, consistency: Proof, seed: int, full: bool
 ) -> None:

@@ -24,6 +24,8 @@ from security_domain.azure import submission as azure_submission
 from security_domain.submission import RECOVERY, VERIFICATION, make_submission
 from tests.support.provisioned_partition import activated, provisioned, with_status
 
+pytestmark = pytest.mark.exhaustive
+
 
 def requester() -> Requester:
     return Requester(Access(("admin",), DataAction.SECURITY_DOMAIN_UPLOAD), Operation("", "admin"))

@@ -565,6 +565,7 @@ def rsa_of(p: int, q: int, e: int, modulus: int = 0) -> SecretBytes:
     return SecretBytes(tagged(0x30, tagged(0x02, b"\0") + algorithm + content))
 
 
+@pytest.mark.slow
 def test_unsupported_or_malformed_imports_are_rejected(keys) -> None:
     """G8: each with a typed error and no internal text."""
     rsa_material = keys[KeyType.RSA, Curve.NONE, 2048][0].material.reveal()
@@ -598,6 +599,7 @@ def test_unsupported_or_malformed_imports_are_rejected(keys) -> None:
             import_symmetric(SecretBytes(bytes(length)))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("public_exponent", [0, *algorithms.RSA_EXPONENTS])
 def test_public_exponents_of_new_keys(public_exponent: int) -> None:
     """The key has the requested exponent, signs and decrypts correctly, and its numbers are valid."""
@@ -621,6 +623,7 @@ def test_other_public_exponents_are_refused() -> None:
             generate(*kind, 65_537)
 
 
+@pytest.mark.slow
 def test_public_exponents_of_imports() -> None:
     """Exponents must be odd and from 65537 to 2^32; both bounds are tested from both sides."""
     numbers = rsa.generate_private_key(65537, 2048).private_numbers()
@@ -761,6 +764,7 @@ def test_loading_material_of_the_wrong_type_fails(keys) -> None:
             load(other, material.material)
 
 
+@pytest.mark.slow
 def test_the_key_generator_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """G8: a timeout, a full queue and a closed generator each raise a typed error."""
     generator = KeyGenerator()

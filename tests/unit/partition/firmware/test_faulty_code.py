@@ -28,6 +28,8 @@ from hsm_pool.partition.services.admin import controller
 from hsm_pool.partition.store.lazy_records import unreadable_record
 from tests.unit.partition.firmware.publisher import Publisher
 
+pytestmark = pytest.mark.exhaustive
+
 WRONG = "ES256: wrong"
 LATE = "ES256: the test did not finish in time"
 

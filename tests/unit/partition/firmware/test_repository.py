@@ -168,6 +168,7 @@ ATTACKS: list[Callable[[Any], None]] = [
 ]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("attack", ATTACKS, ids=lambda attack: attack.__name__)
 def test_a_repository_that_was_attacked_is_refused(
     publisher: Publisher, attack: Callable[[Publisher], None]

@@ -28,12 +28,14 @@ def failing(tests=TESTS):
     return {line.partition(":")[0] for line in checks.run(tests)}
 
 
+@pytest.mark.slow
 def test_the_known_answers_are_those_of_this_code(tmp_path):
     results = {name: test() for name, test in (TESTS | storage.tests(tmp_path)).items()}
     assert {name: checks.fingerprint(result) for name, result in results.items() if result} == KNOWN_ANSWERS
     assert failing() == set()
 
 
+@pytest.mark.slow
 def test_every_cryptographic_function_is_called():
     payment = pkgutil.iter_modules(payment_crypto.__path__, f"{payment_crypto.__name__}.")
     modules = [operations, key_transport, *(importlib.import_module(found.name) for found in payment)]

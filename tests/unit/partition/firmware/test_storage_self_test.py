@@ -142,6 +142,7 @@ def test_a_failure_of_the_commit_thread_is_reported_with_its_place(tests, monkey
     caller.join()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("module", "name", "fault"),
     [

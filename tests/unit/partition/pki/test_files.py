@@ -165,6 +165,7 @@ def test_arbitrary_bytes_are_rejected(data: bytes) -> None:
                 read(value)
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(st.data())
 def test_damaged_certificate_raises_only_invalid_field(data: Any) -> None:

@@ -128,6 +128,7 @@ def test_built_in_ca_certificate_is_deterministic() -> None:
         assert len({certificates.create_ca("CN=Our CA", key(kind), NOW_MS) for _ in range(3)}) == 1
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("years", "months", "is_original"),
     [(0, 360, True), (8, 12, True), (9, 24, False), (11, 12, False), (999, 12, False)],

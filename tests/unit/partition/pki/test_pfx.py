@@ -45,6 +45,7 @@ def exported(pem: Path, password: str, *options: str) -> bytes:
     return out.read_bytes()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("password", ["", "pw", "ü€😀"])
 @pytest.mark.parametrize(
     "options",
@@ -236,6 +237,7 @@ def test_rc2_matches_the_library(secret: bytes, data: bytes) -> None:
     assert rc2.decrypt_cbc(secret, secret[:8], encryptor.update(data) + encryptor.finalize()) == data
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(st.data())
 def test_a_damaged_pfx_is_refused_or_opens(data: Any) -> None:

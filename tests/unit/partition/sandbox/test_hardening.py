@@ -218,6 +218,7 @@ for line in lines:
 """
 
 
+@pytest.mark.exhaustive
 @needs_landlock
 @pytest.mark.parametrize(
     ("restrict", "reached"),

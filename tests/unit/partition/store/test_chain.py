@@ -48,6 +48,7 @@ def table_of(*steps: dict[bytes, bytes]) -> TableDigest:
     return table
 
 
+@pytest.mark.slow
 @given(before=_changes, changes=_changes)
 @settings(deadline=None)
 def test_predicted_digest_matches_the_digest_after_the_update(
@@ -78,6 +79,7 @@ def test_the_digest_depends_on_the_table_only(
     assert (table.root() == table_of(first).root()) == (merged == only_first)
 
 
+@pytest.mark.slow
 @given(table=_changes.filter(lambda changes: any(changes.values())), data=st.data())
 @settings(deadline=None)
 def test_any_single_change_shows_in_the_digest(table: dict[bytes, bytes], data: st.DataObject) -> None:

@@ -23,6 +23,8 @@ from tests.support.renewing_replicas import frozen_boot_clock
 from tests.support.states import new_replica
 from tests.unit.partition.store.store_history import POOL_ID, header_of, pool_of, revision_of
 
+pytestmark = pytest.mark.exhaustive
+
 HOLDER, READER, THIRD = range(3)
 KEYS = PoolKeys.generate(POOL_ID, 1, SecretBytes(bytes(32))).with_epoch(2)
 

@@ -215,6 +215,7 @@ def test_partition_offline_for_longer_than_the_log_ring_can_load(
     assert [one for one, _ in audit_records(history.new, other.store, other.head, 0)] == [6, 7, 8, 9]
 
 
+@pytest.mark.slow
 def test_only_the_needed_log_slots_are_read(history: StoreHistory, monkeypatch: pytest.MonkeyPatch) -> None:
     """G6, G7: reading starts at the applied head and the last audited entry, and wraps around the ring."""
     monkeypatch.setattr(limits, "LOG_RING_ENTRIES", 7)

@@ -131,6 +131,7 @@ def test_g8_a_broken_file_is_refused(tmp_path: Path, text: str) -> None:
         load(path)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("stale", "code", "word"), [(False, 0, "valid"), (True, 1, "invalid")])
 def test_replay_from_the_command_line(tmp_path: Path, stale: bool, code: int, word: str) -> None:
     path = tmp_path / "history.jsonl"

@@ -16,6 +16,7 @@ def numbers(request: pytest.FixtureRequest) -> rsa.RSAPrivateNumbers:
     return rsa.generate_private_key(65537, request.param).private_numbers()
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("order", ["little", "big"])
 def test_a_factor_is_found_wherever_it_begins(
     numbers: rsa.RSAPrivateNumbers, order: Literal["little", "big"], seed: int
@@ -34,6 +35,7 @@ def test_a_factor_is_found_wherever_it_begins(
     assert factors.divisions > 100
 
 
+@pytest.mark.slow
 def test_what_divides_nothing_is_no_hit(seed: int) -> None:
     """Random data, another key's factor and non-random numbers do not match."""
     key, other = (rsa.generate_private_key(65537, 2048).private_numbers() for _ in range(2))

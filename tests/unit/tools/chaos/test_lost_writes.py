@@ -23,7 +23,7 @@ from hsm_pool.tools.chaos.gate import Gate
 from hsm_pool.tools.chaos.lost_writes import LostWrites
 from tests.support.running_pool import until
 
-pytestmark = pytest.mark.usefixtures("no_hedging")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
 SECRET = "vaults/kv1/secrets/Password"
 
 

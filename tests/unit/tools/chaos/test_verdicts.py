@@ -31,6 +31,8 @@ from hsm_pool.tools.chaos.workloads.workload import WorkloadContext
 from mhsm.pool.v1 import pool_pb2
 from mhsm.secrets.v1 import secrets_pb2
 
+pytestmark = pytest.mark.exhaustive
+
 SEEDS = itertools.count()
 
 
@@ -242,6 +244,7 @@ def test_sleep_that_cannot_be_observed_is_not_checked():
     assert "idle_periods_asleep" in result.not_checked
 
 
+@pytest.mark.slow
 def test_a_program_that_fails_at_once_has_run_once(target, monkeypatch):
     monkeypatch.setattr(invariants, "mhsm", returning({}))
     messages = []

@@ -32,6 +32,7 @@ def findings_of(pool: InProcessPool, seed: int) -> list[str]:
     return findings.texts
 
 
+@pytest.mark.slow
 def test_a_repeated_write_must_not_be_executed_again(
     api_pool: InProcessPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

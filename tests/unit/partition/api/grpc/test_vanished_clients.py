@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import grpc
+import pytest
 
 from hsm_pool.partition.api.grpc import server as grpc_server
 
@@ -42,6 +43,7 @@ class Cable:
             end.close()
 
 
+@pytest.mark.slow
 def test_a_stream_ends_when_its_client_has_vanished() -> None:
     """G8: a partition has eight stream slots, and a vanished client used to hold one for two hours."""
     ended = threading.Event()

@@ -113,6 +113,7 @@ def test_the_built_in_roles_are_azures() -> None:
     assert {action.value for action in DataAction} == role_tables.ACTIONS
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("role", role_tables.GUIDS)
 def test_no_access_without_its_data_action_at_its_scope(role: str) -> None:
     """Each role at each scope allows exactly the data actions and scopes that the table lists."""
@@ -349,6 +350,7 @@ _commands: st.SearchStrategy[Command] = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(_commands, max_size=30))
 def test_any_sequence_of_role_commands_matches_a_model(commands: list[Command]) -> None:
     """Compares the core, on an overlay, with a model of assignments and definitions."""

@@ -65,6 +65,7 @@ def test_any_text_is_a_name_or_refused(text: str) -> None:
     assert distinguished_names.parse(distinguished_names.text_of(parts), "subject") == parts
 
 
+@pytest.mark.slow
 def test_long_whitespace_runs_take_linear_time() -> None:
     """G8: at this length, a parser that is quadratic or worse does not finish before the test times out."""
     spaces = " " * 1_000_000

@@ -222,6 +222,7 @@ DOCUMENTS = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.slow
 @given(DOCUMENTS)
 def test_policy_round_trips_through_its_document(document: dict[str, Any]) -> None:
     policy = policies.parse_document(document)

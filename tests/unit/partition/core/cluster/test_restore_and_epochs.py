@@ -103,6 +103,7 @@ def finish(state: MutableState) -> int:
     return count
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(
     before=st.dictionaries(st.sampled_from([f"k{i}" for i in range(30)]), st.integers(1, 60), max_size=8),

@@ -184,6 +184,7 @@ def test_the_right_to_import_is_needed_at_the_exchange_key_too() -> None:
     assert exchange.imported() == SECRET
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("change", ["disabled", "role given", "lease lost", "another key"])
 def test_import_fails_if_its_preconditions_change_during_the_unwrap(
     monkeypatch: pytest.MonkeyPatch, change: str

@@ -184,6 +184,7 @@ def test_an_assignment_of_a_deleted_role_grants_nothing(regions):
         roles.check_anywhere(later.state, ("alice",), (SIGN,))
 
 
+@pytest.mark.exhaustive
 def test_a_merged_key_may_exceed_the_version_limit_and_then_rejects_more(regions):
     first, later = regions
     for region in regions:

@@ -46,6 +46,7 @@ def test_any_order_and_repetition_of_writes_gives_the_same_values(writes, chance
     assert resolve(merged) == resolve(merge(writes, []))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.longer_with_soak
 @pytest.mark.parametrize(("message_changes", "in_flight"), [(100, 1_000), (1, 1_000), (2, 2)])
 def test_regions_converge_and_lose_no_version(message_changes, in_flight, seed, monkeypatch, request):

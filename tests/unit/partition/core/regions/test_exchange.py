@@ -321,6 +321,7 @@ def test_a_rolled_back_region_keeps_the_only_complete_copy():
     assert extension.state.get(REFILL)
 
 
+@pytest.mark.slow
 def test_overwritten_values_take_limited_space_during_a_lag():
     primary, extension = new_pair()
     primary.create("k")

@@ -25,6 +25,7 @@ def test_only_a_lowered_key_limit_rejects_the_backup():
         pool_limits.check_restored(LOWERED, 4)
 
 
+@pytest.mark.slow
 def test_only_a_lowered_version_limit_rejects_the_key():
     primary, extension = new_pair()
     version_ids = [region.create("merged") for region in (primary, extension) for _ in range(51)]

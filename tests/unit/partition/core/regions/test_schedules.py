@@ -20,7 +20,7 @@ from tests.support.core_commands import oid
 from tests.unit.partition.core.regions.pair import chances, new_pair, synchronize
 from tests.unit.partition.core.regions.schedules import Link, Workload
 
-pytestmark = pytest.mark.longer_with_soak
+pytestmark = [pytest.mark.slow, pytest.mark.longer_with_soak]
 
 LAG_MS = 6_000
 
