@@ -277,17 +277,14 @@ def _protect(data: bytes, capacity: int = KEY_BYTES) -> SecretMemory:
 
 def _binding(*parts: bytes | str | int) -> bytes:
     """Concatenate the parts, each with a length prefix, so that their boundaries are unambiguous."""
-    encoded = bytearray()
+    encoded = b""
     for part in parts:
-        data = (
-            struct.pack(">Q", part)
-            if isinstance(part, int)
-            else part.encode()
-            if isinstance(part, str)
-            else part
-        )
+        if isinstance(part, int):
+            encoded += struct.pack(">IQ", 8, part)
+            continue
+        data = part.encode() if isinstance(part, str) else part
         encoded += struct.pack(">I", len(data)) + data
-    return bytes(encoded)
+    return encoded
 
 
 def record_binding(
