@@ -30,6 +30,9 @@ CASES = ("all", "half", "kill", "pause")
 _SIZES = range(100, 100_001)
 _LOOP_WIDTH = 16
 _LOOP_SECONDS = 3.0
+_ROUNDS = 3
+_REPEATED_WRITES_MAX = 1_000
+"""A larger burst of writes runs once, because the pool retains every version."""
 _THREADS = 500
 _WARM_UP_CALLS = 24
 _SECRETS = 200
@@ -215,6 +218,23 @@ def measure(pool: BenchmarkPool, client: str, operation: str, size: int, case: s
     return row | {"within_target": is_met}
 
 
+def measure_rounds(pool: BenchmarkPool, client: str, operation: str, size: int, case: str) -> dict[str, Any]:
+    """Return the round with the median rate, or the first one in which a call failed.
+
+    Only the case "all" has a target for its rate, and a single short burst can be off by a factor of two.
+    """
+    rows = []
+    for _ in range(_ROUNDS):
+        row = measure(pool, client, operation, size, case)
+        if case != "all" or row["outcomes"].get("ok") != size:
+            return row
+        rows.append(row)
+        if operation == "secret" and size > _REPEATED_WRITES_MAX:
+            break
+    rows.sort(key=lambda row: row["ratio"])
+    return rows[len(rows) // 2]
+
+
 def _prepare(pool: BenchmarkPool) -> None:
     with pool.client("administrator") as administrator:
         administrator.create_vault("burst", administrators=["client/application"])
@@ -253,7 +273,7 @@ def main() -> int:
             for operation, client, size in itertools.product(
                 arguments.operations, arguments.clients, arguments.sizes
             ):
-                rows.append(measure(pool, client, operation, size, case))
+                rows.append(measure_rounds(pool, client, operation, size, case))
                 print(_describe(rows[-1]), file=sys.stderr if arguments.json else sys.stdout, flush=True)
     missed = sum(not row["within_target"] for row in rows)
     if arguments.json:
