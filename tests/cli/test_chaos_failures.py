@@ -19,6 +19,7 @@ from hsm_pool.errors import PermissionDenied
 _GIBIBYTE = 1024**3
 
 
+@pytest.mark.slow
 def test_judging_a_huge_file_does_not_read_it(tmp_path: Path) -> None:
     file = tmp_path / "history.jsonl"
     file.touch()

@@ -6,6 +6,7 @@ import codecs
 import json
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 from cryptography.hazmat.primitives import serialization
 
@@ -26,6 +27,7 @@ def thumbprint(directory: Path, first: str) -> str:
     return str(json.loads(result.stdout)["officers"][0]["thumbprint"])
 
 
+@pytest.mark.slow
 def test_an_officer_has_the_same_thumbprint_in_every_file_format(tmp_path: Path) -> None:
     """G4: the thumbprint does not depend on the certificate's file format."""
     user_files.write_officers(tmp_path)

@@ -160,6 +160,7 @@ def test_an_accepted_dotenv_value_is_the_one_that_a_shell_assigns(seed: int, tmp
         assert in_shell in {value, "unset"}, line
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("file_format", FILES)
 def test_a_damaged_file_raises_only_the_typed_error(file_format: str, seed: int) -> None:
     draw = random.Random(seed)

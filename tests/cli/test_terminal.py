@@ -167,6 +167,7 @@ def _is_safe(argument: ast.expr) -> bool:
     return ast.unparse(argument.func) in {"json.dumps", "escape"} and ascii_only
 
 
+@pytest.mark.slow
 def test_all_output_goes_through_the_terminal_module() -> None:
     """If this fails, print with terminal.echo, output.report or plain_table.print_table."""
     files = [*(ROOT / "hsm_pool/cli").rglob("*.py"), *(ROOT / "fabric_controller").rglob("*.py")]

@@ -31,6 +31,7 @@ def tracked_files() -> list[Path]:
     return [ROOT / name for name in listed if (ROOT / name).is_file()]
 
 
+@pytest.mark.slow
 def test_no_module_imports_from_a_test_module() -> None:
     """A test module can then be split, renamed or removed without affecting others."""
     found = [

@@ -8,6 +8,8 @@ import pytest
 
 from tests.fuzz.pumping import expressions, slow_input
 
+pytestmark = pytest.mark.slow
+
 
 def test_no_expression_takes_super_linear_time() -> None:
     found = expressions()
@@ -16,7 +18,6 @@ def test_no_expression_takes_super_linear_time() -> None:
     assert {location: text for location, text in slow.items() if text} == {}
 
 
-@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("pattern", "scans"),
     [

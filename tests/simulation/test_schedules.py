@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.running_pool import ROOT
 
-pytestmark = pytest.mark.timeout(3000)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(3000)]
 SCHEDULES = {"quick": 100, "default": 160, "soak": 10_000}
 """A fixed number, so that a seed means the same schedules on every machine. 1,000 take about 80 seconds."""
 
@@ -27,7 +27,6 @@ def simulate(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.longer_with_soak
 def test_no_schedule_breaks_a_guarantee(request: pytest.FixtureRequest, seed: int, soak: bool) -> None:
     """G1, G2, G7: linearizable, no acknowledged write lost, one chain, no response without a lease.

@@ -8,6 +8,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 
 import pytest
 from shamir_mnemonic.wordlist import WORDLIST
@@ -18,11 +19,13 @@ from hsm_pool.errors import AvailabilityError, KeyNotUsable, MHSMError, ShareRef
 from hsm_pool.partition.core.model import object_name
 from hsm_pool.partition.services.pipeline.error_translation import to_typed_error
 from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_record, seal_record
+from hsm_pool.tools.chaos.checkers.secrets import Scanner, files_under
 from mhsm.keys.v1 import keys_pb2
 from security_domain import container, shares
 from security_domain.secret import Secret
 from security_domain.submission import VERIFICATION, Context, seal_submission
 from tests.selection import full_only
+from tests.support.canaries import import_and_use, learn_secrets
 from tests.support.core_commands import oid
 from tests.support.running_pool import RunningPool, TestOfficer, until
 from tests.support.store_access import StoreAccess
@@ -138,6 +141,21 @@ def test_the_security_domain_file_holds_no_share(pool: RunningPool) -> None:
         assert entry.share_jwe.count(".") == 4, "a share is not a compact JWE"
     runs = sum(1 for word in text.replace('"', " ").split() if word in words)
     assert runs < 5
+
+
+@pytest.mark.guarantee("G3")
+def test_no_file_contains_a_key_or_a_share(pool: RunningPool, officers: list[TestOfficer]) -> None:
+    """G3. test_secrecy.py also scans memory and backups, after every kind of ceremony."""
+    secrets, mnemonics = learn_secrets(pool, officers)
+    secrets |= import_and_use(pool)
+    scanner = Scanner(secrets, mnemonics)
+    assert scanner.scan(secrets["oct key"])
+    found = {}
+    for path in files_under(pool.directory):
+        with suppress(FileNotFoundError):  # a temporary file was renamed
+            found[path] = scanner.scan_file(path)
+    assert {"db", "partition.log", "head"} <= {path.name for path in found}
+    assert {path: hits for path, hits in found.items() if hits} == {}
 
 
 @pytest.mark.guarantee("G4")

@@ -207,7 +207,6 @@ def hits_in(path: Path, scanner: Scanner) -> Counter[str]:
         return scanner.scan_file(path.with_suffix(""))
 
 
-@pytest.mark.guarantee("G3")
 def test_no_file_contains_a_secret(used: Used) -> None:
     """G3: the whole data directory, that is store members' data, logs, state files, platform, settings."""
     scanner = used.scanner

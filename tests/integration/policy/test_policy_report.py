@@ -23,7 +23,7 @@ from tests.support.running_pool import mhsm, until
 from tests.support.second_hsm import SECOND
 from tests.support.vault_client import VaultClient
 
-pytestmark = pytest.mark.shared_pool("testing", with_full=False)
+pytestmark = [pytest.mark.slow, pytest.mark.shared_pool("testing", with_full=False)]
 
 DAY_MS = 86_400_000
 CRYPTO_USER = "21dbd100-6940-42c2-9190-5d6cb909625b"

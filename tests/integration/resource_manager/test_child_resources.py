@@ -21,6 +21,8 @@ from tests.in_process.pool import InProcessPool
 from tests.support.rest_client import Reply, RestClient
 from tests.support.running_pool import TestOfficer, until
 
+pytestmark = pytest.mark.slow
+
 S = "/subscriptions/s"
 PROVIDER = "/providers/Microsoft.KeyVault"
 HSM = f"{S}/resourceGroups/mhsm{PROVIDER}/managedHSMs/contoso"

@@ -26,6 +26,8 @@ from tests.support.rest_client import Reply
 from tests.support.running_pool import mhsm
 from tests.support.vault_client import body_of
 
+pytestmark = pytest.mark.slow
+
 POLICY = {"issuer": {"name": "Self"}, "key_props": {"kty": "EC"}, "x509_props": {"subject": "CN=x"}}
 EC: dict[str, Any] = {"key_type": "EC", "curve": "P-256"}
 

@@ -7,6 +7,7 @@ import uuid
 from contextlib import closing
 from typing import Any
 
+import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding
 
@@ -68,6 +69,7 @@ def test_secure_unwrap_returns_one_rsa_block_and_the_jws(api_pool) -> None:
     assert "does not permit" in call("POST", "/keys/wrapping/unwrapkey", plain).value["error"]["message"]
 
 
+@pytest.mark.slow
 def test_the_formats_of_1_1_keep_the_jws_in_the_value(make_api_pool, officers) -> None:
     pool = make_api_pool(rest_formats="1.1")
     pool.activate(officers, 2)

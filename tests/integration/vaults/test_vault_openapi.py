@@ -6,6 +6,7 @@ import base64
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
+import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -15,6 +16,8 @@ from tests.in_process.pool import InProcessPool
 from tests.support.openapi_validation import check_response
 from tests.support.rest_client import RestClient
 from tests.support.vault_client import VaultClient
+
+pytestmark = pytest.mark.slow
 
 SUBJECT = x509.Name.from_rfc4514_string("CN=web")
 METADATA = {"tags": {"a": "b"}, "attributes": {"nbf": 1_000}}

@@ -42,6 +42,7 @@ def test_missing_and_stale_bytecode_is_compiled_once(module):
     assert [compiles(), compiles()] == [True, False]
 
 
+@pytest.mark.slow
 def test_hash_based_bytecode_is_accepted(module):
     compiles()
     py_compile.compile(str(module), invalidation_mode=py_compile.PycInvalidationMode.CHECKED_HASH)

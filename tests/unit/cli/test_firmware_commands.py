@@ -31,6 +31,7 @@ def of_repository(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return ["--repository", "repository", "--keys", "keys"]
 
 
+@pytest.mark.slow
 def test_a_damaged_image_is_not_published(of_repository: list[str]) -> None:
     """The error describes the damage, and nothing is added to the repository."""
     assert firmware("build", "--version", "1", "--output", "1.zip").exit_code == 0
@@ -69,6 +70,7 @@ def test_renew_reports_when_the_repository_metadata_expires(
     assert (Path("repository") / "metadata" / "2.root.json").is_file()
 
 
+@pytest.mark.slow
 def test_nothing_is_published_under_an_expired_root(of_repository: list[str]) -> None:
     expire(Path("repository"), Path("keys"))
     assert "the root expired on" in firmware("renew", *of_repository).stderr
@@ -100,6 +102,7 @@ def test_a_development_repository_is_renewed_when_it_is_used(expired: FirmwareSo
     expired.refresh()
 
 
+@pytest.mark.slow
 def test_a_patch_renews_it_in_another_process(
     expired: FirmwareSource, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -111,6 +114,7 @@ def test_a_patch_renews_it_in_another_process(
     assert renew_if_due(Path()) == "", "a valid repository is not signed again"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("expired")
 def test_a_failed_renewal_gives_its_reason() -> None:
     (KEYS / "timestamp.key").unlink()

@@ -209,6 +209,7 @@ def refuse(error: MHSMError) -> Script:
     return script
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("error", "next_steps"),
     [

@@ -140,6 +140,7 @@ def test_nothing_is_signaled_if_the_lock_is_held_in_another_container(
         assert is_alive(stranger)
 
 
+@pytest.mark.slow
 def test_status_says_that_the_pool_does_not_run_when_its_supervisor_was_killed(tmp_path: Path) -> None:
     """It must not list three unreachable partitions with stale PIDs."""
     with left_behind(tmp_path / "pool", os.getpid(), supervised=False) as directory:

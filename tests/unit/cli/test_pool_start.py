@@ -92,6 +92,7 @@ def test_up_starts_a_pool_that_was_still_stopping(directory: Path, started: list
     assert len(started) == 1
 
 
+@pytest.mark.slow
 def test_a_start_that_times_out_says_how_to_wait_longer(directory: Path) -> None:
     (directory / "connection.json").unlink(missing_ok=True)
     with supervised(directory):

@@ -117,6 +117,7 @@ def test_probes_end_with_the_last_tunnel(run):
     run(scenario)
 
 
+@pytest.mark.slow
 def test_network_rules_need_the_support_of_every_partition_that_responds(run, monkeypatch):
     monkeypatch.setattr(hsm_firewalls, "_PROBE_SECONDS", SILENCE_SECONDS)
 

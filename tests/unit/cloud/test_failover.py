@@ -127,6 +127,7 @@ def test_open_connections_leave_a_failed_region_and_new_ones_fail_back(run, own,
     run(scenario)
 
 
+@pytest.mark.slow
 def test_a_tunnel_stays_while_its_region_has_a_ready_partition_or_the_other_has_none(run):
     async def scenario(regions):
         async def survives_probes():

@@ -47,6 +47,7 @@ def get(connection):
     return connection
 
 
+@pytest.mark.slow
 def test_an_idle_connection_holds_no_turn_and_is_replaced_at_the_limit(connect):
     first = connect()
     opened = first.sock

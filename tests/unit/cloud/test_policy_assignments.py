@@ -194,6 +194,7 @@ def test_expansion_stops_at_the_limit(cloud, monkeypatch):
     assert cloud.names(S + ASSIGNMENTS) == []
 
 
+@pytest.mark.slow
 def test_the_limit_covers_all_assignments_and_later_edits_of_an_initiative(cloud):
     cloud.define_shared_parameter(60)
     codes = [cloud.assign(INITIATIVE, name=name, parameters={}) for name in "abbc"]

@@ -331,6 +331,7 @@ ENTRIES = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=50, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(ENTRIES, st.integers(0, 200))
 def test_any_history_is_read_back_as_it_was_written(

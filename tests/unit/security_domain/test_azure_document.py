@@ -39,6 +39,7 @@ def open_as(data: bytes, officers: list[TestOfficer]) -> list[Item]:
     return document.open_items(parsed, [share_of(parsed, officer) for officer in officers])
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("required", "total"), [(2, 3), (3, 3), (3, 4), (2, 10), (10, 10)])
 def test_every_quorum_opens_and_one_fewer_does_not(
     ten_officers: list[TestOfficer], required: int, total: int

@@ -223,6 +223,7 @@ def test_malformed_blobs_are_refused(exchange: ExchangeKey, blob: bytes, changes
         restore_blob.open_restore_blob(data, exchange.private_key, exchange.certificate_der)
 
 
+@pytest.mark.slow
 @given(data=st.data())
 @settings(max_examples=200, deadline=None)
 def test_a_modified_blob_raises_only_invalid_file(

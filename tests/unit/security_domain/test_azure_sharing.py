@@ -61,6 +61,7 @@ def test_one_share_of_two_reveals_nothing_about_the_byte(number: int) -> None:
         assert sorted(values) == list(range(sharing.FIELD))
 
 
+@pytest.mark.slow
 def test_coefficients_are_uniform_and_fresh_for_every_byte_and_split() -> None:
     """G4: equal bytes do not share a polynomial, and no value is likelier than another."""
     rounds = 1000

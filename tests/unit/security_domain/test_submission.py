@@ -60,6 +60,7 @@ def test_an_officer_does_not_encrypt_to_an_invalid_exchange_key(
     assert not leaks_mnemonic(all_error_text(refused.value), mnemonic_of(file, ten_officers[0]))
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(data=st.data())
 def test_no_modified_byte_is_accepted(

@@ -73,6 +73,7 @@ def assignment(fields: str) -> str:
     return f"principals: [app]\nrole_assignments:\n  - {{{fields}}}\n"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("text", "line", "problem"),
     [

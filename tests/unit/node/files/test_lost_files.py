@@ -38,7 +38,7 @@ from hsm_pool.tools import development_firmware
 from tests.support.file_damage import WAYS, damage
 from tests.support.file_damage import start_without_processes as start
 
-pytestmark = pytest.mark.exhaustive
+pytestmark = pytest.mark.slow
 
 NEW = NewPool(attended=False, recoverable_days=7, etcd_binary="/bin/sh")
 RULES = {"networkAcls": {"defaultAction": "Deny", "ipRules": [{"value": "203.0.113.0/24"}], "bypass": "None"}}
@@ -217,7 +217,6 @@ def extend_second(directory):
     shutil.copy(directory / "regions/mhsm.json", directory / "regions/second.json")
 
 
-@pytest.mark.slow
 def test_a_lost_managed_hsm_is_not_created_again_until_its_loss_is_accepted(directory, original):
     extend_second(directory)
     cloud = start(directory)
@@ -287,7 +286,6 @@ def test_a_committed_document_is_in_the_database_file_itself(directory, tmp_path
         assert [each.path for each in find_in_all_pools(directory)] == [file]
 
 
-@pytest.mark.slow
 def test_a_damaged_firmware_image_stops_its_node(directory, tmp_path):
     roots = {package: tmp_path / package for package in PACKAGES}
     for root in roots.values():

@@ -417,6 +417,7 @@ def test_an_agent_that_is_stopped_leaves_no_child(node_settings: Path) -> None:
         assert all(child.exits(0) for child in children)
 
 
+@pytest.mark.slow
 def test_a_partition_that_never_starts_is_retried_with_backoff(node_settings: Path) -> None:
     """The time between two starts is at least the pause before the second, whatever the machine's load."""
     with RunningAgent(node_settings, ["false"]) as agent:

@@ -262,6 +262,7 @@ _JUNK = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=150, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(junk=st.binary(max_size=300) | _JUNK.map(cbor2.dumps))
 def test_junk_is_refused(attested: TestPool, node: Node, good: evidence_pb2.Evidence, junk: bytes) -> None:
@@ -286,6 +287,7 @@ def _is_like(value: object, good: object) -> bool:
             return isinstance(value, list) and len(value) == 1
 
 
+@pytest.mark.slow
 @settings(max_examples=100, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(label=st.integers(0, 16), value=_JUNK)
 def test_malformed_claim_is_rejected(

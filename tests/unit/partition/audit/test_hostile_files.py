@@ -115,6 +115,7 @@ _PEERS = b'{"format":1,"logs":[{"checkpoint":"","signers":%s}]}'
 _BEGIN = b'{"format":1,"log":"x",'
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("pattern", "change"),
     [

@@ -53,6 +53,7 @@ def test_image_depends_only_on_its_content(sources: dict[str, Path], tmp_path: P
     assert [path.name for path in (tmp_path / "images").iterdir()] == ["7"]
 
 
+@pytest.mark.slow
 def test_installed_distribution_builds_into_an_image(tmp_path: Path) -> None:
     """An image of the installed distribution unpacks to the same measurement."""
     content = build(installed_roots(), MANIFEST)

@@ -54,6 +54,7 @@ def test_every_cryptographic_function_is_called():
     assert untested == NO_ALGORITHMS
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("name", "operation"),
     [
@@ -78,6 +79,7 @@ def test_a_wrong_result_of_any_algorithm_and_operation_is_detected(name, operati
     assert failing({name: TESTS[name]}) == {name}
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("module", "name", "fault", "expected"),
     [

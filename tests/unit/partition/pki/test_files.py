@@ -84,6 +84,7 @@ def test_pem_is_accepted_in_any_text_encoding(change: Callable[[str], str]) -> N
     assert (found.chain, found.leaf, found.content_type) == (CHAIN["EC"], LEAF, PEM)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("form", [PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL])
 @pytest.mark.parametrize("kind", ["RSA", "EC"])
 def test_private_keys_of_every_label_are_accepted(kind: str, form: PrivateFormat) -> None:
@@ -106,6 +107,7 @@ def test_pfx_is_accepted_in_any_base64_variant(change: Callable[[str], str]) -> 
     assert (found.chain, found.leaf, found.content_type) == (CHAIN["EC"], LEAF, PKCS12)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0), (1, 2, 0), (2, 0, 1)])
 def test_a_chain_goes_from_the_leaf_to_the_root_unless_its_order_is_kept(order: tuple[int, ...]) -> None:
     given_chain = tuple(CHAIN["EC"][position] for position in order)

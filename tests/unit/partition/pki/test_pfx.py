@@ -222,6 +222,7 @@ def with_rounds(place: str, rounds: int) -> bytes:
     return whole.dump(force=True)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("rounds", [2**31 - 1, 2**200, 0, -1])
 @pytest.mark.parametrize("place", ["mac", "certificates", "key"])
 def test_invalid_iteration_counts_are_rejected_before_derivation(place: str, rounds: int) -> None:

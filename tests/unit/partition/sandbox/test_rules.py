@@ -65,6 +65,7 @@ print(FirmwareSource(repository, state, content).fetch(1)[1].decode())
 """
 
 
+@pytest.mark.slow
 @needs_landlock
 def test_firmware_is_fetched_under_the_first_version_of_landlock(tmp_path: Path) -> None:
     """G5: that kernel forbids moving files between directories, so not even the TUF library may do it."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from dataclasses import replace
 
+import pytest
+
 from hsm_pool import limits
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.partition.backup import contents
@@ -104,6 +106,7 @@ def opened(keys: PoolKeys, record: Record | None) -> object:
     return record
 
 
+@pytest.mark.slow
 def test_full_backup_restores_exactly_what_the_pool_held() -> None:
     held = MutableState((name_of(record), record) for record in everything())
     assigned = [contents.StoredAccess(record) for record in held.access_records()]

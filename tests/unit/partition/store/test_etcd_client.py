@@ -52,6 +52,7 @@ def write(client: EtcdClient, name: str) -> list[int]:
     return revisions
 
 
+@pytest.mark.slow
 def test_a_watcher_that_catches_up_gets_every_revision_whole(client: EtcdClient) -> None:
     """Regression: all revisions came in one oversized message, so the watch restarted forever."""
     written = write(client, "watched")

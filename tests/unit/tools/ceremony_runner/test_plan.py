@@ -85,6 +85,7 @@ def test_a_plan_error_names_the_step_or_the_line(step: str, message: str) -> Non
     assert message in str(refused.value)
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     ("parameters", "message"),
     [
@@ -125,6 +126,7 @@ def test_values_are_checked(kind: str, value: str) -> None:
         check_value(Parameter("x", "q", kind, None), value)
 
 
+@pytest.mark.slow
 def test_bounds() -> None:
     steps = "".join(f"  - {STEP}\n" for _ in range(STEPS_MAX))
     assert len(parse_plan(f"{HEAD}steps:\n{steps}".encode()).steps) == STEPS_MAX
@@ -175,6 +177,7 @@ def _command_of(argv: tuple[str, ...]) -> click.Command | None:
     return command
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("path", sorted(PLANS.glob("*.yaml")), ids=lambda path: path.stem)
 def test_bundled_plans_use_only_existing_options(path: Path) -> None:
     steps = [step for step in read_plan(path).steps if step.command]

@@ -90,6 +90,7 @@ def test_a_truncated_or_extended_file_is_rejected(signed: bytes, data: st.DataOb
             verify(changed)
 
 
+@pytest.mark.slow
 @given(st.lists(st.integers(0, 3), max_size=6).filter(lambda order: order != [0, 1, 2, 3]), st.booleans())
 def test_dropped_reordered_and_added_entries_are_refused(
     signed: bytes, administrator: Administrator, order: list[int], chained: bool
@@ -186,6 +187,7 @@ def _lone_surrogate(document: dict[str, Any]) -> None:
     document["plan"]["text"] = "\ud800"
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "change",
     [
@@ -222,6 +224,7 @@ def test_a_signed_transcript_that_contradicts_its_plan_is_rejected(
         verify(resigned(document, administrator.identity))
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("position", range(4))
 @pytest.mark.parametrize(
     "change", [{"previous_digest": "0" * 64}, {"previous_digest": ""}, {"index": 9}], ids=str
@@ -353,6 +356,7 @@ def test_a_step_may_fail_before_it_is_done(signed: bytes, administrator: Adminis
     assert verify(resigned(as_many, identity)).result == "completed"
 
 
+@pytest.mark.slow
 def test_a_journal_is_never_mistaken_for_a_transcript(administrator: Administrator, tmp_path: Path) -> None:
     """Truncated anywhere, it reports its contents or is rejected; it never verifies (G7)."""
     plan, values = parse_plan(THREE_STEPS), {"place": "here", "data_directory": "/pool"}

@@ -19,7 +19,7 @@ from hsm_pool.tools.chaos.result import FaultRecord
 from hsm_pool.tools.chaos.run import _Run
 from hsm_pool.tools.chaos.workloads.program import Program
 
-pytestmark = pytest.mark.usefixtures("no_hedging")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("no_hedging")]
 PLAN = Plan(("program",), (), program="true", seed=1)
 
 

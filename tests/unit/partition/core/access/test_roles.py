@@ -295,6 +295,7 @@ def test_limits_of_assignments() -> None:
     give(state, assigned(USER, "/keys/b", number=111))
 
 
+@pytest.mark.slow
 def test_one_principal_has_a_bounded_number_of_assignments() -> None:
     state = MutableState()
     for number in range(limits.ROLE_ASSIGNMENTS_OF_PRINCIPAL_MAX):

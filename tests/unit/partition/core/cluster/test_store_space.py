@@ -76,6 +76,7 @@ def stored_requests(state: MutableState) -> list[RequestRecord]:
 # -- stored responses ----------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_stored_responses_never_exceed_their_size_limit(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """G1: for any response sizes and batches, all of the newest responses that fit can be replayed."""
     monkeypatch.setattr(limits, "REQUESTS_BYTES_MAX", 500_000)
@@ -221,6 +222,7 @@ def test_total_key_size_is_limited_and_shrinking_is_allowed(
     assert state.object_count() == 3
 
 
+@pytest.mark.slow
 def test_no_order_of_commands_stores_more_than_the_bound(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Holds even when many commands are decided on an overlay before any is applied."""
     monkeypatch.setattr(limits, "KEYS_BYTES_MAX", 30_000)

@@ -198,6 +198,7 @@ BAD_TOKENS: dict[str, Callable[[], str]] = {
 }
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("what", BAD_TOKENS)
 def test_every_bad_token_gets_the_same_error(verifier: AttestationVerifier, what: str) -> None:
     """G8: the caller learns nothing about the cause."""

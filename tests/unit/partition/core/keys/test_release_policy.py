@@ -215,6 +215,7 @@ def _reference(condition: dict[str, Any]) -> bool:
     return found == wanted and type(found) is type(wanted)
 
 
+@pytest.mark.slow
 @given(condition=_CONDITIONS)
 def test_any_condition_tree_matches_a_reference_evaluator(condition: dict[str, Any]) -> None:
     """Compared with an independent evaluator."""

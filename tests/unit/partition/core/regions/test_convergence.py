@@ -15,6 +15,8 @@ from hsm_pool.partition.core.model import (
 from hsm_pool.partition.core.regions.merge import merge, resolve
 from tests.unit.partition.core.regions.schedules import run_schedule
 
+pytestmark = pytest.mark.slow
+
 
 def _write(field: str, by_primary: bool, number: int) -> Write:
     """A region has one write for each field and number, so the other properties follow from those."""
@@ -46,7 +48,6 @@ def test_any_order_and_repetition_of_writes_gives_the_same_values(writes, chance
     assert resolve(merged) == resolve(merge(writes, []))
 
 
-@pytest.mark.exhaustive
 @pytest.mark.longer_with_soak
 @pytest.mark.parametrize(("message_changes", "in_flight"), [(100, 1_000), (1, 1_000), (2, 2)])
 def test_regions_converge_and_lose_no_version(message_changes, in_flight, seed, monkeypatch, request):

@@ -88,6 +88,7 @@ def test_settings_replicate_and_vaults_do_not():
     assert [entry.scope for entry in primary.assignments()] == ["/vaults/contoso"]
 
 
+@pytest.mark.slow
 def test_the_backlog_stops_growing_while_the_link_is_cut(monkeypatch):
     monkeypatch.setattr(limits, "REGION_CHANGES_IN_FLIGHT_MAX", 10)
     primary, extension = new_pair()
