@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import functools
 import json
+import os
 import uuid
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -33,6 +35,18 @@ EXISTING_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 NEW_FILE = click.Path(path_type=Path)
 """An output file. The command checks that it does not exist, with ``files.refuse_existing``."""
 
+
+def _require_readable(_context: click.Context, _parameter: click.Parameter, directory: Path) -> Path:
+    with suppress(OSError):  # the command reports a missing directory
+        owner = directory.stat().st_uid
+        if not os.access(directory, os.R_OK):
+            raise click.BadParameter(
+                f"{str(directory)!r} is not readable. It belongs to user {owner}, so run the command as that "
+                "user (in a container, with --user)"
+            )
+    return directory
+
+
 request_id_option = click.option(
     "--request-id",
     default=lambda: str(uuid.uuid4()),  # generated here, so that a failure message can include it
@@ -40,7 +54,8 @@ request_id_option = click.option(
 )
 data_directory_option = click.option(
     "--data-dir",
-    type=click.Path(path_type=Path),
+    type=click.Path(path_type=Path, readable=False),
+    callback=_require_readable,
     default=default_data_directory,
     envvar="MHSM_DATA_DIR",
     show_envvar=True,

@@ -71,14 +71,19 @@ def unreadable_record_steps(rows: list[dict[str, Any]], directory: Path) -> list
 
 
 def unreadable_version_steps(rows: list[dict[str, Any]], directory: Path) -> list[str]:
-    """Return the remedy if partitions with different firmware disagree on which versions are readable."""
-    counts = {row["unreadable_versions"] for row in rows if row["state"] == "SERVING"}
-    versions = _active_versions(directory)
-    if len(counts) < 2 or len(set(versions.values())) < 2:
+    """Return the remedies for unreadable versions, with other firmware first if the partitions disagree."""
+    if not any(row["unreadable_versions"] for row in rows):
         return []
+    steps = ["mhsm backup create --output DIRECTORY", "mhsm help backup"]
+    versions = _active_versions(directory)
+    serving = [row for row in rows if row["state"] == "SERVING"]
+    counts = {row["unreadable_versions"] for row in serving}
+    serving_versions = {versions[row["index"]] for row in serving if row["index"] in versions}
+    if len(counts) < 2 or len(serving_versions) < 2:
+        return steps
     if _canary(rows, versions) is None:
-        return [_PATCH]
-    return [_ROLLBACK]
+        return [_PATCH, *steps]
+    return [_ROLLBACK, *steps]
 
 
 def _canary(rows: list[dict[str, Any]], versions: dict[int, int]) -> int | None:

@@ -157,8 +157,10 @@ def status(context: click.Context, watch: bool, verbose: bool, data_dir: Path, a
         steps = [*next_steps(rows, ceremonies), *_firmware_steps(connection, rows)]
         if code and not (steps or region_steps or restore):
             steps = [_fallback_steps(rows)]
-        for step in (region_steps, *_report_outage(connection, rows, steps)):
-            print_next_steps(with_pool_options(step))
+        steps += outage.unreadable_version_steps(rows, Path(connection.data_directory))
+        steps = [region_steps, *_report_outage(connection, rows, steps)]
+        lines = with_pool_options("\n".join(steps)).split("\n")
+        print_next_steps("\n".join(dict.fromkeys(lines)))  # several problems can have the same remedy
     context.exit(code)
 
 
@@ -297,7 +299,7 @@ def _show(
     directory = Path(connection.data_directory)
     for line in outage.firmware_problems(directory):
         echo(line)
-    _show_unreadable_versions(rows, directory)
+    _show_unreadable_versions(rows)
     damaged_files.show(directory, damage.find_in_all_pools(directory))
     if connection.disabled_hardening:
         echo(f"disabled hardening: {', '.join(connection.disabled_hardening)}")
@@ -327,19 +329,16 @@ def _show(
         echo(f"partition {index}: ceremony in progress: {ceremony_progress.progress(ceremony)}")
 
 
-def _show_unreadable_versions(rows: list[dict[str, Any]], directory: Path) -> None:
+def _show_unreadable_versions(rows: list[dict[str, Any]]) -> None:
     reporting = [row for row in rows if row["unreadable_versions"]]
     if not reporting:
         return
     count = format_count(max(row["unreadable_versions"] for row in reporting), "unreadable version")
     where = f"partition {reporting[0]['index']}: " if len(reporting) == 1 else ""
     echo(
-        f"{where}{count} of a key, secret or certificate, probably because of faulty firmware; "
+        f"{where}at least {count} of a key, secret or certificate, probably because of faulty firmware; "
         "a full backup names them"
     )
-    steps = outage.unreadable_version_steps(rows, directory)
-    steps += ["mhsm backup create --output DIRECTORY", "mhsm help backup"]
-    print_next_steps(with_pool_options("\n".join(steps)))
 
 
 def _strict_rules(rows: list[dict[str, Any]]) -> list[str]:

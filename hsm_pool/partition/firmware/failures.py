@@ -69,6 +69,8 @@ def describe(fault: Failure, version: int, index: int, *, is_withdrawn: bool) ->
             problem = "could not read back a write, and the write was rejected"
             if is_withdrawn:
                 remedy = f"run mhsm fabric rollback, or {remedy}"
+            elif version:
+                remedy += "; a canary can also be rolled back once both other partitions serve"
         case Failure.CHANGED:
             problem = "has changed since the pool started"
         case Failure.TIMED_OUT:

@@ -54,7 +54,7 @@ def status(api_pool, monkeypatch):
             [SERVING, SERVING, UNREADABLE],
             0,
             None,
-            ["partition 2: 2 unreadable versions", "backup create"],
+            ["partition 2: at least 2 unreadable versions", "backup create"],
             [],
         ),
         ([reporting("PROVISIONED")] * 3, 3, None, [], ["no partition can serve"]),
@@ -101,6 +101,7 @@ def test_a_start_waits_until_it_is_known_whether_the_pool_serves(
         ([STOPPED] * 3, [1, 1, 1], ["fabric patch", "help recovery"]),
         ([SERVING, SERVING, UNREADABLE], [0, 0, 1], ["fabric rollback", "backup create"]),
         ([SERVING, UNREADABLE, UNREADABLE], [0, 1, 1], ["fabric patch", "backup create"]),
+        ([SERVING, UNREADABLE, reporting("DRAINED")], [0, 0, 1], ["backup create"]),
         ([UNREADABLE] * 3, [0, 0, 1], ["backup create"]),
     ],
 )
@@ -109,3 +110,14 @@ def test_other_firmware_is_the_first_remedy_for_a_decoder_bug(
 ):
     monkeypatch.setattr(outage, "_active_versions", lambda _: dict(enumerate(versions)))
     assert re.findall(r"mhsm[ -](fabric \w+|backup create|help recovery)", status(responses).output) == advice
+
+
+def test_a_remedy_for_two_problems_is_printed_once(status):
+    assert status([UNREADABLE, STOPPED, STOPPED]).output.count("mhsm backup create") == 1
+
+
+def test_an_unreadable_data_directory_names_its_owner(tmp_path, monkeypatch):
+    monkeypatch.setattr("os.access", lambda *_: False)  # root can read everything
+    result = CliRunner().invoke(status_command.status, ["--data-dir", str(tmp_path)])
+    assert result.exit_code == 2
+    assert f"belongs to user {tmp_path.stat().st_uid}" in result.output
