@@ -15,7 +15,7 @@ from hsm_pool.tools.chaos.faults.links import LINKS
 from hsm_pool.tools.chaos.injector import FaultInjector
 from hsm_pool.tools.chaos.plan import REGION_FAULTS
 from hsm_pool.tools.chaos.run import _temporary_pool
-from tests.support.running_pool import ROOT
+from tests.support.running_pool import ROOT, until
 
 pytestmark = [pytest.mark.full, pytest.mark.chaos, pytest.mark.independent, pytest.mark.timeout(1800)]
 
@@ -32,11 +32,18 @@ def inject_each(group):
     plan = Plan(faults=GROUPS[group], hosts=group == "hosts")
     without_effect = {}
     with _temporary_pool(plan, print) as pool:
+
+        def is_corrupted():
+            pool.statuses()
+            return pool.hosts.has_affected_traffic()
+
         pool.wait_for_all_regions()
         for name in plan.faults:
             injector = FaultInjector(pool, [FAULTS[name]], 1, threading.Event())
             with injector.active() as record:
                 pool.statuses()  # a link to the clients needs traffic
+                if name == "corrupted-link":  # it affects only every tenth packet
+                    until(is_corrupted, 60, "a corrupted packet")
             injector.wait_for_recovery(record)
             print(record)
             if not record.had_victims:
