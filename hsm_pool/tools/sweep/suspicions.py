@@ -15,6 +15,9 @@ _ATTEMPTS_MIN: Final = 5
 _PAUSE_SECONDS_MIN: Final = 0.05
 _CLIENT_WORK: Final = 2
 """The time that a client may need for an attempt, as a multiple of the pool's."""
+_BACKOFF_ATTEMPTS_MIN: Final = 10
+_BACKOFF_SECONDS_MIN: Final = 0.5
+"""A REST client reconnects after a 503, which can take as long as a short pause, but not this long."""
 _DELAYED_SECONDS: Final = 1.0
 _LINES_MAX: Final = 5
 _LINE_LENGTH_MAX: Final = 200
@@ -34,6 +37,8 @@ def about_attempts(clean: CleanRuns, run: Run, fixed_names: Container[str]) -> I
     callers = max(1, sum(sent.pattern(fixed_names) == pattern for sent in clean.first.requests))
     if len(attempts) >= _ATTEMPTS_MIN * callers and not _has_pauses(attempts, callers):
         yield f"it retried without a pause ({len(attempts):,} attempts)"
+    elif attempts[0].over_rest and _lacks_backoff(attempts, callers):
+        yield f"it retried with little or no pause ({len(attempts):,} attempts in {_span(attempts):.0f} s)"
     if run.outage_ended and run.exit_code == 0:
         yield (
             f"it outlasted the outage ({len(attempts):,} attempts in {_span(attempts):.0f} s), "
@@ -45,6 +50,11 @@ def about_attempts(clean: CleanRuns, run: Run, fixed_names: Container[str]) -> I
 
 def _span(attempts: Sequence[Request]) -> float:
     return max(attempt.began + attempt.seconds for attempt in attempts) - attempts[0].began
+
+
+def _lacks_backoff(attempts: Sequence[Request], callers: int) -> bool:
+    per_caller = len(attempts) / callers
+    return per_caller >= _BACKOFF_ATTEMPTS_MIN and _span(attempts) / (per_caller - 1) < _BACKOFF_SECONDS_MIN
 
 
 def _has_pauses(attempts: Sequence[Request], callers: int) -> bool:

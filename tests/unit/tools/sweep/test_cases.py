@@ -172,6 +172,15 @@ def test_retries_without_a_pause_get_a_warning(threads, starts, warns):
     assert ("without a pause" in judgment.warning) == warns
 
 
+@pytest.mark.parametrize(("count", "gap", "warns"), [(28, 0.36, True), (9, 0.36, False), (28, 0.8, False)])
+def test_slow_reconnections_do_not_hide_a_missing_backoff(count, gap, warns):
+    clean = clean_of("Get:a")
+    (faulted,) = run_of("Get:a!").requests
+    attempts = [replace(faulted, began=gap * number, seconds=0.01, over_rest=True) for number in range(count)]
+    judgment = judge(clean, rows_of(clean, 10)[0], Run(tuple(attempts), 1), may_give_up=True)
+    assert ("little or no pause" in judgment.warning) == warns
+
+
 def test_a_loop_costs_three_rows_and_hides_no_other_request():
     rows = rows_of(clean_of("Get:a " * 1000 + "Get:b " * 4), 10)
     tested = [row.label.removeprefix("SecretGet kv/") for row in rows if not row.skip]
