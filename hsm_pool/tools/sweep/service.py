@@ -29,7 +29,7 @@ from hsm_pool.tools.sweep.events import (
 )
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome, describe_exit
 from hsm_pool.tools.sweep.plan import SweepPlan
-from hsm_pool.tools.sweep.probing import PASSES_IN_A_ROW, Phase
+from hsm_pool.tools.sweep.probing import PASSES_IN_A_ROW, Phase, mark_event_start
 from hsm_pool.tools.sweep.requests import Run
 from hsm_pool.tools.sweep.run import Say, UnsuitableProgram, log_sizes, records_since, temporary_pool
 from hsm_pool.tools.sweep.service_result import EventCase, ServiceResult
@@ -78,6 +78,8 @@ class _ServiceTest:
         self._subject = Subject(pool, self._timeout_seconds)
         self._result = ServiceResult(plan)
         self._last_probe = Run(())
+        self._failed_probe = Run(())
+        """The latest probe that failed."""
         self._read_until: list[int] = []
         """The position in each partition's audit log up to which the requests have been counted."""
 
@@ -131,6 +133,7 @@ class _ServiceTest:
         self._count_requests(0, 0)
 
     def _run_event(self, event: Event) -> EventCase:
+        _, earlier_output = self._process.service_state()
         active = event.inject(self._subject)
         if not active.was_injected:
             return EventCase(event.name, Judgment(Outcome.SKIPPED, active.victims))
@@ -141,7 +144,7 @@ class _ServiceTest:
             self._probe_during(event, active, during)
         except _Failed as error:
             failure = error.judgment
-        output = self._output()
+        output = self._output(earlier_output)
         ended = time.time()
         was_observed = active.was_observed()
         if active.revert:
@@ -153,7 +156,7 @@ class _ServiceTest:
                 self._probe_until_steady(after, "after the event", _RECOVERY_TIMEOUTS)
             except _Failed as error:
                 failure = error.judgment
-                output = self._output()
+                output = self._output(earlier_output)
         probes = during.probes + after.probes
         failed = during.failures + after.failures
         if event.requirement is Requirement.FAIL_OVER:
@@ -169,7 +172,8 @@ class _ServiceTest:
             reason = "the probe passed, but the service sent no request that the event affected"
             judgment = Judgment(Outcome.NOT_REACHED, reason)
         elif failed and event.requirement is Requirement.FAIL_OVER:
-            warning = f"{failed} of {probes} probes failed, although two partitions served"
+            warning = f"{failed} of {probes} probes failed, although two partitions served; "
+            warning += describe_exit(self._failed_probe, "the last of them")
             judgment = Judgment(Outcome.COPED, warning=warning)
         return EventCase(event.name, judgment, probes, failed, round(recovery_seconds, 2))
 
@@ -225,12 +229,14 @@ class _ServiceTest:
         seconds = self._timeout_seconds
         exit_code, output = self._process.run(self._plan.chaos.program, seconds, kill_leftovers=True)
         self._last_probe = Run((), exit_code, output, seconds)
+        if exit_code != 0:
+            self._failed_probe = self._last_probe
         return self._last_probe
 
-    def _output(self) -> str:
+    def _output(self, before_event: str = "") -> str:
         _, output = self._process.service_state()
         probe = [f"probe: {line}" for line in self._last_probe.output.splitlines()[-_PROBE_LINES:]]
-        return "\n".join([*output.splitlines(), *probe])
+        return "\n".join([*mark_event_start(before_event.splitlines(), output.splitlines()), *probe])
 
     def _count_requests(self, began: float, ended: float) -> int:
         """Note what the service has used since the last call. Return its requests between two Unix times."""
