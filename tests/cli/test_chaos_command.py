@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import forked_cli
+from tests.support.running_pool import ROOT
 
 pytestmark = pytest.mark.slow
 
@@ -87,6 +88,8 @@ def test_list_shows_the_workloads_and_faults(tmp_path: Path) -> None:
     listed = json.loads(chaos("--list", "--json", cwd=tmp_path).stdout)
     assert {"keys", "writes"} <= listed["workloads"].keys()
     assert {"kill-partition", "power-cut"} <= listed["faults"].keys()
+    manual = (ROOT / "docs/reference/chaos-faults.md").read_text()
+    assert [name for name in listed["faults"] if f"`{name}`" not in manual] == []
     shown = forked_cli.run(("chaos", "--list"), tmp_path, fork=True).stdout
     assert all(name in shown for name in (*listed["workloads"], *listed["faults"]))
 
