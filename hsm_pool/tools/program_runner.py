@@ -29,6 +29,7 @@ from hsm_pool.tools.interruption import interruptible
 STDOUT: Final = "stdout"
 STDERR: Final = "stderr"
 """The names of the files that receive a run's output."""
+EVENT_START: Final = "--- the service printed the lines above before this event ---"
 _LINES: Final = 40
 _TAIL_BYTES: Final = 16 * 1024
 _DRAIN_SECONDS: Final = 1.0
@@ -43,7 +44,11 @@ class _Output(threading.Thread):
 
     def __init__(self, process: subprocess.Popen[bytes], directory: str = "") -> None:
         super().__init__(daemon=True)
-        self._tail = bytearray()
+        self._lock = threading.Lock()
+        self._earlier = b""
+        """The end of the output before the latest :meth:`mark`."""
+        self._tail = b""
+        """The end of the output since then."""
         self._files = ExitStack()
         self._selector = self._files.enter_context(selectors.DefaultSelector())
         for name, stream in ((STDERR, process.stderr), (STDOUT, process.stdout)):
@@ -63,13 +68,28 @@ class _Output(threading.Thread):
                     chunk = os.read(key.fd, _TAIL_BYTES)
                     if not chunk:
                         self._selector.unregister(key.fd)
-                    self._tail = (self._tail + chunk)[-_TAIL_BYTES:]
+                    with self._lock:
+                        self._tail = (self._tail + chunk)[-_TAIL_BYTES:]
                     if key.data:
                         key.data.write(chunk[: limits.SWEEP_OUTPUT_BYTES_MAX - key.data.tell()])
 
+    def mark(self) -> None:
+        with self._lock:
+            self._earlier = (self._earlier + self._tail)[-_TAIL_BYTES:]
+            self._tail = b""
+
     @property
     def tail(self) -> str:
-        return "\n".join(self._tail.decode(errors="replace").strip().splitlines()[-_LINES:])
+        with self._lock:
+            earlier = _lines(self._earlier)
+            lines = _lines(self._tail)
+        if earlier:
+            lines = [*earlier, EVENT_START, *lines]
+        return "\n".join(lines[-_LINES:])
+
+
+def _lines(output: bytes) -> list[str]:
+    return output.decode(errors="replace").strip().splitlines()
 
 
 class _Runner:
@@ -130,6 +150,11 @@ class _Runner:
         if keeper.poll() is not None:
             output.join(_DRAIN_SECONDS)
         return keeper.returncode, output.tail
+
+    def mark_event_start(self) -> None:
+        assert self._service
+        _, output = self._service
+        output.mark()
 
     def stop_service(self) -> None:
         if self._service:

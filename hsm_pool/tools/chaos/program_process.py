@@ -77,6 +77,10 @@ class ProgramProcess:
         exit_code, output = self._call("service_state")
         return exit_code, output
 
+    def mark_event_start(self) -> None:
+        """Make :meth:`service_state` separate the output so far from the output that follows."""
+        self._call("mark_event_start")
+
     def close(self) -> None:
         """End the runner. ``mhsm run`` then prints its findings and hints to standard error."""
         if self._runner.returncode is None:

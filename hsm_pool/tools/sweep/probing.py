@@ -7,15 +7,6 @@ from typing import Final
 
 PASSES_IN_A_ROW: Final = 3
 """One pass could be luck: a client that tries the partitions in turn reaches a healthy one twice."""
-EVENT_START: Final = "--- the service printed the lines above before this event ---"
-
-
-def mark_event_start(before: list[str], now: list[str]) -> list[str]:
-    """Insert EVENT_START into the last lines of a service's output, given its last lines before the event."""
-    for count in range(len(before), 0, -1):
-        if now[:count] == before[-count:]:
-            return [*now[:count], EVENT_START, *now[count:]]
-    return now
 
 
 @dataclass(slots=True)

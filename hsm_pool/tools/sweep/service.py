@@ -29,7 +29,7 @@ from hsm_pool.tools.sweep.events import (
 )
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome, describe_exit
 from hsm_pool.tools.sweep.plan import SweepPlan
-from hsm_pool.tools.sweep.probing import PASSES_IN_A_ROW, Phase, mark_event_start
+from hsm_pool.tools.sweep.probing import PASSES_IN_A_ROW, Phase
 from hsm_pool.tools.sweep.requests import Run
 from hsm_pool.tools.sweep.run import Say, UnsuitableProgram, log_sizes, records_since, temporary_pool
 from hsm_pool.tools.sweep.service_result import EventCase, ServiceResult
@@ -133,7 +133,7 @@ class _ServiceTest:
         self._count_requests(0, 0)
 
     def _run_event(self, event: Event) -> EventCase:
-        _, earlier_output = self._process.service_state()
+        self._process.mark_event_start()
         active = event.inject(self._subject)
         if not active.was_injected:
             return EventCase(event.name, Judgment(Outcome.SKIPPED, active.victims))
@@ -144,7 +144,7 @@ class _ServiceTest:
             self._probe_during(event, active, during)
         except _Failed as error:
             failure = error.judgment
-        output = self._output(earlier_output)
+        output = self._output()
         ended = time.time()
         was_observed = active.was_observed()
         if active.revert:
@@ -156,7 +156,7 @@ class _ServiceTest:
                 self._probe_until_steady(after, "after the event", _RECOVERY_TIMEOUTS)
             except _Failed as error:
                 failure = error.judgment
-                output = self._output(earlier_output)
+                output = self._output()
         probes = during.probes + after.probes
         failed = during.failures + after.failures
         if event.requirement is Requirement.FAIL_OVER:
@@ -233,10 +233,10 @@ class _ServiceTest:
             self._failed_probe = self._last_probe
         return self._last_probe
 
-    def _output(self, before_event: str = "") -> str:
+    def _output(self) -> str:
         _, output = self._process.service_state()
         probe = [f"probe: {line}" for line in self._last_probe.output.splitlines()[-_PROBE_LINES:]]
-        return "\n".join([*mark_event_start(before_event.splitlines(), output.splitlines()), *probe])
+        return "\n".join([*output.splitlines(), *probe])
 
     def _count_requests(self, began: float, ended: float) -> int:
         """Note what the service has used since the last call. Return its requests between two Unix times."""

@@ -8,7 +8,7 @@ from hsm_pool.tools.chaos import Plan
 from hsm_pool.tools.sweep.events import DEFAULT_EVENTS, event_names
 from hsm_pool.tools.sweep.outcomes import Judgment, Outcome
 from hsm_pool.tools.sweep.plan import SweepPlan
-from hsm_pool.tools.sweep.probing import EVENT_START, Phase, mark_event_start
+from hsm_pool.tools.sweep.probing import Phase
 from hsm_pool.tools.sweep.service_result import EventCase, ServiceResult
 
 
@@ -45,11 +45,3 @@ def test_selected_events_run_in_their_fixed_order():
     pauses = tuple(f"pause-partition-{index}" for index in range(3))
     assert event_names(("stall", "pause-partition", "expire-tokens")) == ("expire-tokens", *pauses, "stall")
     assert event_names(("all",)) == (*event_names(()), "disable-old-versions")
-
-
-@pytest.mark.parametrize(
-    ("before", "now", "marked"),
-    [("ab", "abc", "ab|c"), ("abc", "cde", "c|de"), ("ab", "ab", "ab|"), ("ab", "cd", "cd"), ("", "a", "a")],
-)
-def test_output_of_earlier_events_is_marked(before, now, marked):
-    assert "".join(mark_event_start(list(before), list(now))).replace(EVENT_START, "|") == marked
