@@ -45,7 +45,8 @@ class KeyProvider:
 
     def begin(self) -> bytes:
         """Return a single-use nonce that a peer must include in its request for the pool's keys."""
-        nonce, now = os.urandom(_NONCE_BYTES), boot_time()
+        nonce = os.urandom(_NONCE_BYTES)
+        now = boot_time()
         with self._lock:
             for old in [known for known, until in self._nonces.items() if until < now]:
                 del self._nonces[old]

@@ -153,16 +153,21 @@ class KeySearch:
 
     def _find_keys(self, epoch: int) -> None:
         # If no peer has the keys, ask once more: one of them may be about to get the keys.
-        cause, grace_seconds = Cause.NOBODY_HOLDS_KEYS, _POLL_SECONDS
-        keys, path = self._seal.read() if self._seal else None, "seal"
+        cause = Cause.NOBODY_HOLDS_KEYS
+        grace_seconds = _POLL_SECONDS
+        keys = self._seal.read() if self._seal else None
+        path = "seal"
         try:
             # A seal written before a missed rotation lacks the current epoch, so ask the peers instead.
             if keys is None or not keys.holds(epoch):
-                keys, path = self._fetch_from_peers(0), "peer"
+                keys = self._fetch_from_peers(0)
+                path = "peer"
         except PeerSilent:
-            keys, grace_seconds = None, _HEALING_SECONDS
+            keys = None
+            grace_seconds = _HEALING_SECONDS
         except EvidenceRefused:
-            keys, grace_seconds = None, _HEALING_SECONDS
+            keys = None
+            grace_seconds = _HEALING_SECONDS
             cause = Cause.EVIDENCE_REFUSED if self._state_directory.has_head() else Cause.DISK_IS_EMPTY
         if keys is None:
             self._lifecycle.send(KeysNotFound(cause, boot_time(), grace_seconds))
