@@ -39,11 +39,11 @@ class BackupService:
     def FinishBackup(
         self, request: backup_pb2.FinishBackupRequest, call: Call
     ) -> backup_pb2.FinishBackupResponse:
-        unreadable = self._backups.unreadable_versions(request.backup_id)
+        finished = self._backups.finish(request.backup_id)
         return backup_pb2.FinishBackupResponse(
-            manifest=self._backups.finish(request.backup_id),
-            unreadable_count=len(unreadable),
-            unreadable_versions=unreadable[:_NAMED_VERSIONS_MAX],
+            manifest=finished.manifest,
+            unreadable_count=len(finished.unreadable_versions),
+            unreadable_versions=finished.unreadable_versions[:_NAMED_VERSIONS_MAX],
         )
 
     def CheckRestore(

@@ -94,6 +94,12 @@ class RestoreStatus:
 
 
 @dataclass(frozen=True, slots=True)
+class FinishedBackup:
+    manifest: bytes
+    unreadable_versions: list[str]
+
+
+@dataclass(frozen=True, slots=True)
 class RestoredKey(Generic[A]):
     response: A
     versions: int
@@ -173,8 +179,8 @@ class Backups:
             backup.digests[index] = bundle.part_digest(content)
         return content
 
-    def finish(self, backup_id: str) -> bytes:
-        """Finish a full backup and return its manifest.
+    def finish(self, backup_id: str) -> FinishedBackup:
+        """Finish a full backup.
 
         The backup's snapshot stays in memory, but is dropped when another backup starts.
 
@@ -191,11 +197,8 @@ class Backups:
                 )
             backup.finished = True
             digests = [backup.digests[index] for index in range(len(backup.parts))]
-            return canonical(backup.sealer.manifest(backup.snapshot, digests))
-
-    def unreadable_versions(self, backup_id: str) -> list[str]:
-        with self._lock:
-            return sorted(self._find(backup_id).unreadable)
+            manifest = canonical(backup.sealer.manifest(backup.snapshot, digests))
+            return FinishedBackup(manifest, sorted(backup.unreadable))
 
     def _make_room(self) -> None:
         """Drop finished and expired snapshots, and then the least recently used one if no slot is free."""
