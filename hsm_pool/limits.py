@@ -179,6 +179,7 @@ CLIENT_CALLS_PENDING_MAX: Final = 3_000
 """Maximum number of calls queued inside gRPC for a client listener. gRPC cancels any more without a typed
 error.
 """
+CLIENT_CALL_PENDING_SECONDS_MAX: Final = 300
 
 UNREAD_BYTES_COUNTED: Final = 16 * 1024
 """Responses smaller than this many bytes do not count toward UNREAD_BYTES_MAX. Even 512 of them, one for each

@@ -177,6 +177,7 @@ PAGES = {
         "reusable pools": [limits.REUSE_POOLS_MAX, limits.REUSE_IDLE_SECONDS, limits.REUSE_AGE_SECONDS_MAX],
         "a retry delay of": [limits.RETRY_SECONDS_MIN, limits.RETRY_SECONDS_MAX],
         "or more connections, over": [limits.CLIENT_CALLS_PENDING_MAX],
+        "gRPC library, for up to": [limits.CLIENT_CALL_PENDING_SECONDS_MAX],
         "| operations:": [limits.OPERATIONS_RUNNING_MAX, limits.OPERATIONS_WAITING_MAX],
         "| mutations": [limits.MUTATIONS_RUNNING_MAX, limits.MUTATIONS_WAITING_MAX],
         "| control:": [limits.CONTROL_RUNNING_MAX, limits.CONTROL_WAITING_MAX],

@@ -18,6 +18,7 @@ from hsm_pool.errors import Overloaded, PartitionDrained, StoreFull
 from hsm_pool.node.provisioning.grpc_settings import grpc_settings
 from hsm_pool.partition.api.grpc.backlog import Backlog
 from hsm_pool.partition.api.grpc.errors import final_status
+from hsm_pool.partition.api.grpc.server import _CLIENT_OPTIONS
 from tests.support.running_pool import until
 from tests.support.stock_grpc import FOUR_BYTES, OWN_CONNECTION, RANDOM, SECONDS, partition_channel, reason
 
@@ -53,7 +54,7 @@ def test_a_thousand_calls_on_each_channel_succeed_or_are_overloaded(api_pool, ch
 
 @contextmanager
 def serving(handle, backlog, options=()):
-    server = grpc.server(backlog, interceptors=[backlog])
+    server = grpc.server(backlog, interceptors=[backlog], options=_CLIENT_OPTIONS)
     handlers = {"Call": grpc.unary_unary_rpc_method_handler(handle)}
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("test", handlers),))
     port = server.add_insecure_port("127.0.0.1:0")
@@ -63,6 +64,24 @@ def serving(handle, backlog, options=()):
             yield channel.unary_unary("/test/Call")
     finally:
         server.stop(None).wait()
+
+
+@pytest.mark.full
+def test_calls_that_wait_more_than_30_seconds_for_the_listener_are_not_cancelled():
+    release = threading.Event()
+
+    class StalledBacklog(Backlog):
+        def intercept_service(self, *arguments):
+            release.wait(SECONDS)
+            return super().intercept_service(*arguments)
+
+    with serving(lambda *_: b"", StalledBacklog(1, 8)) as method:
+        calls = [method.future(b"", timeout=SECONDS) for _ in range(5)]
+        assert method.future(b"", timeout=32).code() is grpc.StatusCode.DEADLINE_EXCEEDED
+        # gRPC removes old calls when another one arrives.
+        assert method.future(b"", timeout=1).code() is grpc.StatusCode.DEADLINE_EXCEEDED
+        release.set()
+        assert Counter(map(reason, calls)) == {"OK": 5}
 
 
 def submit(backlog, function):

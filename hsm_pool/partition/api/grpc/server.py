@@ -110,6 +110,8 @@ _CLIENT_OPTIONS = (
     # Calls that Python has not seen yet. By default gRPC cancels some at random from 1,000 on.
     ("grpc.server.max_pending_requests", limits.CLIENT_CALLS_PENDING_MAX),
     ("grpc.server.max_pending_requests_hard_limit", limits.CLIENT_CALLS_PENDING_MAX),
+    # By default it also cancels them after 30 s, which a burst can take on a busy machine.
+    ("grpc.server_max_unrequested_time_in_server", limits.CLIENT_CALL_PENDING_SECONDS_MAX),
 )
 # If an option is repeated, the last value wins. EnclaveGuard enforces a smaller message size than this.
 _FABRIC_OPTIONS = (
