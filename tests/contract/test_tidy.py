@@ -58,6 +58,7 @@ def test_core_modules_have_no_import_cycle() -> None:
     graphlib.TopologicalSorter(imports).prepare()  # raises CycleError
 
 
+@pytest.mark.slow  # needs Git, which a fresh Debian 12 lacks
 def test_no_file_contains_a_private_key() -> None:
     """Test keys are generated at test time."""
     marker = "-----BEGIN " + "(RSA |EC |ENCRYPTED )?PRIVATE KEY"
