@@ -5,12 +5,14 @@ The functions for enums accept a name or an enum value, and raise InvalidField f
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 
 from hsm_pool.common.key_kinds import Curve, KeyOperation, KeyType
 from hsm_pool.errors import InvalidField
 from mhsm.crypto.v1 import crypto_pb2
 
+_PLAIN_NAME = re.compile(r"[0-9a-zA-Z-]+")
 _TYPES = {key_type.azure_name: key_type for key_type in KeyType}
 _CURVES = {curve.azure_name: curve for curve in Curve if curve is not Curve.NONE}
 _OPERATIONS = {operation.azure_name: operation for operation in KeyOperation}
@@ -18,7 +20,7 @@ _OPERATIONS = {operation.azure_name: operation for operation in KeyOperation}
 
 def resource_name(name: str) -> str:
     """Return keys/NAME for a Managed HSM key's plain name. Any other value is left for later validation."""
-    if isinstance(name, str) and name and "/" not in name:
+    if isinstance(name, str) and _PLAIN_NAME.fullmatch(name):
         return f"keys/{name}"
     return name
 
@@ -26,7 +28,7 @@ def resource_name(name: str) -> str:
 def with_resource_name(request: crypto_pb2.StreamOperationsRequest) -> crypto_pb2.StreamOperationsRequest:
     """Apply :func:`resource_name` to a batch of a stream, without modifying the caller's message."""
     operation = request.WhichOneof("operation")
-    if operation is None or "/" in getattr(request, operation).name:
+    if operation is None or not _PLAIN_NAME.fullmatch(getattr(request, operation).name):
         return request
     copy = crypto_pb2.StreamOperationsRequest()
     copy.CopyFrom(request)

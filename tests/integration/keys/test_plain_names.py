@@ -10,7 +10,7 @@ import pytest
 from hsm_pool.client import backups, calls
 from hsm_pool.client.aio import AsyncPool
 from hsm_pool.client.locations import open_location
-from hsm_pool.errors import InvalidField, MHSMError
+from hsm_pool.errors import InvalidField
 from mhsm.crypto.v1 import crypto_pb2
 from tests.upgrade.call_forms import sample
 
@@ -57,17 +57,7 @@ def test_a_stream_accepts_a_plain_name_and_leaves_the_request_unchanged(api_pool
     assert request.sign.name == "streamed"
 
 
-@pytest.mark.parametrize("name", ["my key", "my_key", "k\n"])
-def test_an_invalid_plain_name_gets_the_same_error_as_at_creation(api_pool, name):
-    with api_pool.client() as pool:
-        with pytest.raises(MHSMError) as creation:
-            pool.create_key(name, key_type="EC", curve="P-256")
-        with pytest.raises(creation.type) as reading:
-            pool.get_key(name)
-    assert str(reading.value) == str(creation.value)
-
-
-@pytest.mark.parametrize("name", ["", "/keys/k", "secrets/k"])
+@pytest.mark.parametrize("name", ["", "my key", "/keys/k", "secrets/k", "k\n"])
 def test_a_malformed_name_is_rejected(api_pool, name):
     with api_pool.client() as pool, pytest.raises(InvalidField, match="must have the form"):
         pool.get_key(name)
