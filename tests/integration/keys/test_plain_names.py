@@ -59,5 +59,5 @@ def test_a_stream_accepts_a_plain_name_and_leaves_the_request_unchanged(api_pool
 
 @pytest.mark.parametrize("name", ["", "my key", "/keys/k", "secrets/k", "k\n"])
 def test_a_malformed_name_is_rejected(api_pool, name):
-    with api_pool.client() as pool, pytest.raises(InvalidField, match="must have the form"):
+    with api_pool.client() as pool, pytest.raises(InvalidField, match=r"must have the form .* hyphens"):
         pool.get_key(name)

@@ -60,7 +60,11 @@ def select_key(call: Call, name: str, *, version_allowed: bool = True) -> Object
                 "the key version in 'name' must be 32 hexadecimal digits, got an empty string", field="name"
             )
         return call.select_object(parts[1], parts[3])
-    raise InvalidField("name must have the form keys/{key} or keys/{key}/versions/{version}", field="name")
+    raise InvalidField(
+        "name must have the form keys/{key} or keys/{key}/versions/{version}, "
+        "where {key} contains only 0-9, a-z, A-Z and hyphens",
+        field="name",
+    )
 
 
 def enter_vault(call: Call, vault: str) -> None:
