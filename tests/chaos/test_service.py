@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from hsm_pool.node.supervision.processes import is_running
+from hsm_pool.tools.program_runner import EVENT_START
 from hsm_pool.tools.sweep.events import DEFAULT_EVENTS
 from tests.support.azure_programs import documented_program
 from tests.support.running_pool import until
@@ -88,6 +89,8 @@ def test_a_bug_fails_at_its_event_and_not_before(machine, bug, event, outcome):
     failure = next(case for case in result["cases"] if case["outcome"] != "coped")
     assert failure["event"].startswith(event)
     assert failure["outcome"] == outcome
+    if bug == "no-deadline":  # it prints nothing while it hangs, so the report shows its earlier lines
+        assert EVENT_START in failure["output"]
 
 
 @pytest.mark.full
