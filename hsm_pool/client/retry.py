@@ -4,7 +4,7 @@ This module does no I/O, so that the synchronous and asynchronous clients can sh
 
 Every call is safe to retry. Reads and cryptographic operations change nothing, and all attempts of a mutation
 carry the same request_id, so it is applied only once. If a partition is unavailable, the call is therefore
-retried on the next partition until its deadline. Errors caused by the request or by the pool's state are
+retried on the next partition until its deadline. Errors caused by the request or by an object's state are
 raised at once.
 """
 
@@ -139,8 +139,12 @@ class Attempts:
     rejected, because the earlier attempt may still have taken effect.
     """
     _last_response: MHSMError | None = None
-    """The latest retriable error that a partition returned for a read. It explains the failure better than
-    the timeout of a last attempt, which the call's deadline may have cut short.
+    """The latest retriable error that a partition returned. It explains the failure better than the timeout
+    of a last attempt, which the call's deadline may have cut short.
+    """
+    _pool_wide: dict[int, MHSMError] = field(default_factory=dict)
+    """The latest error of each partition, if it is about the whole pool. Only a majority is believed: one
+    partition can be locked while the others serve.
     """
     _retry_seconds: float = 0.0
     """The longest retry delay that a partition requested in this round."""
@@ -163,15 +167,19 @@ class Attempts:
         self.count += 1
         if not error.definite and self.indefinite is None:
             self.indefinite = error
-        if not self.mutation and isinstance(error, AvailabilityError | InternalError):
+        if isinstance(error, AvailabilityError | InternalError):
             self._last_response = error
         self.tried.add(index)
         if isinstance(error, Overloaded):
             self.counts.overloaded += 1
             self._retry_seconds = max(self._retry_seconds, error.retry_seconds)
-        # An error about the whole pool is final only when every partition has returned it.
-        is_pool_wide = isinstance(error, NotActivated | PoolLocked | CallRefused)
-        if not retriable(error) and not (is_pool_wide and len(self.tried) < partitions):
+        if isinstance(error, NotActivated | PoolLocked | CallRefused):
+            self._pool_wide[index] = error
+            is_final = len(self.tried) >= partitions and self._majority_error(partitions) is not None
+        else:
+            self._pool_wide.pop(index, None)
+            is_final = not retriable(error)
+        if is_final:
             # An earlier attempt of a mutation may still take effect after this rejection.
             raise self.open_outcome or error
         pause = 0.0
@@ -189,6 +197,10 @@ class Attempts:
                 self.counts.overload_pauses += 1
                 self._retry_seconds = 0.0
         if now + pause >= self.deadline:
-            unanswered = isinstance(error, CallIndefinite | PoolUnreachable)
-            raise self.indefinite or (self._last_response if unanswered else None) or error
+            raise self.indefinite or self._majority_error(partitions) or self._last_response or error
         return pause
+
+    def _majority_error(self, partitions: int) -> MHSMError | None:
+        if len(self._pool_wide) <= partitions // 2:
+            return None
+        return next(iter(self._pool_wide.values()))

@@ -114,6 +114,34 @@ def test_pool_locked_is_raised_once_all_partitions_report_it() -> None:
         attempts.backoff(make(errors.PoolLocked), 2, 3, 0.0)
 
 
+@pytest.mark.parametrize("mutation", [False, True])
+@pytest.mark.parametrize("faulty", range(3))
+@pytest.mark.parametrize(
+    ("majority", "minority"),
+    [
+        (errors.PoolLocked, PoolUnreachable),
+        (errors.PoolLocked, errors.NotFresh),
+        (errors.NotActivated, PoolUnreachable),
+        (errors.NotFresh, PoolUnreachable),
+        (errors.Overloaded, errors.PoolLocked),
+    ],
+)
+def test_one_faulty_partition_does_not_decide_the_error(majority, minority, faulty, mutation) -> None:
+    attempts = Attempts(deadline=10.0, mutation=mutation)
+    now = 0.0
+    with pytest.raises(majority):
+        while True:
+            index = attempts.count % 3
+            now += attempts.backoff(make(minority if index == faulty else majority), index, 3, now)
+
+
+def test_partitions_that_have_healed_no_longer_count_as_locked() -> None:
+    attempts = Attempts(deadline=10.0, mutation=False)
+    for count, error in enumerate([errors.PoolLocked] * 2 + [errors.NotFresh] * 3):
+        attempts.backoff(make(error), count % 3, 3, 0.0)
+    assert attempts.backoff(make(errors.PoolLocked), 2, 3, 0.0) > 0
+
+
 def test_a_rejection_after_an_indefinite_mutation_attempt_stays_indefinite() -> None:
     """The first attempt may still take effect after the second one was rejected."""
     for mutation, expected in ((True, errors.CommitUnknown), (False, errors.KeyNotFound)):
