@@ -288,7 +288,8 @@ def _incarnations(snapshot: PoolSnapshot, partitions: tuple[int, ...]) -> dict[i
         status = snapshot.view(partition).status
         if status is None:
             remedy = (
-                f"start partition {partition}; if its disk is lost or it keeps crashing, replace it\n"
+                f"start or unpause partition {partition}; "
+                "if its disk is lost or it keeps crashing, replace it\n"
                 f"mhsm-fabric status\nmhsm-fabric replace {partition}"
             )
             fail(f"partition {partition} does not respond", remedy, EXIT_UNREACHABLE)

@@ -27,19 +27,20 @@ from fabric_controller.planner import (
 )
 from fabric_controller.work import Goal, Replacement, RollOut, Work
 
-_FIX: Final = ["fix the code, release it and patch to the new version", "mhsm firmware release"]
+_RELEASE: Final = ["a release to your own repository needs --keys DIRECTORY", "mhsm firmware release"]
+_FIX: Final = ["fix the code, release it and patch to the new version", *_RELEASE]
 _RECOVER: Final = ["if the patch does not help, recover the pool from a backup", "mhsm help recovery"]
 _RESTART: Final = ["restore or fix the installed code, and restart the pool", "mhsm down", "mhsm up"]
 _EXTEND: Final = ["on a slow machine, extend the time limits", "mhsm down", "mhsm up --start-timeout 600"]
 _REMEDIES: Final = {
     "NO_REPOSITORY": ["mhsm firmware release"],
-    "NOT_PUBLISHED": ["mhsm firmware list", "mhsm firmware release"],
+    "NOT_PUBLISHED": ["mhsm firmware list", *_RELEASE],
     "EXPIRED": [
         "if the root of your own repository has expired, first run mhsm firmware renew-root",
         "mhsm firmware renew",
         "mhsm-fabric resume",
     ],
-    "OLDER": ["mhsm firmware release"],
+    "OLDER": _RELEASE,
     "SELF_TEST": _FIX,
     "FAULTY": _FIX,
     "TIMED_OUT": [*_EXTEND, "mhsm-fabric resume"],
