@@ -82,3 +82,9 @@ def test_topics_are_grouped_as_in_the_navigation_of_the_manual() -> None:
     topics = listing("help")
     assert [(heading, set(rows)) for heading, rows in topics.items()] == list(sections_of(navigation))
     assert "Security domain" in topics["Operating a pool"]["azure"]
+
+
+@pytest.mark.parametrize("link", ["recovery.md", "../guides/operating/recovery.md#upload"])
+def test_the_target_of_a_link_is_accepted_as_a_topic(link) -> None:
+    result = CliRunner().invoke(mhsm, ["help", link])
+    assert result.output.strip() == (ROOT / "docs/guides/operating/recovery.md").read_text().strip()

@@ -19,6 +19,7 @@ _CHECKOUT = Path(__file__).resolve().parents[3]
 _SPELLINGS = {"csharp": ".NET", "golang": "Go", "nodejs": "Node"}
 _WORD = re.compile(r"(?:\B\.)?\w+")
 _PAGE_LINK = re.compile(r"\]\((?:[\w-]+/)+([\w-]+)\.md\)")
+_LINK_TARGET = re.compile(r"(?:[\w.-]+/)*(?P<topic>[\w-]+)\.md(?:#[\w-]+)?")
 _RELATED_MAX = 3
 _FORMER = {"operations": "pools"}
 """Topics from earlier versions, mapped to the pages that replaced them."""
@@ -52,6 +53,8 @@ def topics_by_section(index: Path) -> dict[str, list[str]]:
 def help_(topic: str | None) -> None:
     """Show the Markdown page on TOPIC, or list the topics."""
     found = pages()
+    if link := _LINK_TARGET.fullmatch(topic or ""):
+        topic = link["topic"]
     topic = _FORMER.get(topic or "", topic)
     if topic is None:
         width = max(map(len, found))
