@@ -86,7 +86,7 @@ MUTANTS: tuple[Mutant, ...] = (
         (
             "tests/integration/store/test_full_store.py::test_a_restart_heals_a_pool_whose_store_hit_its_quota",
         ),
-        fails_with="not within .*: the end of the quota alarm",
+        fails_with="NotStarted: .*no partition has a lease",
     ),
     Mutant(
         "a partition's lease never expires",
