@@ -11,9 +11,9 @@ ENV PATH=/opt/mhsm/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/
 COPY requirements/run.txt requirements/image.txt /src/requirements/
 RUN pip install --no-cache-dir --only-binary :all: --require-hashes -r /src/requirements/run.txt -r /src/requirements/image.txt
 COPY . /src
-# The controller has symbolic links to these two modules, which Git on Windows checks out as text files.
+# The controller has symbolic links to these modules, which Git on Windows checks out as text files.
 RUN cd /src/hsm_pool/partition/sandbox \
-    && cp --remove-destination landlock.py system_calls.py /src/fabric_controller/ \
+    && cp --remove-destination landlock.py system_calls.py ../firmware/canary.py /src/fabric_controller/ \
     && pip install --no-cache-dir --no-deps --no-build-isolation /src \
     && rm -rf /src
 # A directory below the optional volume, where the volumes of earlier releases have their pool.

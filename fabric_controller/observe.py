@@ -107,6 +107,15 @@ class PoolSnapshot:
 
     partitions: tuple[PartitionView, ...]
 
+    @property
+    def firmware_versions(self) -> dict[int, int]:
+        """The version of each partition that responds, by index."""
+        return {
+            view.index: view.status.firmware_version
+            for view in self.partitions
+            if view.status and view.responding
+        }
+
     def view(self, index: int) -> PartitionView:
         return next(view for view in self.partitions if view.index == index)
 

@@ -20,6 +20,7 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
+from fabric_controller import canary
 from fabric_controller.observe import PartitionView, PoolSnapshot, State
 from fabric_controller.settings import timeout_factor
 from fabric_controller.work import OK, REFUSED, Goal, Issuer, Replacement, RollOut, Verb, Work
@@ -179,15 +180,13 @@ def canary_rollback(snapshot: PoolSnapshot) -> RollOut | None:
 
     This only selects what to request. The partition decides whether to allow it.
     """
-    statuses = {view.index: view.status for view in snapshot.partitions if view.status and view.responding}
-    if len(statuses) < len(snapshot.partitions):
+    versions = snapshot.firmware_versions
+    index = canary.find(versions)
+    if index is None:
         return None
-    index = max(statuses, key=lambda each: statuses[each].firmware_version)
-    canary = statuses.pop(index)
-    others = {status.firmware_version for status in statuses.values()}
-    if len(others) != 1 or canary.firmware_version in others:
-        return None
-    return RollOut((index,), {index: canary.incarnation}, others.pop(), rollback=True)
+    status = snapshot.view(index).status
+    assert status is not None
+    return RollOut((index,), {index: status.incarnation}, min(versions.values()), rollback=True)
 
 
 def _check_faults(goal: RollOut, snapshot: PoolSnapshot) -> Halt | None:
@@ -210,8 +209,7 @@ def _next_while_quarantined(
         # Repeat even a successful activation: one from before the quarantine did not restart the partition.
         verb = Verb.ACTIVATE if _has_succeeded(Verb.STAGE, view.index, work) else Verb.STAGE
         return _check_faults(goal, snapshot) or _attempt(verb, view, work, now_ms, goal.version)
-    canary = canary_rollback(snapshot)
-    is_canary = canary is not None and view.index in canary.partitions
+    is_canary = canary.find(snapshot.firmware_versions) == view.index
     if not is_canary and not (view.status and view.status.firmware_failure):
         return _wait_for_obstacle(snapshot, view, work, now_ms)
     if was_restarted(view, goal) and _has_succeeded(Verb.ACTIVATE, view.index, work):

@@ -5,9 +5,10 @@ This module does no I/O.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from fabric_controller import canary
 from fabric_controller.forecast import format_command
 from fabric_controller.observe import PartitionView, PoolSnapshot, State
 from fabric_controller.planner import (
@@ -27,23 +28,19 @@ from fabric_controller.planner import (
 )
 from fabric_controller.work import Goal, Replacement, RollOut, Work
 
-_RELEASE: Final = ["a release to your own repository needs --keys DIRECTORY", "mhsm firmware release"]
-_FIX: Final = ["fix the code, release it and patch to the new version", *_RELEASE]
 _RECOVER: Final = ["if the patch does not help, recover the pool from a backup", "mhsm help recovery"]
-_RESTART: Final = ["restore or fix the installed code, and restart the pool", "mhsm down", "mhsm up"]
-_EXTEND: Final = ["on a slow machine, extend the time limits", "mhsm down", "mhsm up --start-timeout 600"]
-_REMEDIES: Final = {
+_REMEDIES: Final[dict[str, Sequence[str]]] = {
     "NO_REPOSITORY": ["mhsm firmware release"],
-    "NOT_PUBLISHED": ["mhsm firmware list", *_RELEASE],
+    "NOT_PUBLISHED": ["mhsm firmware list", *canary.RELEASE_STEPS],
     "EXPIRED": [
         "if the root of your own repository has expired, first run mhsm firmware renew-root",
         "mhsm firmware renew",
         "mhsm-fabric resume",
     ],
-    "OLDER": _RELEASE,
-    "SELF_TEST": _FIX,
-    "FAULTY": _FIX,
-    "TIMED_OUT": [*_EXTEND, "mhsm-fabric resume"],
+    "OLDER": canary.RELEASE_STEPS,
+    "SELF_TEST": canary.PATCH.steps,
+    "FAULTY": canary.PATCH.steps,
+    "TIMED_OUT": [*canary.EXTEND_LIMITS.steps, "mhsm-fabric resume"],
 }
 """The next steps after the firmware failures that resuming the patch cannot overcome by itself."""
 
@@ -158,9 +155,8 @@ def _current(snapshot: PoolSnapshot, work: Work) -> int | None:
 def mixed_firmware(snapshot: PoolSnapshot) -> str:
     """List each partition's firmware version, or return "" if all reachable partitions run the same one."""
     by_version: dict[int, list[str]] = {}
-    for view in snapshot.partitions:
-        if view.responding and view.status:
-            by_version.setdefault(view.status.firmware_version, []).append(str(view.index))
+    for index, version in snapshot.firmware_versions.items():
+        by_version.setdefault(version, []).append(str(index))
     if len(by_version) < 2:
         return ""
     groups = (f"{', '.join(by_version[version])}: {firmware_name(version)}" for version in sorted(by_version))
@@ -187,28 +183,24 @@ def resume_blocker(view: PartitionView, work: Work) -> str:
 
 def _fault_hints(snapshot: PoolSnapshot, view: PartitionView) -> list[str]:
     """Return the remedies for a partition whose firmware is, or may be, faulty; otherwise an empty list."""
-    canary = canary_rollback(snapshot)
-    rollback = []
-    if canary and view.index in canary.partitions and not capacity_blocker(snapshot, view.index):
-        rollback = ["return it to the firmware of the others", "mhsm-fabric rollback"]
+    serving = [each.index for each in snapshot.partitions if each.serving]
+    allows_rollback = canary.can_roll_back(view.index, snapshot.firmware_versions, serving)
     fault = firmware_fault(view)
     if not fault or view.status is None:
-        if rollback and view.state_name == State.QUARANTINED:
+        if allows_rollback and view.state_name == State.QUARANTINED:
             return [
                 f"only the patched partition {view.index} is quarantined: suspect its firmware",
-                *rollback,
+                *canary.ROLLBACK.steps,
                 f"if the rollback fails, use mhsm-fabric replace {view.index}",
             ]
         return []
-    if has_unreadable_record(view):
-        return [fault, *(rollback or [*_FIX, *_RECOVER])]
-    if view.status.firmware_failure == "TIMED_OUT":
-        return [fault, *_EXTEND]
-    if not view.status.firmware_version:
-        return [fault, *_RESTART]
-    if view.status.firmware_failure == "SELF_TEST":  # its node would have fallen back if that were possible
-        return [fault, *_FIX]
-    return [fault, *(rollback or _FIX)]
+    is_installed = not view.status.firmware_version
+    remedy = canary.remedy(
+        view.status.firmware_failure, is_installed=is_installed, allows_rollback=allows_rollback
+    )
+    if has_unreadable_record(view) and remedy is canary.PATCH:
+        return [fault, *remedy.steps, *_RECOVER]
+    return [fault, *remedy.steps]
 
 
 def _all_fault_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
@@ -253,7 +245,7 @@ def halt_hints(snapshot: PoolSnapshot, work: Work) -> list[str]:
     if isinstance(goal, RollOut) and goal.rollback and not goal.version:
         view = snapshot.view(goal.partitions[0])
         if has_rolled_back(view, goal, work):
-            return [*_RESTART, "mhsm-fabric resume"]
+            return [*canary.RESTART.steps, "mhsm-fabric resume"]
     if faults := _all_fault_hints(snapshot, work):
         return faults
     if current is None:

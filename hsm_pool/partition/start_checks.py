@@ -71,7 +71,7 @@ def _fetch_again(firmware: FirmwareSettings, slots: Slots, version: int) -> None
 
 
 def _test(settings: PartitionSettings, slots: Slots, verdicts: Verdicts) -> Failure | None:
-    failures = _run_self_test(settings)
+    failures, has_timed_out = _run_self_test(settings)
     if not failures:
         _log.info("self-test passed", version=running().version)
         verdicts.record(running().measurement, None)
@@ -79,7 +79,9 @@ def _test(settings: PartitionSettings, slots: Slots, verdicts: Verdicts) -> Fail
     _log.critical("self-test failed", version=running().version, reason=failures[0])
     report = "\n".join(failures) + "\n"
     slots.save_self_test_report(report)
-    fault = Failure.of_report(report)
+    fault = Failure.SELF_TEST
+    if has_timed_out and len(failures) == 1:  # any other failure is a wrong result
+        fault = Failure.TIMED_OUT
     # The cause may be a library. An image can then be released again with a new measurement, but the
     # installed package cannot, so it is tested at each start.
     if fault is Failure.SELF_TEST and running().version != INSTALLED:
@@ -87,7 +89,8 @@ def _test(settings: PartitionSettings, slots: Slots, verdicts: Verdicts) -> Fail
     return fault
 
 
-def _run_self_test(settings: PartitionSettings) -> list[str]:
+def _run_self_test(settings: PartitionSettings) -> tuple[list[str], bool]:
+    """Return one line for each failure, and whether a timeout ended the test."""
     from hsm_pool.partition.self_test import (
         checks,
         key_algorithms,
@@ -95,7 +98,11 @@ def _run_self_test(settings: PartitionSettings) -> list[str]:
         storage,
     )  # rarely needed
 
+    has_timed_out = False
+
     def time_out(*_: object) -> None:
+        nonlocal has_timed_out
+        has_timed_out = True
         raise checks.TimedOut
 
     tests = key_algorithms.tests() | payment_algorithms.tests() | storage.tests(Path(settings.data_directory))
@@ -103,4 +110,4 @@ def _run_self_test(settings: PartitionSettings) -> list[str]:
     signal.alarm(math.ceil(_SELF_TEST_SECONDS * process_environment.timeout_factor()))
     failures = checks.run(tests)
     signal.alarm(0)
-    return failures
+    return failures, has_timed_out

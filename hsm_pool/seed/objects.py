@@ -122,11 +122,12 @@ def _create_chosen_version(pool: Pool, entry: Entry, call: Call[Any], *, exists:
     try:
         pool.call(call)
     except InvalidField as error:
-        # The name is valid, so an error about its form means that the partition does not expect a version.
-        if "name must" not in error.message:
+        # The name is valid, so an error in its field is about the version.
+        if error.metadata.get("field") not in {"name", "key_id"}:
             raise
         raise InvalidSeed(
-            f"{entry.where}: a partition runs firmware that does not support 'version': upgrade it first"
+            f"{entry.where}: {error.message}; if a partition's firmware does not support 'version', "
+            "upgrade it first"
         ) from None
 
 

@@ -185,7 +185,7 @@ class Partition:
 
         replica.turns._wait = counted
 
-    def _tampered(self, reason: str) -> None:
+    def _tampered(self, reason: str, _cause: str = "") -> None:
         self.pool.fail(
             f"partition {self.index} is quarantined although the store was not tampered with: {reason}"
         )

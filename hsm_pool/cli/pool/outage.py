@@ -7,13 +7,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from hsm_pool.cli.pool.start_failures import RECOVER
-from hsm_pool.partition.firmware.failures import PATCH_REMEDY, is_unreadable_record
+from hsm_pool.common.fault_cause import FaultCause
+from hsm_pool.partition.firmware import canary
 
 REASON: Final = "NO_PARTITION_CAN_SERVE"
 """The ``error.reason`` of ``mhsm up --json``."""
 LAST_RESORT: Final = f"if the pool does not return to service, {RECOVER}"
-_PATCH: Final = f"the firmware may be unable to read valid data: {PATCH_REMEDY}"
-_ROLLBACK: Final = "return the patched partition to the firmware of the others\nmhsm fabric rollback"
 _EXPECTED_STATES: Final = frozenset({"PROVISIONED", "LOCKED", "STOPPED"})
 """The pool waits for its officers, or is a region that was stopped on purpose."""
 
@@ -50,24 +49,21 @@ def find(rows: list[dict[str, Any]], directory: Path) -> Outage | None:
 
 def has_firmware_fault(row: dict[str, Any]) -> bool:
     """Return whether a partition reports a fault of its code. The reason then includes the remedy."""
-    return bool(row["reason"].startswith("firmware: "))
+    return bool(row["cause"] == FaultCause.FAULTY_FIRMWARE)
 
 
 def has_bad_data(row: dict[str, Any]) -> bool:
     """Return whether a partition is quarantined for a reason that other firmware cannot remove."""
     if row["state"] != "QUARANTINED":
         return False
-    return not has_firmware_fault(row) and not is_unreadable_record(row["reason"])
+    return row["cause"] not in {FaultCause.FAULTY_FIRMWARE, FaultCause.UNREADABLE_RECORD}
 
 
 def unreadable_record_steps(rows: list[dict[str, Any]], directory: Path) -> list[str]:
     """Return the remedy for the partitions that an unreadable record has stopped, if there are any."""
-    stopped = [row["index"] for row in rows if is_unreadable_record(row["reason"])]
-    if not stopped:
+    if not any(row["cause"] == FaultCause.UNREADABLE_RECORD for row in rows):
         return []
-    if stopped == [_canary(rows, _active_versions(directory))]:
-        return [_ROLLBACK]
-    return [_PATCH]
+    return [_decoder_remedy(rows, _active_versions(directory))]
 
 
 def unreadable_version_steps(rows: list[dict[str, Any]], directory: Path) -> list[str]:
@@ -81,21 +77,14 @@ def unreadable_version_steps(rows: list[dict[str, Any]], directory: Path) -> lis
     serving_versions = {versions[row["index"]] for row in serving if row["index"] in versions}
     if len(counts) < 2 or len(serving_versions) < 2:
         return steps
-    if _canary(rows, versions) is None:
-        return [_PATCH, *steps]
-    return [_ROLLBACK, *steps]
+    return [_decoder_remedy(rows, versions), *steps]
 
 
-def _canary(rows: list[dict[str, Any]], versions: dict[int, int]) -> int | None:
-    """Return the partition that can be rolled back, because both others serve the same older version."""
-    if len(versions) < len(rows):
-        return None
-    *others, newest = sorted(rows, key=lambda row: versions[row["index"]])
-    index: int = newest["index"]
-    older = {versions[row["index"]] for row in others}
-    if len(older) == 1 and versions[index] not in older and all(row["state"] == "SERVING" for row in others):
-        return index
-    return None
+def _decoder_remedy(rows: list[dict[str, Any]], versions: dict[int, int]) -> str:
+    serving = [row["index"] for row in rows if row["state"] == "SERVING"]
+    allows_rollback = any(canary.can_roll_back(index, versions, serving) for index in versions)
+    remedy = canary.remedy("UNREADABLE", allows_rollback=allows_rollback)
+    return f"the firmware may be unable to read valid data: {remedy.clause}"
 
 
 def _active_versions(directory: Path) -> dict[int, int]:

@@ -29,6 +29,7 @@ from hsm_pool.cli.common.runner import failure_of
 from hsm_pool.cli.common.suggestions import print_next_steps, with_pool_options
 from hsm_pool.cli.common.terminal import echo, escape
 from hsm_pool.cli.pool import damaged_files, outage, start_failures, strict_options
+from hsm_pool.cli.pool.status_cause import cause_of
 from hsm_pool.cli.security_domain import ceremony_progress
 from hsm_pool.cli.security_domain.ceremony_progress import purpose
 from hsm_pool.cli.testing import region_commands
@@ -462,7 +463,7 @@ def read_status_rows(pool: Pool, connection: Connection) -> list[dict[str, Any]]
             row.update(
                 state=enclave_pb2.PartitionState.Name(response.state).removeprefix("PARTITION_STATE_"),
                 reason=response.state_reason,
-                cause=_cause(response),
+                cause=cause_of(response),
                 fresh=response.fresh,
                 **_reported_fields(response),
             )
@@ -497,12 +498,6 @@ def _reported_fields(response: pool_pb2.GetPartitionStatusResponse) -> dict[str,
         "hardening": _measures(response.hardening),
         "ceremony_child_hardening": _measures(response.ceremony_child_hardening),
     }
-
-
-def _cause(response: pool_pb2.GetPartitionStatusResponse) -> str:
-    """Return the cause of a partition's state, such as "DISK_IS_EMPTY", or "" if it reports none."""
-    name = pool_pb2.StateCause.Name(response.state_cause) if response.state_cause else ""
-    return name.removeprefix("STATE_CAUSE_")
 
 
 def _lines(row: dict[str, Any]) -> Iterator[str]:

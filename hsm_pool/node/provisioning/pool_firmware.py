@@ -15,8 +15,8 @@ from hsm_pool.client import node_settings
 from hsm_pool.client.data_directory import ADMISSION_POLICY, DirectoryRefused
 from hsm_pool.common.atomic_write import write_atomically
 from hsm_pool.errors import FirmwareRefused
-from hsm_pool.partition.firmware import locations
-from hsm_pool.partition.firmware.failures import RESTART_REMEDY, Failure
+from hsm_pool.partition.firmware import canary, locations
+from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.measurement import PACKAGES, measure
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import Slots
@@ -135,7 +135,7 @@ def problems(directory: Path) -> list[str]:
             if Slots(node / locations.DIRECTORY).failure() is Failure.CHANGED:
                 found.append(
                     f"partition {node.name} cannot return to the installed code, which has changed since "
-                    f"the pool started; to return, {RESTART_REMEDY}"
+                    f"the pool started; to return, {canary.RESTART.clause}"
                 )
     return found
 

@@ -225,8 +225,8 @@ class Slots:
             return recorded
         if self.active().failed == INSTALLED:
             return Failure.UNSPECIFIED
-        if report := _read_text(self._self_test_report):
-            return Failure.of_report(report)
+        if _read_text(self._self_test_report):  # release 1.3 records only the report
+            return Failure.SELF_TEST
         return Failure.CRASHED
 
     def discount_start(self) -> None:

@@ -17,7 +17,7 @@ import structlog
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import FirmwareUnavailable
 from hsm_pool.partition.deadline import boot_time
-from hsm_pool.partition.firmware import failures, locations
+from hsm_pool.partition.firmware import canary, failures, locations
 from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.firmware.slots import INSTALLED
@@ -85,5 +85,4 @@ class FirmwareFaults:
     def _is_canary(self) -> bool:
         if running().version == INSTALLED:
             return False
-        versions = peer_client.firmware_versions(self._settings)
-        return len(versions) == 1 and min(versions) < running().version
+        return canary.is_canary(running().version, peer_client.firmware_versions(self._settings))

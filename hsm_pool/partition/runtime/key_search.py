@@ -119,7 +119,7 @@ class KeySearch:
         try:
             self._read_header()
         except Tampered as error:
-            self._lifecycle.quarantine(str(error))
+            self._lifecycle.quarantine(str(error), error.cause)
         status = self._lifecycle.status
         if status.needs_keys and status.header is not None:
             self._find_keys(status.header.sealed_epoch.epoch)

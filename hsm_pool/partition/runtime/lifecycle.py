@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 
 import structlog
 
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.errors import CeremonyState, CommitUnknown
 from hsm_pool.partition.runtime import pool_header
 from hsm_pool.partition.runtime.platform_seal import PlatformSeal
@@ -132,13 +133,13 @@ class Lifecycle:
             self._changed.notify_all()
             return self._changed.wait_for(lambda: request.handled, _WAIT_SECONDS)
 
-    def quarantine(self, reason: str) -> None:
+    def quarantine(self, reason: str, cause: FaultCause = FaultCause.TAMPERED) -> None:
         """Make the partition stop serving for the rest of the process's life, for example after tampering.
 
         This returns at once, without waiting for the lifecycle thread to update the status.
         """
         with self._changed:
-            self._quarantine = self._quarantine or Quarantined(reason)
+            self._quarantine = self._quarantine or Quarantined(reason, cause)
             self._changed.notify_all()
         if runtime := self._status.runtime:
             runtime.replica.lease.stop()

@@ -16,6 +16,7 @@ from hsm_pool.common import region, spare_files
 from hsm_pool.common.azure_policy import pool_policy
 from hsm_pool.common.azure_policy.model import Violation
 from hsm_pool.common.cloud_identity import PURGE_PROTECTION_FILE
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import PartitionSettings
 from hsm_pool.errors import FirmwareRefused, MHSMError, RegionState
@@ -163,15 +164,15 @@ class Partition:
             raise RegionState("the Managed HSM has only one region")
         return found
 
-    def quarantine(self, reason: str) -> None:
-        self.lifecycle.quarantine(reason)
+    def quarantine(self, reason: str, cause: FaultCause = FaultCause.TAMPERED) -> None:
+        self.lifecycle.quarantine(reason, cause)
 
     def on_faulty_write(self, reason: str) -> None:
         """Handle a write that did not read back as written. Several threads may report the same write."""
         self.faults.note_faulty_write(reason)
 
     def _withdraw(self, reason: str) -> None:
-        self.quarantine(reason)
+        self.quarantine(reason, FaultCause.FAULTY_FIRMWARE)
         self.firmware.note_waiting()  # for an operator
 
     def _fetch_from_peers(self, epoch: int) -> PoolKeys | None:
@@ -249,7 +250,7 @@ class Partition:
         try:
             self.firmware.take_floor(pool)
         except FirmwareRefused as error:
-            self.quarantine(error.message)
+            self.quarantine(error.message, FaultCause.FIRMWARE_BELOW_FLOOR)
 
     def _report_firmware(self, pool: PoolRecord, *, serves: bool) -> ReportSecurityVersion | None:
         """Return a command that records the firmware's security version in the pool, or None if not needed.
@@ -265,5 +266,5 @@ class Partition:
         try:
             return self.firmware.report(pool)
         except FirmwareRefused as error:
-            self.quarantine(error.message)
+            self.quarantine(error.message, FaultCause.FIRMWARE_BELOW_FLOOR)
             return None

@@ -14,6 +14,7 @@ from typing import Protocol
 
 from hsm_pool import limits
 from hsm_pool.common.azure_policy.model import Violation
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.common.settings import StoreSettings
 from hsm_pool.partition.audit.record import Operation
@@ -63,7 +64,7 @@ class Serving:
         azure_policy_file: Path,
         has_other_region: Callable[[], bool],
         on_violation: Callable[[Operation, Violation], None],
-        on_tampered: Callable[[str], None],
+        on_tampered: Callable[[str, FaultCause], None],
         on_faulty_write: Callable[[str], None],
         on_header: Callable[[bytes], None],
         on_loaded: Callable[[PoolRecord], None],

@@ -19,6 +19,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from enum import Enum
 
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.errors import (
     Cause,
     MHSMError,
@@ -54,6 +55,7 @@ class Status:
     """The lifecycle phase. Unlike :attr:`state`, it stays SERVING during a drain or unconfirmed download."""
     detail: str = ""
     locked_cause: Cause | None = None
+    quarantine_cause: FaultCause | None = None
     header: PoolHeader | None = None
     """The pool header. It is verified once the replica has loaded it, and unverified before that."""
     runtime: Serving | None = None
@@ -209,6 +211,7 @@ class Quarantined:
     """Event: the partition must stop serving until its process exits, for example after tampering."""
 
     reason: str
+    cause: FaultCause = FaultCause.TAMPERED
 
 
 Event = (
@@ -220,8 +223,8 @@ def transition(status: Status, event: Event) -> Status:
     match event:
         case _ if status.phase is PartitionState.QUARANTINED:
             pass
-        case Quarantined(reason):
-            status = replace(status, phase=PartitionState.QUARANTINED, detail=reason)
+        case Quarantined(reason, fault):
+            status = replace(status, phase=PartitionState.QUARANTINED, detail=reason, quarantine_cause=fault)
         case EpochMissed(epoch):
             detail = (
                 f"no peer has sent key version (epoch) {epoch}, which the store uses: this partition "

@@ -17,6 +17,7 @@ import structlog
 from google.protobuf.message import DecodeError
 
 from hsm_pool import limits
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.errors import AuditUnavailable
 from hsm_pool.partition.deadline import boot_time
 from hsm_pool.partition.store import chain, loading
@@ -54,7 +55,7 @@ class Follower:
         replica: Replica,
         state: StateDirectory,
         confirmations: Confirmations,
-        on_tampered: Callable[[str], None],
+        on_tampered: Callable[[str, FaultCause], None],
         fetch_epoch: Callable[[int], bool] = lambda _: False,
     ) -> None:
         self._fetch_epoch = fetch_epoch
@@ -101,7 +102,7 @@ class Follower:
                 self._signal_stop()
                 self._replica.lease.stop()
                 _log.error("store tampered with", reason=str(error))
-                self._on_tampered(str(error))
+                self._on_tampered(str(error), error.cause)
 
         return run
 

@@ -14,6 +14,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.partition.core.model import Record, RecordName, RequestRecord, name_of
 from hsm_pool.partition.core.persistent import OrderedMap, ShardedMap
 from hsm_pool.partition.store import codec
@@ -22,6 +23,10 @@ from hsm_pool.partition.store.sealing import PoolKeys, Tampered, open_record, re
 _KINDS: Final[dict[int, str]] = {codec.REQUEST: "request", codec.KEY_VERSION: "version"}
 """The record types that are decrypted lazily. They are looked up by name and never listed."""
 _KIND_NAMES: Final = frozenset(_KINDS.values())
+
+
+class _UnreadableRecord(Tampered):
+    cause = FaultCause.UNREADABLE_RECORD
 
 
 def open_covered(
@@ -48,7 +53,7 @@ def open_covered(
 
 def unreadable_record(sequence: int) -> Tampered:
     """Return the error that stops a partition, because the record may be one that restricts access."""
-    return Tampered(
+    return _UnreadableRecord(
         f"a record of transaction {sequence} cannot be read although it matches the hash chain, so the "
         "firmware that wrote it or this partition's firmware is faulty"
     )

@@ -9,6 +9,7 @@ from operator import itemgetter
 from typing import Final
 
 from hsm_pool import limits
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.partition.core.model import Record, RecordName
 from hsm_pool.partition.core.state import State
 from hsm_pool.partition.store import chain
@@ -208,10 +209,16 @@ def _verify_chain(
     return recent
 
 
+class _Diverged(Tampered):
+    """The store was rolled back and has grown since. Unlike RolledBack, a stale read cannot cause this."""
+
+    cause = FaultCause.STORE_ROLLED_BACK
+
+
 def _known_head(keys: PoolKeys, values: Mapping[str, bytes], sequence: int, digest: bytes) -> Head:
     value = values.get(chain.log_key(sequence), b"")
     if chain.value_digest(value) != digest:
-        raise Tampered(
+        raise _Diverged(
             "the store does not contain the head of the hash chain as this partition last saw it "
             f"(transaction {sequence}): that log entry is missing or different"
         )

@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
 from cryptography.hazmat.primitives.hmac import HMAC
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import WriteNotVerified
 from hsm_pool.partition.core.model import ObjectVersion, Payload, RecordName, SealedMaterial
@@ -41,6 +42,8 @@ _BUCKETS = (256, 512, 1024, 2048, 4096)
 class Tampered(Exception):
     """The store contains data that this pool did not write (guarantee G6, tamper detection)."""
 
+    cause = FaultCause.TAMPERED
+
 
 class MissingEpoch(Exception):
     """The pool has activated a key-encryption key that this partition lacks and must get from a peer."""
@@ -52,6 +55,8 @@ class RolledBack(Tampered):
     Either the store was rolled back, or etcd returned stale data for this read. One read is not enough to
     distinguish the two cases.
     """
+
+    cause = FaultCause.STORE_ROLLED_BACK
 
 
 class PoolKeys:

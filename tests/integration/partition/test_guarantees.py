@@ -13,6 +13,7 @@ from contextlib import suppress
 import pytest
 from shamir_mnemonic.wordlist import WORDLIST
 
+from hsm_pool.cli.pool.status_cause import cause_of
 from hsm_pool.client import calls
 from hsm_pool.common.secret import SecretBytes
 from hsm_pool.errors import AvailabilityError, KeyNotUsable, MHSMError, ShareRefused
@@ -253,6 +254,8 @@ def test_a_store_rolled_back_while_the_pool_is_down_is_detected(
     """G6: an earlier head, log and records match each other, but not the partitions' own disks."""
     pool, snapshot = _sleeping_pool_with_history(make_pool, officers)
     _tamper_while_partitions_sleep(pool, lambda store: store.restore(snapshot))
+    pool.await_states(["QUARANTINED"] * 3)
+    assert cause_of(pool.status(0)) == "STORE_ROLLED_BACK"
     _await_quarantine(pool, "rolled back")
 
 

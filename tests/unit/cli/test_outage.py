@@ -11,8 +11,9 @@ from click.testing import CliRunner
 
 from hsm_pool.cli.pool import outage, status_command
 from hsm_pool.cli.pool.start_readiness import Readiness
+from hsm_pool.cli.pool.status_cause import cause_of
 from hsm_pool.client.pool import Pool
-from hsm_pool.partition.store.lazy_records import unreadable_record
+from hsm_pool.common.fault_cause import FaultCause
 from mhsm.pool.v1 import pool_pb2
 
 pytestmark = pytest.mark.exhaustive
@@ -28,7 +29,7 @@ LOADING = reporting("SERVING")
 LOCKED = reporting("LOCKED")
 QUARANTINED = reporting("QUARANTINED", state_reason="a record does not decrypt")
 FAULTY = reporting("QUARANTINED", state_reason="firmware: a write failed; run the remedy")
-STOPPED = reporting("QUARANTINED", state_reason=str(unreadable_record(5)))
+STOPPED = reporting("QUARANTINED", fault_cause="FAULT_CAUSE_UNREADABLE_RECORD")
 
 
 @pytest.fixture
@@ -121,3 +122,29 @@ def test_an_unreadable_data_directory_names_its_owner(tmp_path, monkeypatch):
     result = CliRunner().invoke(status_command.status, ["--data-dir", str(tmp_path)])
     assert result.exit_code == 2
     assert f"belongs to user {tmp_path.stat().st_uid}" in result.output
+
+
+@pytest.mark.parametrize("cause", FaultCause)
+def test_a_typed_cause_overrides_the_text(cause):
+    response = reporting("QUARANTINED", fault_cause=f"FAULT_CAUSE_{cause}", state_reason=FAULTY.state_reason)
+    assert cause_of(response) == cause
+
+
+@pytest.mark.parametrize("field", ["fault_cause", "state_cause"])
+def test_a_cause_of_newer_firmware_is_ignored(field):
+    assert cause_of(reporting("QUARANTINED", **{field: 99})) == ""
+
+
+@pytest.mark.parametrize(
+    ("reason", "cause"),
+    [
+        ("firmware: version 1 could not read back a write", "FAULTY_FIRMWARE"),
+        ("a record of transaction 5 cannot be read although it matches the hash chain", "UNREADABLE_RECORD"),
+        ("the store was rolled back: it ends at transaction 3", "STORE_ROLLED_BACK"),
+        ("the store does not contain the head of the hash chain", "STORE_ROLLED_BACK"),
+        ("this partition runs firmware below the pool's security version", "FIRMWARE_BELOW_FLOOR"),
+        ("unknown key: firmware: version 1", "TAMPERED"),
+    ],
+)
+def test_the_reasons_of_released_firmware_are_translated(reason, cause):
+    assert cause_of(reporting("QUARANTINED", state_reason=reason)) == cause

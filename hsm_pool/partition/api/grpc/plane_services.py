@@ -64,6 +64,7 @@ class PoolService:
                 pool_pb2.HardeningMeasure.ValueType, status.ceremony_child_hardening
             ),
         )
+        response.fault_cause = pool_pb2.FaultCause.Value(f"FAULT_CAUSE_{status.fault_cause or 'UNSPECIFIED'}")
         if status.cause:
             response.state_cause = pool_pb2.StateCause.Value(f"STATE_CAUSE_{status.cause.name}")
         if status.serving:

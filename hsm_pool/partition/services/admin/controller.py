@@ -17,6 +17,7 @@ from dataclasses import dataclass
 import structlog
 
 from hsm_pool import limits
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.errors import FirmwareRefused, InvalidField, Overloaded, PartitionReplaced, PartitionStarting
 from hsm_pool.partition.core.commands import (
     ActivateFirmware,
@@ -27,7 +28,7 @@ from hsm_pool.partition.core.commands import (
     ResumePartition,
 )
 from hsm_pool.partition.deadline import Deadline
-from hsm_pool.partition.firmware.failures import Failure, is_unreadable_record
+from hsm_pool.partition.firmware.failures import Failure
 from hsm_pool.partition.firmware.running import running
 from hsm_pool.partition.runtime.admissions import admit
 from hsm_pool.partition.runtime.command_counter import CommandCounter
@@ -96,7 +97,7 @@ class Commands:
         failure = partition.firmware.failure
         status = partition.status
         if time.monotonic() >= self._rejected_until:
-            if is_unreadable_record(status.detail):
+            if status.quarantine_cause is FaultCause.UNREADABLE_RECORD:
                 failure = Failure.UNREADABLE
             elif partition.faults.fault:
                 failure = partition.faults.fault
@@ -212,7 +213,7 @@ class Commands:
         status = self._partition.status
         if status.state is not PartitionState.QUARANTINED:
             return False
-        if is_unreadable_record(status.detail) and version > running().version:
+        if status.quarantine_cause is FaultCause.UNREADABLE_RECORD and version > running().version:
             return True  # do not ask the peers, which the same record may have stopped
         return self._partition.faults.is_suspect()
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from hsm_pool import limits
 from hsm_pool.common import starting
+from hsm_pool.common.fault_cause import FaultCause
 from hsm_pool.errors import Cause, InvalidField
 from hsm_pool.partition.attestation.evidence import client_report_data
 from hsm_pool.partition.ceremony.ceremonies import Ceremonies
@@ -49,6 +50,7 @@ class PartitionStatus:
     state: PartitionState
     reason: str
     """A human-readable explanation of the state."""
+    fault_cause: FaultCause | None
     cause: Cause | None
     """The machine-readable cause, where it determines what an operator should do."""
     incarnation: int
@@ -141,12 +143,16 @@ class PoolStatus:
         store = partition.store.nearest_status()
         status = partition.status
         cause = Cause.STORE_CORRUPT if store and store.corrupt else status.cause
+        fault_cause = status.quarantine_cause
+        if fault_cause is None and partition.faults.fault:
+            fault_cause = FaultCause.FAULTY_FIRMWARE
         cosigned = audit.history.newest_cosigned
         header, serving = status.header, status.holding_keys()
         return PartitionStatus(
             state=status.state,
             reason=cause.value if cause else status.reason or partition.faults.reason,
             cause=cause,
+            fault_cause=fault_cause,
             incarnation=partition.state_directory.incarnation,
             sealing=partition.settings.sealing,
             store_version=store.version if store else "",

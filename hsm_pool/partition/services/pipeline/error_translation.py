@@ -42,7 +42,7 @@ class ErrorTranslator:
             object_id = ObjectId.parse(error.metadata["object"])
             serving.replica.unreadable.add(object_id, error.metadata["version"])
         if isinstance(error, Tampered):
-            self._partition.quarantine(str(error))
+            self._partition.quarantine(str(error), error.cause)
         if isinstance(error, Tampered | Stopped):
             error = self._partition.refusal()
         return to_typed_error(error, method, record)

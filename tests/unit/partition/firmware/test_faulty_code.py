@@ -78,6 +78,10 @@ class Node:
             return
         pytest.fail("the partition keeps restarting")
 
+    def self_test(self, _settings) -> tuple[list[str], bool]:
+        failures = self.reports.get(self.version, [])
+        return failures, LATE in failures
+
     def select(self, version: int) -> None:
         self.partition.firmware.stage(version, 0)
         self.partition.firmware.security_version_of(version)
@@ -107,7 +111,7 @@ def node(tmp_path, monkeypatch):
     for module in (firmware, controller):
         monkeypatch.setattr(module, "os", SimpleNamespace(kill=Mock(), getpid=Mock()))
     monkeypatch.setattr(peer_client, "_ask_versions", lambda _: (node.peers, [1, 2][len(node.peers) :]))
-    monkeypatch.setattr(start_checks, "_run_self_test", lambda _: node.reports.get(node.version, []))
+    monkeypatch.setattr(start_checks, "_run_self_test", node.self_test)
     node.start()
     yield node
     node.partition.close()
@@ -169,7 +173,7 @@ def test_a_quarantine_gives_the_controller_no_other_choice(node, peers, floor, v
 def test_an_unreadable_record_allows_only_a_newer_image(node, peers):
     node.patch(2)
     node.peers = peers
-    node.partition.quarantine(str(unreadable_record(5)))
+    node.partition.quarantine("any wording", unreadable_record(5).cause)
     assert controller.Commands(node.partition, Mock()).view().firmware_failure is Failure.UNREADABLE
     for version in (0, 1, 2):
         with pytest.raises((PartitionQuarantined, FirmwareUnavailable)):
@@ -179,7 +183,7 @@ def test_an_unreadable_record_allows_only_a_newer_image(node, peers):
 
 
 def test_tampering_cannot_pose_as_an_unreadable_record(node):
-    node.partition.quarantine(f"unknown key: {unreadable_record(5)}")
+    node.partition.quarantine(str(unreadable_record(5)))
     with pytest.raises(PartitionQuarantined):
         node.command(1)
 

@@ -155,7 +155,9 @@ class Partitions:
         for replica in self.replicas:
             state = StateDirectory(directory / str(replica.index))
             confirmations = Confirmations(replica, state, self.tampered.append)
-            self.followers.append(Follower(store, replica, state, confirmations, self.tampered.append))
+            self.followers.append(
+                Follower(store, replica, state, confirmations, lambda reason, _: self.tampered.append(reason))
+            )
             self.committers.append(new_committer(store, replica, confirmations.for_transaction))
         for follower in self.followers:
             follower.start()

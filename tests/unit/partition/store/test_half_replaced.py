@@ -63,7 +63,7 @@ def service_of(replica: Replica, directory: Path, *, healthy: bool = False) -> E
         settings=SimpleNamespace(index=replica.index),
         holding_keys=lambda: serving,
         state=PartitionState.DRAINED,
-        status=SimpleNamespace(state=PartitionState.DRAINED, detail=""),
+        status=SimpleNamespace(state=PartitionState.DRAINED, quarantine_cause=None),
         firmware=SimpleNamespace(confirmed=True, failure=Failure.UNSPECIFIED),
         faults=SimpleNamespace(fault=None),
         state_directory=SimpleNamespace(incarnation=replica.renewals.incarnation),

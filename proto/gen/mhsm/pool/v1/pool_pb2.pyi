@@ -93,6 +93,42 @@ STATE_CAUSE_STORE_CORRUPT: StateCause.ValueType  # 5
 """The members of the store hold different data."""
 Global___StateCause: _TypeAlias = StateCause  # noqa: Y015
 
+class _FaultCause:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _FaultCauseEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_FaultCause.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    FAULT_CAUSE_UNSPECIFIED: _FaultCause.ValueType  # 0
+    """The partition reports no fault."""
+    FAULT_CAUSE_TAMPERED: _FaultCause.ValueType  # 1
+    """Data in the store or on the partition's disk failed verification."""
+    FAULT_CAUSE_STORE_ROLLED_BACK: _FaultCause.ValueType  # 2
+    """The store does not contain the transaction that this partition last applied."""
+    FAULT_CAUSE_UNREADABLE_RECORD: _FaultCause.ValueType  # 3
+    """The firmware cannot decode an authentic record."""
+    FAULT_CAUSE_FAULTY_FIRMWARE: _FaultCause.ValueType  # 4
+    """The running code failed a check. After a failed read-back, the partition may still serve."""
+    FAULT_CAUSE_FIRMWARE_BELOW_FLOOR: _FaultCause.ValueType  # 5
+    """The firmware's security version is below the pool's minimum."""
+
+class FaultCause(_FaultCause, metaclass=_FaultCauseEnumTypeWrapper):
+    """Why a partition is quarantined. It is separate from StateCause, whose values older clients must all know."""
+
+FAULT_CAUSE_UNSPECIFIED: FaultCause.ValueType  # 0
+"""The partition reports no fault."""
+FAULT_CAUSE_TAMPERED: FaultCause.ValueType  # 1
+"""Data in the store or on the partition's disk failed verification."""
+FAULT_CAUSE_STORE_ROLLED_BACK: FaultCause.ValueType  # 2
+"""The store does not contain the transaction that this partition last applied."""
+FAULT_CAUSE_UNREADABLE_RECORD: FaultCause.ValueType  # 3
+"""The firmware cannot decode an authentic record."""
+FAULT_CAUSE_FAULTY_FIRMWARE: FaultCause.ValueType  # 4
+"""The running code failed a check. After a failed read-back, the partition may still serve."""
+FAULT_CAUSE_FIRMWARE_BELOW_FLOOR: FaultCause.ValueType  # 5
+"""The firmware's security version is below the pool's minimum."""
+Global___FaultCause: _TypeAlias = FaultCause  # noqa: Y015
+
 @_typing.final
 class GetPartitionStatusRequest(_message.Message):
     """Request of GetPartitionStatus."""
@@ -121,6 +157,7 @@ class GetPartitionStatusResponse(_message.Message):
     STATE_FIELD_NUMBER: _builtins.int
     STATE_REASON_FIELD_NUMBER: _builtins.int
     STATE_CAUSE_FIELD_NUMBER: _builtins.int
+    FAULT_CAUSE_FIELD_NUMBER: _builtins.int
     FRESH_FIELD_NUMBER: _builtins.int
     APPLIED_SEQUENCE_FIELD_NUMBER: _builtins.int
     HEAD_DIGEST_PREFIX_FIELD_NUMBER: _builtins.int
@@ -157,6 +194,8 @@ class GetPartitionStatusResponse(_message.Message):
     """Human-readable reason, if the state is LOCKED, HEALING, QUARANTINED or permanently DRAINED."""
     state_cause: Global___StateCause.ValueType
     """Machine-readable form of state_reason."""
+    fault_cause: Global___FaultCause.ValueType
+    """The cause of a quarantine or firmware fault. Release 1.4 and earlier do not set this field."""
     fresh: _builtins.bool
     """Whether a freshness lease is held."""
     applied_sequence: _builtins.int
@@ -229,6 +268,7 @@ class GetPartitionStatusResponse(_message.Message):
         state: _enclave_pb2.PartitionState.ValueType = ...,
         state_reason: _builtins.str = ...,
         state_cause: Global___StateCause.ValueType = ...,
+        fault_cause: Global___FaultCause.ValueType | None = ...,
         fresh: _builtins.bool = ...,
         applied_sequence: _builtins.int = ...,
         head_digest_prefix: _builtins.str = ...,
@@ -256,11 +296,13 @@ class GetPartitionStatusResponse(_message.Message):
         active_faults: _builtins.int = ...,
         unreadable_versions: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "fault_cause", b"fault_cause"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_offset_seconds", b"clock_offset_seconds", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause", "accepted_shares", b"accepted_shares", "active_faults", b"active_faults", "applied_sequence", b"applied_sequence", "audit_cosignatures", b"audit_cosignatures", "audit_failure", b"audit_failure", "audit_lost_records", b"audit_lost_records", "audit_notes", b"audit_notes", "audit_records", b"audit_records", "ceremony_child_hardening", b"ceremony_child_hardening", "clock_offset_seconds", b"clock_offset_seconds", "fault_cause", b"fault_cause", "fresh", b"fresh", "half_replaced", b"half_replaced", "hardening", b"hardening", "head_digest_prefix", b"head_digest_prefix", "incarnation", b"incarnation", "key_count", b"key_count", "lease_remaining_ms", b"lease_remaining_ms", "partition_index", b"partition_index", "pool_id", b"pool_id", "recovery_path", b"recovery_path", "required", b"required", "sealing", b"sealing", "secret_memory", b"secret_memory", "state", b"state", "state_cause", b"state_cause", "state_reason", b"state_reason", "store_full", b"store_full", "store_version", b"store_version", "strict_rules", b"strict_rules", "testing", b"testing", "unreadable_versions", b"unreadable_versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__fault_cause: _TypeAlias = _typing.Literal["fault_cause"]  # noqa: Y015
+    _WhichOneofArgType__fault_cause: _TypeAlias = _typing.Literal["_fault_cause", b"_fault_cause"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__fault_cause) -> _WhichOneofReturnType__fault_cause | None: ...
 
 Global___GetPartitionStatusResponse: _TypeAlias = GetPartitionStatusResponse  # noqa: Y015
 

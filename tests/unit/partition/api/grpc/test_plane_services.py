@@ -89,7 +89,7 @@ class Partition:
 
     @property
     def status(self) -> Any:
-        return SimpleNamespace(state=self.state, detail="")
+        return SimpleNamespace(state=self.state, quarantine_cause=None)
 
     def _submit(self, mutation: Any, _: float) -> None:
         self.submitted.append(mutation.command)

@@ -1,0 +1,1 @@
+../hsm_pool/partition/firmware/canary.py
