@@ -57,6 +57,7 @@ def main() -> int:
     from tests.simulation import cryptography_setup
 
     cryptography_setup.install()
+    cryptography_setup.omit_officers()
     from tests.simulation import idle_pool, pool, vault_pool
 
     disks = pool.new_disks()

@@ -22,6 +22,8 @@ _CACHE_ENTRIES = 1024
 class _PlainMemory:
     """Replaces SecretMemory: a run creates more keyrings than a process may lock pages for."""
 
+    kind = "simulated"
+
     def __init__(self, capacity: int) -> None:
         self._view = memoryview(bytearray(capacity))
 
@@ -37,7 +39,9 @@ def _seeded_private_key(curve: ec.EllipticCurve) -> ec.EllipticCurvePrivateKey:
 
 
 def _sign_deterministically(builder: Any, sign: Any, key: Any, algorithm: Any, **_: Any) -> Any:
-    return sign(builder, key, algorithm, ecdsa_deterministic=True)
+    return sign(
+        builder, key, algorithm, ecdsa_deterministic=isinstance(key, ec.EllipticCurvePrivateKey) or None
+    )
 
 
 def install() -> None:
@@ -46,11 +50,6 @@ def install() -> None:
     ec.generate_private_key = _seeded_private_key
     for builder in (x509.CertificateBuilder, x509.CertificateSigningRequestBuilder):
         builder.sign = partialmethod(_sign_deterministically, builder.sign)
-
-    # The simulation has no officers. A rotation needs only these fields of the security domain file.
-    recovery_key = X25519PrivateKey.from_private_bytes(bytes(32)).public_key().public_bytes_raw()
-    domain = SimpleNamespace(pool_id=POOL_ID, generation=1, recovery_public_key=recovery_key)
-    container.parse = lambda _: domain
 
     # All partitions compute the same values, which is half of the run time without a cache. No cached
     # function may be preemptible, or a schedule would depend on the schedules before it.
@@ -62,3 +61,10 @@ def install() -> None:
     for name, module in list(sys.modules.items()):
         if name.startswith("hsm_pool.partition.store.") and hasattr(module, "open_record"):
             module.open_record = open_record
+
+
+def omit_officers() -> None:
+    """Replace the security domain file with the fields that a rotation needs."""
+    recovery_key = X25519PrivateKey.from_private_bytes(bytes(32)).public_key().public_bytes_raw()
+    domain = SimpleNamespace(pool_id=POOL_ID, generation=1, recovery_public_key=recovery_key)
+    container.parse = lambda _: domain

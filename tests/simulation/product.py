@@ -110,8 +110,11 @@ class _Finder(MetaPathFinder):
         return spec
 
 
-def import_product(names: Iterable[str]) -> None:
-    """Import modules of hsm_pool.partition for simulation; this process cannot use them otherwise."""
+def import_product(names: Iterable[str], *, preempt: bool = True) -> None:
+    """Import modules of hsm_pool.partition for simulation; this process cannot use them otherwise.
+
+    Without ``preempt``, threads switch only where they wait, which is faster.
+    """
     names = tuple(names)
     for name in names:
         importlib.import_module(name)
@@ -121,13 +124,14 @@ def import_product(names: Iterable[str]) -> None:
         del sys.modules[name]
     replaced = {module.__name__: sys.modules[module.__name__] for module in stand_ins.MODULES}
     sys.modules.update({module.__name__: module for module in stand_ins.MODULES})
-    finder = _Finder()
-    sys.meta_path.insert(0, finder)
+    finders = list(sys.meta_path)
+    if preempt:
+        sys.meta_path.insert(0, _Finder())
     try:
         for name in names:
             importlib.import_module(name)
     finally:
-        sys.meta_path.remove(finder)
+        sys.meta_path[:] = finders
         sys.modules.update(replaced)
     missing = PREEMPTED.difference(sys.modules)
     if missing:

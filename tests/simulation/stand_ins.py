@@ -10,7 +10,7 @@ import threading as real_threading
 import time as real_time
 from collections import deque
 from collections.abc import Callable, Iterable
-from types import ModuleType
+from types import GenericAlias, ModuleType
 from typing import Any
 
 from greenlet import getcurrent
@@ -59,10 +59,12 @@ class Lock:
         self._depth = 0
         self._blocked: deque[Task] = deque()
 
-    def acquire(self) -> bool:
+    def acquire(self, blocking: bool = True) -> bool:
         me = getcurrent()
         if self._owner is not me:
             while self._owner is not None:
+                if not blocking:
+                    return False
                 self._blocked.append(me)
                 _scheduler.suspend()
             self._owner = me
@@ -187,8 +189,29 @@ class Thread:
             _scheduler.sleep(0.001)
 
 
+class Timer(Thread):
+    """Replaces threading.Timer."""
+
+    def __init__(self, seconds: float, function: Callable[..., Any], args: Iterable[Any] = ()) -> None:
+        cancelled = Event()
+        super().__init__(lambda: cancelled.wait(seconds) or function(*args), "timer")
+        self.cancel = cancelled.set
+
+
+class Omitted:
+    """Replaces a component that the simulation leaves out: each of its methods returns None."""
+
+    def __init__(self, *_: Any) -> None:
+        pass
+
+    def __getattr__(self, name: str) -> Any:
+        return lambda *_, **__: None
+
+
 class Queue:
     """A queue with a bound."""
+
+    __class_getitem__ = classmethod(GenericAlias)
 
     def __init__(self, maxsize: int = 0) -> None:
         self._maxsize = maxsize
@@ -248,6 +271,7 @@ MODULES = (
         Condition=Condition,
         Event=Event,
         Thread=Thread,
+        Timer=Timer,
         current_thread=getcurrent,
     ),
     _StandIn(real_queue, Queue=Queue, SimpleQueue=Queue),

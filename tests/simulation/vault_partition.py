@@ -31,6 +31,7 @@ from hsm_pool.partition.store.state_file import StateDirectory
 from tests.simulation import vault_requests
 from tests.simulation.cryptography_setup import POOL_ID
 from tests.simulation.partition import Partition
+from tests.simulation.stand_ins import Omitted
 from tests.simulation.vault_requests import VaultServices
 
 if TYPE_CHECKING:
@@ -39,18 +40,7 @@ if TYPE_CHECKING:
 _SEALING_KEY = SecretBytes(bytes(32))
 _KEY_GENERATOR = KeyGenerator()
 
-
-class _Omitted:
-    """Replaces a component that the simulation leaves out: each of its methods returns None."""
-
-    def __init__(self, *_: Any) -> None:
-        pass
-
-    def __getattr__(self, name: str) -> Any:
-        return lambda *_, **__: None
-
-
-serving.DueWork = serving.StoreMaintenance = cast("Any", _Omitted)
+serving.DueWork = serving.StoreMaintenance = cast("Any", Omitted)
 
 
 class VaultPartition(Partition):
@@ -86,12 +76,12 @@ class VaultPartition(Partition):
         )
         partition.on_violation = lambda *_: None
         partition.state_directory, partition.store = state, self.link
-        partition.firmware, partition.audit = _Omitted(), _Omitted()
-        partition.audit.log, partition.audit.removals = self.records, _Omitted()
+        partition.firmware, partition.audit = Omitted(), Omitted()
+        partition.audit.log, partition.audit.removals = self.records, Omitted()
         partition.audit.history = None
         partition.key_generator, partition._wall_time_ms = _KEY_GENERATOR, system_time_ms
         partition.quarantine = self._tampered
-        partition.faults = _Omitted()
+        partition.faults = Omitted()
         partition.on_faulty_write = self.pool.fail
         storage = SimpleNamespace(read_seal=state.read_seal, write_seal=self._write_seal)
         seal = PlatformSeal(cast("Any", storage), lambda: _SEALING_KEY, POOL_ID)

@@ -1,0 +1,82 @@
+"""Three nodes, their store and their fabric controller."""
+
+from __future__ import annotations
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+from fabric_controller import settings as fabric_settings
+from fabric_controller.enclave_client import EnclaveClient
+from fabric_controller.journal import Journal
+from fabric_controller.observe import PoolSnapshot, initial_snapshot, observe
+from hsm_pool.client.data_directory import OWNER_ROOT, PLATFORM_ROOT
+from hsm_pool.common import region, settings, spare_files
+from hsm_pool.node.provisioning.layout import NewPool, provision
+from tests.simulation import stand_ins
+from tests.simulation.operators.node import Node
+from tests.simulation.operators.recorded_store import RecordedStore
+from tests.simulation.scheduler import Scheduler
+
+
+class Layout:
+    """A pool's certificates and settings, which all histories share."""
+
+    def __init__(self, directory: Path, pool_id: str, primary: Path | None = None) -> None:
+        self.directory = directory
+        provision(directory, NewPool(False, 90, "etcd", tokens=None, pool_id=pool_id, primary=primary))
+        self.partitions = [self._partition(directory / f"nodes/{index}") for index in range(3)]
+        self.fabric = fabric_settings.load(directory / "fabric/fabric.json")
+
+    @staticmethod
+    def _partition(node: Path) -> settings.PartitionSettings:
+        loaded = settings.load(settings.PartitionSettings, node / "partition.json")
+        root = node / "root.json"
+        root.touch()
+        return replace(
+            loaded,
+            testing=True,  # confirms an image sooner
+            store=replace(loaded.store, member_peer_urls=()),
+            firmware=settings.FirmwareSettings(str(node), str(root), str(node / "firmware")),
+        )
+
+
+class Pool:
+    """A new pool. It erases what an earlier one has left in the layout."""
+
+    def __init__(self, layout: Layout, scheduler: Scheduler, sealing: str) -> None:
+        self.directory = layout.directory
+        self.name = layout.directory.name
+        self.scheduler = scheduler
+        self.store = RecordedStore(scheduler)
+        self.certificates = {file.stem: file.read_bytes() for file in self.directory.glob("clients/*.crt")}
+        self._region_file = self.directory / "policy" / region.FILE
+        spare_files.remove(self._region_file)
+        self.nodes = [Node(self, replace(each, sealing=sealing)) for each in layout.partitions]
+        for node in self.nodes:
+            node.start()
+        journal = self.directory / "journal"
+        shutil.rmtree(journal, ignore_errors=True)
+        journal.mkdir()
+        self.journal = Journal(journal, range(3))
+        self.journal_lock = stand_ins.Lock()
+        """The journal's file lock does not exclude the tasks of one process."""
+        self.enclave = EnclaveClient(layout.fabric)
+        self._snapshot = initial_snapshot(range(3))
+
+    def __str__(self) -> str:
+        states = (f"{node.state} with version {node.firmware_version}" for node in self.nodes)
+        return f"{self.name} ({', '.join(states)})"
+
+    def serves(self) -> bool:
+        return all(node.serves for node in self.nodes)
+
+    def poll(self) -> PoolSnapshot:
+        self._snapshot, _ = observe(self._snapshot, self.enclave.get_status_of_all())
+        return self._snapshot
+
+    def pin(self, other: Pool) -> None:
+        """Trust the other region's attestation roots."""
+        roots = ((other.directory / name).read_text() for name in (PLATFORM_ROOT, OWNER_ROOT))
+        pinned = region.Region(self.name, self.name == "primary", other.name, *roots)
+        spare_files.write(self._region_file, pinned.encode())

@@ -1,0 +1,80 @@
+"""The link between the regions. Its messages are delayed for as long as no step runs it."""
+
+from __future__ import annotations
+
+from random import Random
+
+from hsm_pool.cloud.region_link import LinkFailed, RegionLink
+from mhsm.region.v1.region_pb2 import REGION_PHASE_SERVING
+from tests.simulation.operators.history import Step
+from tests.simulation.operators.world import Skipped, World
+
+
+def procedure(draw: Random, _region: str) -> list[Step]:
+    return [Step(draw.choice(["deliver", "deliver", "synchronize"])) for _ in range(draw.randint(1, 4))]
+
+
+def extend(world: World, *_: object) -> None:
+    if world.link:
+        raise Skipped
+    extension = world.new_pool("extension")
+    world.regions["extension"] = extension
+    extension.pin(world.primary)
+    world.primary.pin(extension)
+    endpoints = ([node.settings.client_endpoint for node in pool.nodes] for pool in world.regions.values())
+    world.link = RegionLink(*endpoints, (extension.directory / "link/link.crt").read_bytes())
+
+
+def _step(world: World) -> bool:
+    if world.link is None:
+        raise Skipped
+    try:
+        with world.link_lock, world.ledger.delivery():
+            return world.link.step()
+    except LinkFailed as failure:
+        raise Skipped(failure) from None
+
+
+def deliver(world: World, *_: object) -> None:
+    """Carry one message each way, or a handover. The extension's response waits for the next step."""
+    _step(world)
+
+
+def synchronize(world: World, *_: object) -> None:
+    """Run the link until it reports, in one round for each partition, that nothing is outstanding."""
+    began = world.scheduler.tick()
+    is_healthy = all(_is_healthy(pool) for pool in world.regions.values())
+    quiet_rounds = 0
+    for _round in range(12):
+        progressed = _step(world)
+        first, second = world.link.statuses
+        is_level = (first.era, first.due, second.due) == (second.era, second.received, first.received)
+        quiet_rounds += 1
+        if progressed or not is_level or not first.phase == second.phase == REGION_PHASE_SERVING:
+            quiet_rounds = 0
+        if quiet_rounds == 3:
+            if is_healthy:  # otherwise every status may have come from an outdated partition
+                world.ledger.note_synchronized(began)
+            return
+    raise Skipped(world.link.statuses)
+
+
+def _is_healthy(pool) -> bool:
+    return any(node.serves and not node.machine.paused for node in pool.nodes)
+
+
+def converge(world: World) -> None:
+    obstacles = []
+
+    def has_converged() -> bool:
+        try:
+            synchronize(world)
+        except Skipped as obstacle:
+            obstacles.append(obstacle)
+            return False
+        return world.regions["extension"].serves()
+
+    assert world.wait(has_converged, 20), f"the regions do not converge: {obstacles[-1:]}"
+
+
+STEPS = {"extend": extend, "deliver": deliver, "synchronize": synchronize}
